@@ -89,7 +89,11 @@ def _clusters(seconds: float) -> bool:
 def _schedules(seconds: float) -> bool:
     """Run all schedules with new seeds until the time is up or one fails."""
     first, end = time.time_ns() // 1_000_000 % 10**9, time.monotonic() + seconds
-    paths = ("tests/replicated/schedules", "tests/cluster/members/test_auto_join_schedules.py")
+    paths = (
+        "tests/replicated/schedules",
+        "tests/cluster/members/test_auto_join_schedules.py",
+        "tests/client/test_promise.py",
+    )
     count, has_held = 0, True
     while has_held and time.monotonic() < end:
         print(f"-- LIFERAFT_FIRST_SEED={first + count} pytest", *paths, flush=True)  # noqa: T201

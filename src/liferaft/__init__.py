@@ -49,7 +49,9 @@ if TYPE_CHECKING:
     from liferaft.client.monitor import AsyncMonitor as AsyncMonitor
     from liferaft.client.monitor import astatus as astatus
     from liferaft.client.monitor import status as status
-    from liferaft.cluster.status.report import NodeFigures as NodeFigures
+    from liferaft.cluster.status.report import NodeEvent as NodeEvent
+    from liferaft.cluster.status.report import NodeStatus as NodeStatus
+    from liferaft.cluster.status.report import Problem as Problem
     from liferaft.errors import AddressError as AddressError
     from liferaft.errors import ChangeRefused as ChangeRefused
     from liferaft.errors import ClusterReplaced as ClusterReplaced
@@ -131,7 +133,7 @@ else:
         "client.client": "Client",
         "client.health": "ClusterStatus",
         "client.monitor": "AsyncMonitor astatus status",
-        "cluster.status.report": "NodeFigures",
+        "cluster.status.report": "NodeEvent NodeStatus Problem",
         "errors": """
             AddressError ChangeRefused ClusterReplaced ConfigurationError ConnectionLost DamagedLog
             DamagedSnapshot DataDirectoryError DeadlineExceeded DiskFailed DiskFull InterfaceError

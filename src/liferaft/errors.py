@@ -15,6 +15,7 @@ library has a class with the same meaning, the exception derives from that class
     |-- StubClosed (RuntimeError)        this process closed the stub, server or node
     |-- ConnectionLost (ConnectionError) the connection ended; the stub reconnects and resends
     |   `-- Unreachable                  no server could be reached; nothing executed
+    |       `-- TlsFailed                the TLS handshake failed; stubs raise Unreachable
     |-- DeadlineExceeded (TimeoutError)  no reply in time; the call may have been executed
     |-- OutcomeUnknown                   the result is lost; the call may have been executed
     |   `-- SessionExpired               the server deleted the session with its stored replies
@@ -106,6 +107,10 @@ class ConnectionLost(LiferaftError, ConnectionError):
 
 class Unreachable(ConnectionLost):
     """No server could be reached at any of the addresses in time. Nothing was executed."""
+
+
+class TlsFailed(Unreachable):
+    """A `Network` has reached a server, but the TLS handshake has failed."""
 
 
 class DeadlineExceeded(LiferaftError, TimeoutError):

@@ -6,18 +6,15 @@ results of `Admin`, the parts of a `Description`, and the interface of a `networ
 
 from typing import TYPE_CHECKING
 
-from liferaft.client.health import Advice as Advice
 from liferaft.cluster.admin.interface import NodeAdmin as NodeAdmin
 from liferaft.cluster.admin.interface import StateDigest as StateDigest
 from liferaft.cluster.admin.interface import TakenSnapshot as TakenSnapshot
 from liferaft.cluster.status.report import BackupFigures as BackupFigures
-from liferaft.cluster.status.report import Event as Event
+from liferaft.cluster.status.report import ConnectionStatus as ConnectionStatus
 from liferaft.cluster.status.report import Histogram as Histogram
-from liferaft.cluster.status.report import Link as Link
 from liferaft.cluster.status.report import Member as Member
 from liferaft.cluster.status.report import Membership as Membership
 from liferaft.cluster.status.report import MethodFigures as MethodFigures
-from liferaft.cluster.status.report import NodeStatus as NodeStatus
 from liferaft.cluster.status.report import VersionStatus as VersionStatus
 from liferaft.raft.types import Configuration as Configuration
 from liferaft.raft.types import Promotion as Promotion

@@ -99,5 +99,5 @@ class Provisioned:
             found[:] = [liferaft.status(client)]
             return bool(condition(found[0]))
 
-        assert wait_until(is_met), (found[0].advice, [self.log(node) for node in self.processes])
+        assert wait_until(is_met), (found[0].problems, [self.log(node) for node in self.processes])
         return found[0]

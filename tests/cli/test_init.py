@@ -161,7 +161,7 @@ def test_a_node_notifies_systemd_and_a_second_machine_adds_itself(
             store.put("color", "blue")
             cluster.init(f"n2={cluster.host('n2')}")
             cluster.start("n2")
-            cluster.wait_for(lambda s: "n2" in s.figures and not s.figures["n2"].not_ready)
+            cluster.wait_for(lambda s: "n2" in s.nodes and not s.nodes["n2"].not_ready)
             cluster.kill("n2")
             cluster.start("n2")
             store.put("size", "large")  # Both nodes are needed for this.

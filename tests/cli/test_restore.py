@@ -172,4 +172,4 @@ def test_a_cluster_that_lost_all_disks_and_began_again_is_restored_in_its_folder
             assert store.put("color", "green") > forgotten
         cluster.init(f"n4={cluster.host('n4')}")
         cluster.start("n4")
-        cluster.wait_for(lambda s: "n4" in s.figures and not s.figures["n4"].not_ready)
+        cluster.wait_for(lambda s: "n4" in s.nodes and not s.nodes["n4"].not_ready)

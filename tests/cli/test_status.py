@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 import liferaft
 from liferaft.cli import main
@@ -17,8 +16,7 @@ from liferaft.cluster.status.report import VersionStatus
 from liferaft.errors import ConfigurationError
 from liferaft.testing.processes import free_addresses
 from liferaft.testing.simulated import SimulatedCluster
-from tests.client.reports import LEADER, report_of
-from tests.cluster.upgrades.test_edited_nodes import cluster_status
+from tests.client.reports import cluster_status, leader
 from tests.docs.pages import wait_until
 from tests.node.embedded.hosted import Alarm
 from tests.replicated.tills import Till
@@ -35,6 +33,7 @@ def test_the_status_follows_the_loss_of_nodes(
     def shows(code: int, *options: str, **expected: Any) -> bool:
         status = main.run(["status", peers["n1"], "--json", *options])
         printed = json.loads(capsys.readouterr().out)
+        printed["problems"] = [(each["kind"], each["node"]) for each in printed["problems"]]
         return (code, expected) == (status, {name: printed[name] for name in expected})
 
     with ThreadPoolExecutor() as pool, ExitStack() as stack:
@@ -52,7 +51,7 @@ def test_the_status_follows_the_loss_of_nodes(
 
         assert wait_until(lambda: shows(0, health="healthy", pending_timers=1, waiting_queries=3))
         nodes[2].stop()
-        assert wait_until(lambda: shows(1, health="degraded", problems=["n3: unreachable"]))
+        assert wait_until(lambda: shows(1, health="degraded", problems=[("unreachable", "n3")]))
         nodes[1].stop()
         assert wait_until(lambda: shows(3, "--timeout=0.2", health="unavailable", leader=None))
 
@@ -76,7 +75,7 @@ def test_the_status_follows_the_loss_of_nodes(
     ],
 )
 def test_the_text_explains_the_versions(versions: VersionStatus, line: str) -> None:
-    found = summarize([report_of(replace(LEADER, versions=versions))], {}, {})
+    found = summarize([leader(versions=versions)], {}, {})
 
     assert line in describe(found).splitlines()
 
@@ -93,4 +92,4 @@ def test_a_failed_snapshot_makes_the_cluster_degraded() -> None:
         cluster.run(cluster.world.nodes["n2"].driver.take_snapshot())
 
         assert ("degraded", "healthy") == (found.health, cluster_status(cluster).health)
-        assert "n2: it cannot store a snapshot: Till.extra" in found.problems[0]
+        assert "n2: it cannot store a snapshot: Till.extra" in str(found.problems[0])

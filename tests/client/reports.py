@@ -1,68 +1,47 @@
-"""Reports of nodes, for the tests of the code that reads them."""
+"""Statuses of nodes, for the tests of the code that reads them."""
 
 from typing import Any
 
 from msgspec.structs import replace
 
-from liferaft.cluster.status.report import (
-    Histogram,
-    Member,
-    Membership,
-    MemberState,
-    NodeFigures,
-    NodeReport,
-    NodeStatus,
-)
+from liferaft.client.health import ClusterStatus, summarize
+from liferaft.cluster.status.report import ConnectionStatus, Member, MemberState, NodeStatus
+from liferaft.testing.simulated import SimulatedCluster
 
-LEADER = NodeStatus("n1", "shop", "leader", 2, "n1", 5, 5, 5, address="n1:7400")
-
-IDLE = NodeFigures(
-    liferaft="0.1.0",
-    data="/var/lib/my data",
-    uptime=1.0,
-    not_ready="",
-    leader_changes=0,
-    elections=0,
-    invalid_messages=0,
-    commands=0,
-    commands_pending=0,
-    commands_failed=0,
-    queries={},
-    sessions=0,
-    connections=0,
-    refused_connections=0,
-    methods=[],
-    links=[],
-    commit=Histogram(),
-    apply=Histogram(),
-    sync=Histogram(),
-    round_trip=Histogram(),
-    loop_delay=Histogram(),
-    memory_bytes=1,
-    disk_free_bytes=None,
-    log_bytes=None,
-    snapshot_index=0,
-    snapshot_bytes=0,
-    comparison_age=None,
-    certificate_expiry_wall=None,
-    backups=None,
-)
+NODES = ("n1", "n2", "n3")
 
 
-def membership_of(**states: MemberState) -> Membership:
+def members_of(**states: MemberState) -> tuple[Member, ...]:
     """Return the voters n1 to n3 as the leader n1 sees them; by default all are up to date."""
-    members = tuple(
+    return tuple(
         Member(name, f"{name}:7400", "voter", name == "n1", 5, 0, states.get(name, "up to date"))
-        for name in ("n1", "n2", "n3")
+        for name in NODES
     )
-    return Membership(members, "n1", sum(each.state == "up to date" for each in members) - 2)
-
-
-def report_of(
-    status: NodeStatus = LEADER, membership: Membership | None = None, **figures: Any
-) -> NodeReport:
-    return NodeReport(status, membership or membership_of(), replace(IDLE, **figures), [])
 
 
 def follower(name: str, **fields: Any) -> NodeStatus:
-    return replace(LEADER, **{"node_id": name, "role": "follower"} | fields)
+    """Return the status of a healthy follower, with these fields changed."""
+    healthy = NodeStatus(name, "shop", "follower", 2, "n1", 5, 5, 5, "shop-1", f"{name}:7400")
+    peers = {each: ConnectionStatus() for each in NODES if each != name}
+    usual = {"members": members_of(), "voters": NODES, "peers": peers, "uptime": 1.0}
+    return replace(healthy, **usual | fields)
+
+
+def leader(**fields: Any) -> NodeStatus:
+    return follower("n1", role="leader", **fields)
+
+
+def cluster_status(cluster: SimulatedCluster, *paused: str) -> ClusterStatus:
+    """Return what `liferaft status` shows to an operator who reaches each running node."""
+    world = cluster.world
+
+    async def ask() -> list[NodeStatus]:
+        return [
+            world.machines[name].context.run(node.status)
+            for name, node in world.nodes.items()
+            if name not in paused
+        ]
+
+    silent = {name: ConnectionStatus("network", "refused") for name in cluster.down}
+    silent |= {name: ConnectionStatus("paused") for name in paused}
+    return summarize(cluster.run(ask), {}, silent)

@@ -1,115 +1,139 @@
-"""The health of a cluster, and the advice for each problem."""
+"""The health of a cluster, and the advice for each problem, from prepared statuses."""
 
 import re
-import time
 
 import pytest
-from msgspec.structs import replace
 
 from liferaft.cli.status import describe
-from liferaft.client import health
 from liferaft.client.health import ClusterStatus, summarize
-from liferaft.cluster.node_connection import SILENT
-from liferaft.cluster.status.report import BackupFigures, Link, MemberState, NodeReport
-from tests.client.reports import LEADER, follower, membership_of, report_of
+from liferaft.cluster.status.events import EventKind
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.report import ConnectionStatus, NodeStatus
+from tests.client.reports import NODES, follower, leader, members_of
 from tests.docs.pages import PAGES, ROOT
 
-ADDRESSES = {name: f"{name}:7400" for name in ("n1", "n2", "n3")}
+WORKS, DOWN = ConnectionStatus(), ConnectionStatus("network", "connection refused")
 
 
-def judged(*reports: NodeReport, **unreachable: str) -> ClusterStatus:
-    return summarize(reports, ADDRESSES, unreachable)
+def judged(*statuses: NodeStatus, **unreachable: ConnectionStatus) -> ClusterStatus:
+    return summarize(statuses, {name: f"{name}:7400" for name in NODES}, unreachable)
+
+
+def kinds(found: ClusterStatus) -> list[tuple[str, str]]:
+    return [(each.kind, each.node) for each in found.problems]
 
 
 def test_a_leader_that_cannot_execute_commands_is_unavailable() -> None:
-    without_majority = membership_of(n2="behind", n3="unreachable")
+    followers = follower("n2"), follower("n3")
+    halted = leader(problems=(ProblemKind.STOPPED_APPLYING.of("n1", reason="other code"),))
+    alone = leader(members=members_of(n2="behind", n3="unreachable"))
 
-    assert "healthy" == judged(report_of()).health
-    assert "unavailable" == judged(report_of(replace(LEADER, problem="other code"))).health
-    assert "unavailable" == judged(report_of(LEADER, without_majority)).health
+    assert "healthy" == judged(leader(), *followers).health
+    assert "unavailable" == judged(halted, *followers).health
+    assert [("behind", "n2"), ("no_heartbeats", "n3")] == kinds(judged(alone, *followers))
+    assert "unavailable" == judged(alone, *followers).health
 
 
 def test_a_leader_of_an_earlier_term_is_not_reported() -> None:
-    newer = follower("n2", current_term=3, leader=None, reach="2 of 3 nodes answer. And more")
-    found = judged(report_of(), report_of(newer), n3="refused")
+    newer = follower("n2", current_term=3, leader=None, peers={"n1": WORKS, "n3": DOWN})
+    found = judged(leader(peers={"n2": WORKS, "n3": DOWN}), newer, n3=DOWN)
 
     assert ("unavailable", None) == (found.health, found.leader)
-    assert ["the cluster has no leader: 2 of 3 nodes answer", "n3: unreachable"] == found.problems
+    assert [("no_leader", ""), ("unreachable", "n3")] == kinds(found)
+    assert {"answering": 2, "voters": 3} == found.problems[0].facts
 
 
 @pytest.mark.parametrize(
-    ("cause", "section", "command"),
+    ("failure", "kind", "command"),
     [
-        ("cannot connect to token-service-0:7400: refused", "a-node-is-down", "liferaft node"),
-        (f"n3:7400 {SILENT}", "a-node-is-paused-or-stuck", "ps "),
-        ("the server's certificate is not valid", "a-certificate-is-wrong", "renew n3 --host n3"),
-        ("the server requires a token", "a-token-is-wrong", "journalctl"),
+        ("network", "unreachable", "journalctl"),
+        ("paused", "paused", "ps "),
+        ("tls", "tls_fails", "renew n3 --host n3"),
+        ("credentials", "credentials_refused", "journalctl"),
     ],
 )
-def test_the_advice_for_an_unreachable_node_follows_the_cause_that_any_side_knows(
-    cause: str, section: str, command: str
+def test_the_advice_for_a_silent_node_follows_the_failure_that_any_side_knows(
+    failure: str, kind: str, command: str
 ) -> None:
-    members = membership_of(n3="unreachable")
+    # The words of the cause must not matter.
+    known = ConnectionStatus(failure, "the TLS certificate of the token is stuck or paused")
+    members, other = members_of(n3="unreachable"), follower("n2", peers={"n1": WORKS, "n3": DOWN})
     for found in (
-        judged(report_of(LEADER, members), n3=cause),
-        judged(report_of(LEADER, members, links=[Link("n3", None, cause)])),
-        judged(
-            report_of(LEADER, members), report_of(follower("n3"), links=[Link("n1", None, cause)])
-        ),
+        judged(leader(members=members, peers={"n2": WORKS, "n3": DOWN}), other, n3=known),
+        judged(leader(members=members, peers={"n2": WORKS, "n3": known}), other, n3=DOWN),
     ):
-        (advice,) = found.advice
+        assert ("degraded", [(kind, "n3")]) == (found.health, kinds(found))
+        assert command in found.problems[0].command
 
-        assert ("degraded", section) == (found.health, advice.section)
-        assert command in advice.command
+
+def test_a_node_that_only_the_other_nodes_reach_is_neither_down_nor_a_spare_voter() -> None:
+    found = judged(leader(), follower("n2"), n3=DOWN)
+
+    assert [("not_reached_by_client", "n3")] == kinds(found)
+    assert found.membership is not None
+    assert 0 == found.membership.spare
 
 
 def test_a_wrong_certificate_is_a_problem_while_the_old_connections_still_work() -> None:
-    assert "healthy" == judged(report_of(), n3="connection refused").health
-    found = judged(report_of(), n3="the server's certificate is not valid")
+    found = judged(leader(), follower("n2"), n3=ConnectionStatus("tls", "it has expired"))
 
-    assert ("degraded", ["n3: new connections fail"]) == (found.health, found.problems)
-
-
-def test_a_full_disk_is_named_also_when_the_node_is_far_behind() -> None:
-    full = report_of(follower("n2", disk_problem="its disk is full"))
-    (advice,) = judged(report_of(LEADER, membership_of(n2="behind")), full).advice
-
-    assert ("n2: its disk is full", "df -h '/var/lib/my data'") == (advice.problem, advice.command)
-
-
-def test_a_failed_backup_and_an_ending_certificate_make_the_cluster_degraded() -> None:
-    failed = judged(report_of(backups=BackupFigures("/backups", None, "No space left")))
-    ending = judged(report_of(certificate_expiry_wall=time.time() + 3600))
-    lasting = judged(report_of(certificate_expiry_wall=time.time() + 30 * 86400))
-
-    assert ["degraded", "degraded", "healthy"] == [e.health for e in (failed, ending, lasting)]
-    assert "No space left" == failed.advice[0].cause
+    assert ("degraded", [("tls_fails", "n3")]) == (found.health, kinds(found))
 
 
 @pytest.mark.parametrize(
-    ("halted", "snapshot_problem", "advice"),
+    ("kind", "spare"), [(ProblemKind.CERTIFICATE_ENDING, 1), (ProblemKind.CERTIFICATE_ENDED, 0)]
+)
+def test_a_voter_whose_certificate_has_ended_is_no_spare(kind: ProblemKind, spare: int) -> None:
+    problem = kind.of("n2", day="2030-01-01", name="n2", address="[::1]:7400")
+    found = judged(leader(), follower("n2", problems=(problem,)), follower("n3"))
+
+    assert found.membership is not None
+    assert ("degraded", spare) == (found.health, found.membership.spare)
+    assert "liferaft certs renew n2 --host ::1" == found.problems[0].command
+
+
+def test_nodes_without_a_cluster_are_told_of_the_restore_and_of_no_other_host() -> None:
+    empty = follower("n1", cluster_id="", leader=None, members=(), voters=(), peers={})
+    [problem] = judged(empty, n3=DOWN).problems
+
+    assert "not_founded" == problem.kind
+    assert "restore a backup" in problem.action
+
+
+@pytest.mark.parametrize(
+    ("halted", "cannot_store", "advice"),
     [
-        ("n2", "", "restart the next node that runs the old code"),
-        ("n2 n3", "", "keep n1 running until the others have copied its state"),
-        ("n2 n3", "it cannot store a snapshot", "do not restart n1"),
-        ("n1 n2 n3", "", "advice: follow the advice in the log of n1, n2, n3"),
+        ("n2", False, "restart the next node that runs the old code"),
+        ("n2 n3", False, "keep n1 running until the others have copied its state"),
+        ("n2 n3", True, "do not restart n1"),
+        ("n1 n2 n3", True, "do not restart n1"),
+        ("n1 n2 n3", False, "advice: follow the advice in the log of n2"),
     ],
 )
 def test_the_text_never_advises_to_restart_the_last_node_with_the_state(
-    halted: str, snapshot_problem: str, advice: str
+    halted: str, cannot_store: bool, advice: str
 ) -> None:
-    states: dict[str, MemberState] = dict.fromkeys(halted.split(), "stopped applying")
-    members = membership_of(**states)
-    leader = report_of(replace(LEADER, snapshot_problem=snapshot_problem), members)
+    problems = {
+        name: (ProblemKind.STOPPED_APPLYING.of(name, reason="other code"),) * (name in halted)
+        for name in NODES
+    }
+    problems["n1"] += (ProblemKind.SNAPSHOT_FAILED.of("n1", reason="a cycle"),) * cannot_store
+    followers = (follower(name, problems=problems[name], applied_index=4) for name in NODES[1:])
 
-    assert advice in describe(judged(leader, report_of(follower("n2")), report_of(follower("n3"))))
-    assert "advice" not in describe(judged(report_of()))
+    assert advice in describe(judged(leader(problems=problems["n1"]), *followers))
 
 
 def test_each_advice_and_each_alert_names_a_section_of_the_guide() -> None:
     titles = re.findall(r"^## (.*)", PAGES["docs/guides/troubleshooting.md"], re.MULTILINE)
-    source = (ROOT / health.__file__).read_text()
     alerts = (ROOT / "deploy/monitoring/alerts.yml").read_text()
-    named = re.findall(r'"((?:a|no|the)-[a-z-]+)"', source) + re.findall(r"\.md#([a-z-]+)", alerts)
+    named = [each.value.section for each in ProblemKind] + re.findall(r"\.md#([a-z-]+)", alerts)
 
     assert {title.lower().replace(" ", "-") for title in titles} == set(named)
+
+
+def test_the_reference_lists_each_kind_of_problem_and_of_event() -> None:
+    problems, events = PAGES["docs/reference/status.md"].split("## Problems")[1].split("## Events")
+    for text, kind in ((problems, ProblemKind), (events, EventKind)):
+        cells = " ".join(re.findall(r"^\| (.*?) \|", text, re.MULTILINE))
+
+        assert {each.name.lower() for each in kind} == set(re.findall(r"`(\w+)`", cells))

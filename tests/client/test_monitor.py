@@ -3,18 +3,18 @@
 import pytest
 
 from liferaft import AsyncMonitor
-from liferaft.cluster.status.report import NodeReport
-from tests.client.reports import follower, report_of
+from liferaft.cluster.status.report import NodeStatus
+from tests.client.reports import follower
 
 
 async def test_a_leader_of_another_cluster_at_the_address_of_a_member_is_ignored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    foreign = follower("n3", cluster="other", role="leader", current_term=99)
-    own = [follower("n1", cluster="own", role="leader"), follower("n2", cluster="own")]
-    reports = {f"{each.node_id}:7400": report_of(each) for each in (*own, foreign)}
+    foreign = follower("n3", cluster_id="other", role="leader", current_term=99)
+    own = [follower("n1", cluster_id="own", role="leader"), follower("n2", cluster_id="own")]
+    reports = {f"{each.node_id}:7400": each for each in (*own, foreign)}
 
-    async def ask(_: AsyncMonitor, address: str, seconds: float) -> NodeReport:
+    async def ask(_: AsyncMonitor, address: str, seconds: float) -> NodeStatus:
         return reports[address]
 
     monkeypatch.setattr(AsyncMonitor, "_ask", ask)
@@ -23,4 +23,4 @@ async def test_a_leader_of_another_cluster_at_the_address_of_a_member_is_ignored
             found = await monitor.status()
 
             assert ("n1", "n1:7400") == (found.leader, monitor.leader_address)
-            assert {"n3": "another node answers at n3:7400"} == found.unreachable
+            assert "another node answers at n3:7400" == found.unreachable["n3"].cause

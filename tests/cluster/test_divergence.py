@@ -34,7 +34,7 @@ from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import Settings
 from liferaft.storage.disk import SystemDisk
 from liferaft.testing.simulated import SimulatedCluster
-from tests.cluster.upgrades.test_edited_nodes import cluster_status
+from tests.client.reports import cluster_status
 from tests.replicated.schedules.harness import machine_of, until
 from tests.stubs import stub_of
 
@@ -117,8 +117,8 @@ def test_a_follower_that_differs_copies_the_state_and_the_status_names_the_attri
     assert [7, 7, 7] == firsts(cluster)
     status = cluster_status(cluster)
     assert "degraded" == status.health
-    assert "differ in Register.numbers (n1 and n2 against n3)" in status.problems[0]
-    assert "among the entries " in status.problems[0]
+    assert "differ in Register.numbers (n1 and n2 against n3)" in status.problems[0].text
+    assert "among the entries " in status.problems[0].text
 
 
 def test_the_status_is_healthy_again_after_some_time(
@@ -183,7 +183,7 @@ def test_a_node_that_differs_answers_no_read_and_stores_nothing_even_after_a_res
                 cluster.run(node().driver.take_snapshot())
             cluster.run(cluster.restart("n3"))
             wait_halted(cluster, "n3")
-        assert "Register.numbers" in node().status().problem
+        assert "Register.numbers" in node().status().problems[0].text
         assert 7 == cluster.run(stub_of(cluster, Register, reads="follower", nodes=["n3"]).first())
         cluster.kill("n2")
         cluster.run(stub_of(cluster, Register).add(1))  # n3 still stores entries and votes.

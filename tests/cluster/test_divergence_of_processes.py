@@ -28,5 +28,5 @@ async def test_processes_that_all_differ_keep_the_state_that_the_client_saw(tmp_
         assert "".join(seen) == "".join(
             msgspec.msgpack.decode(await admins[0].state("Careless"))["_words"]
         )
-        assert any("Careless._words" in each.difference for each in await cluster.statuses())
+        assert any("Careless._words" in str(each.problems) for each in await cluster.statuses())
         assert all(map(cluster.is_running, cluster.nodes))

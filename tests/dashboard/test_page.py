@@ -54,7 +54,7 @@ def test_the_page_follows_the_loss_of_the_leader_and_of_the_majority(
         check_view(page)
 
         cluster.kill(next(node for node in NODES if node != leader))
-        expect(health).to_contain_text("1 of 3 nodes answers, no majority")
+        expect(health).to_contain_text("voters that answer: 1 of 3")
         check_view(page, in_all_forms=True)
 
         page.get_by_role("button", name=re.compile("started at")).last.click()

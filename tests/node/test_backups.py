@@ -12,10 +12,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import liferaft
 from liferaft.cli import main
+from liferaft.cluster.status.tolerance import judge_members
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.metrics import exposition
 from liferaft.recipes.todo import TodoList
-from tests.client.reports import report_of
+from tests.client.reports import leader
 from tests.docs.pages import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -55,7 +56,7 @@ def test_a_node_keeps_its_newest_backups_and_reports_a_failure_until_it_ends(
 
         assert wait_until(block)
         assert wait_until(
-            lambda: "backup has failed" in "".join(liferaft.status(node.address).problems)
+            lambda: "backup has failed" in str(liferaft.status(node.address).problems)
         )
         assert 2 == len(own())
         (directory / f".{prefix}new").rmdir()
@@ -96,7 +97,7 @@ def test_a_cluster_that_is_founded_again_keeps_the_backups_of_the_lost_one(tmp_p
 
 def test_a_restart_writes_no_backup_before_the_next_one_is_due(tmp_path: Path) -> None:
     def newest(node: liferaft.Node) -> float | None:
-        backups = liferaft.status(node.address).figures["n1"].backups
+        backups = liferaft.status(node.address).nodes["n1"].backups
         return None if backups is None else backups.newest_wall
 
     for _ in range(2):
@@ -143,7 +144,8 @@ async def exported_time(directory: Path, *, is_initial: bool) -> float | None:
     backups = Backups(node, "n1", BackupPolicy(str(directory), 3600, 1))
 
     def samples() -> dict[str, float]:
-        text = exposition(report_of(backups=backups.figures())).decode()
+        status = backups.complete(leader())
+        text = exposition(status, judge_members(status, {})).decode()
         families = text_string_to_metric_families(text)
         return {each.name: each.value for family in families for each in family.samples}
 

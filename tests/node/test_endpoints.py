@@ -9,16 +9,16 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
+from liferaft.cluster.status.recorder import Recorder
 from liferaft.errors import AddressError
 from liferaft.node.endpoints import CONNECTIONS_MAX, Endpoints
-from liferaft.node.recorder import Recorder
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import get
 
 
 @pytest.fixture
 def recorder() -> Recorder:
-    recorder = Recorder("n1")
+    recorder = Recorder()
     recorder.ticked_at = time.monotonic() + 3600  # The speed of the machine must not matter.
     return recorder
 

@@ -12,11 +12,12 @@ from urllib.parse import quote
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from liferaft.cluster.status.tolerance import judge_members
 from liferaft.node.metrics import exposition
 from liferaft.recipes import Store
 from liferaft.testing.processes import free_addresses
 from tests.cli.provisioned import NODES, Provisioned, get
-from tests.client.reports import report_of
+from tests.client.reports import leader
 from tests.docs.pages import ROOT, wait_until
 from tests.docs.test_reference import names
 from tests.running import running
@@ -27,7 +28,9 @@ needs_prometheus = pytest.mark.skipif(not shutil.which("promtool"), reason="apt 
 
 
 def test_the_reference_has_every_metric_and_the_shipped_files_use_no_other() -> None:
-    families = text_string_to_metric_families(exposition(report_of()).decode())
+    families = text_string_to_metric_families(
+        exposition(leader(), judge_members(leader(), {})).decode()
+    )
     real = {each.name + "_total" * (each.type == "counter") for each in families}
     shipped = (FILES / "alerts.yml").read_text() + (FILES / "grafana.json").read_text()
     used = {name.removesuffix("_bucket") for name in re.findall(r"liferaft_\w+", shipped)}

@@ -22,7 +22,7 @@ from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, SnapshotSource
 from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.revocation import CheckedNetwork, Revocations
 from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
-from liferaft.cluster.status.report import NODE_OBJECT, STATUS_OBJECT, StatusSource
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.raft.types import Configuration
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.transport.address import parse_address
@@ -37,7 +37,6 @@ OBJECTS: dict[str, Any] = {
     "Todo": Todo,
     "Todo@stale": Todo,
     NODE_OBJECT: NodeAdmin,
-    STATUS_OBJECT: StatusSource,
     PEER_OBJECT: RaftPeer,
     IDENTITY_OBJECT: IdentitySource,
     SNAPSHOT_OBJECT: SnapshotSource,

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import liferaft
-from liferaft.cluster.node_connection import probe
+from liferaft.client.node_connection import probe
 from liferaft.testing.processes import LocalCluster
 from tests.cli.harness import run
 
@@ -59,7 +59,7 @@ async def test_an_endless_command_is_named_and_can_be_skipped(tmp_path: Path) ->
         async with cluster_of(tmp_path, 1) as cluster:
             plan = await liferaft.aconnect(Plan, cluster.address, timeout=30.0)
             assert 30 == await liferaft.acall(plan.advance, 10, 25)
-            await probe(cluster.address)
+            assert await probe(cluster.address)
             with pytest.raises(liferaft.LiferaftError), liferaft.deadline(2.0):
                 await liferaft.acall(plan.advance, 0, 40)
             await liferaft.aclose(plan)

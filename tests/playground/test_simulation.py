@@ -1,5 +1,6 @@
 """The actions of the playground, and what the picture then shows."""
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -43,7 +44,7 @@ def call(playground: Playground) -> MessagePicture:
 def test_each_safety_property_on_the_page_has_a_check_that_reports_its_name(name: str) -> None:
     sources = [file.read_text() for file in Path(liferaft.__file__).parent.rglob("*.py")]
 
-    assert any(f'"{name}: ' in source for source in sources)
+    assert any(re.search(rf'PropertyViolated\(\s*"{name}",', source) for source in sources)
 
 
 def test_a_message_shows_its_fields(playground: Playground) -> None:

@@ -38,7 +38,7 @@ from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, SnapshotSource
 from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
-from liferaft.cluster.status.report import NODE_OBJECT, STATUS_OBJECT, StatusSource
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.replicated.state_tree import STATE_OBJECT, StateSource
 from liferaft.replicated.versions.fingerprint import class_fingerprint
 from liferaft.rpc.schema.compatibility import encoded_description
@@ -58,7 +58,6 @@ NODE_INTERFACES: Final[dict[str, type]] = {
     SHUTDOWN_OBJECT: ShutdownPeer,
     SNAPSHOT_OBJECT: SnapshotSource,
     STATE_OBJECT: StateSource,
-    STATUS_OBJECT: StatusSource,
 }
 """The built-in objects of a node, by their names."""
 

@@ -170,7 +170,7 @@ async def _serve(name: str) -> AsyncIterator[tuple[int, Target, str]]:
             status = await cluster.wait_leader()
             leader = status.node_id
             others = tuple(node for node in cluster.nodes if node != leader)
-            target = _target(cluster.addresses[leader], status.cluster, (leader, *others))
+            target = _target(cluster.addresses[leader], status.cluster_id, (leader, *others))
             yield cluster.pid(leader), target, cluster.address
         return
     child = await _start("host")

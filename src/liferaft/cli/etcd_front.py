@@ -49,6 +49,7 @@ async def _run(settings: FrontSettings, lines: Iterable[bytes]) -> None:
         node=settings.node,
         tls=None if credentials is None else lambda: credentials.context,
         refusals=refusals,
+        on_serving=lambda: print("serving", flush=True),  # The node waits for a line.
     )
 
 

@@ -9,8 +9,9 @@ from cyclopts import App
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, report, table
+from liferaft.cli.output import Json, printable, report, table
 from liferaft.client.admin import Admin
+from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Member, Membership
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
@@ -168,7 +169,7 @@ def member_table(membership: Membership) -> str:
 
 
 def _state_text(member: Member, commit_index: int) -> str:
-    if member.state == "unreachable" and member.problem:
+    if ProblemKind.PAUSED.among(filter(None, [member.problem])):
         return "connects but does not answer"
     if member.state == "unreachable" and member.silence is not None:
         last = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time() - member.silence))
@@ -176,9 +177,12 @@ def _state_text(member: Member, commit_index: int) -> str:
             return f"unreachable for {member.silence:.0f} s, last reached {last}"
         # A leader knows nothing about the time before its election.
         return f"unreachable for at least {member.silence:.0f} s, last reached before {last}"
-    if member.state == "behind" and not member.problem:
+    # The state alone already says what a problem `BEHIND` says.
+    if member.problem is not None and not ProblemKind.BEHIND.among([member.problem]):
+        return f"{member.state}: {printable(member.problem.text)}"
+    if member.state == "behind":
         return f"behind by {commit_index - member.match_index} entries"
-    return f"{member.state}: {member.problem}" if member.problem else member.state
+    return member.state
 
 
 def _spare_text(spare: int | None) -> str:

@@ -33,24 +33,24 @@ def status(*, connection: ConnectionOptions = UNSET, json: Json = False) -> int:
 def describe(found: ClusterStatus) -> str:
     """Return the status as text."""
     lines = [f"health: {found.health}"]
-    for advice in found.advice:
-        parts = {"cause": advice.cause, "advice": advice.action, "command": advice.command}
-        parts["guide"] = f"docs/guides/troubleshooting.md#{advice.section}"
-        lines += [f"problem: {printable(advice.problem)}"]
+    for problem in found.problems:
+        parts = {"cause": problem.cause, "advice": problem.action, "command": problem.command}
+        parts["guide"] = f"docs/guides/troubleshooting.md#{problem.section}"
+        lines += [f"problem: {printable(str(problem))}"]
         lines += [f"  {name}: {printable(text)}" for name, text in parts.items() if text]
     if found.membership is None or found.versions is None:
         return "\n".join(lines)
     silent = [each.node_id for each in found.membership.members if each.node_id not in found.nodes]
     uncounted = f" (no answer from {', '.join(silent)})" if silent else ""
     lines += [
-        f"cluster: {found.cluster}",
+        f"cluster: {found.cluster_name}",
         f"leader: {found.leader} in term {found.term}",
         f"log time: {found.log_time:.1f} s",
         f"pending timers: {found.pending_timers}",
         f"waiting queries: {found.waiting_queries}{uncounted}",
         *_version_lines(found.versions),
     ]
-    if urls := [each.etcd_url for each in found.figures.values() if each.etcd_url]:
+    if urls := [each.etcd_url for each in found.nodes.values() if each.etcd_url]:
         lines.append(f"etcd API: {printable(','.join(urls))}")
     if found.versions.is_environment_mixed:
         for node, each in sorted(found.nodes.items()):

@@ -1,9 +1,10 @@
 """What a program needs to use, observe and change a cluster.
 
-    client   `Client`: the address and the credentials, from the configuration
-    monitor  `status` and `AsyncMonitor` ask all nodes for their status
-    health   judges these answers: the health, the problems, and what to do
-    admin    `Admin` and `AsyncAdmin` change the members, and save backups
+- `client`: `Client`: the address and the credentials, from the configuration
+- `monitor`: `status` and `AsyncMonitor` ask all nodes for their status
+- `health`: judges these answers: the health, the problems, and what to do
+- `admin`: `Admin` and `AsyncAdmin` change the members, and save backups
+- `node_connection`: a connection to one node that says at once why it fails
 
 Every application imports `client`, so that module imports nothing that only a node needs.
 """

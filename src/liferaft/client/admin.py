@@ -143,7 +143,7 @@ class AsyncAdmin:
         async with AsyncMonitor(self._client) as monitor:
             found = await monitor.wait_leader()
         if found.leader is None:
-            reasons = (": ".join(filter(None, (each.problem, each.cause))) for each in found.advice)
+            reasons = (": ".join(filter(None, (str(each), each.cause))) for each in found.problems)
             raise NoLeader(". ".join(reasons))
         stub = await self._client.stub_creator(interface, name).aconnect(monitor.leader_address)
         try:

@@ -1,69 +1,52 @@
-"""Judges a cluster from the reports of its nodes: its health, its problems, and what to do.
+"""Judges a cluster from the statuses of its nodes: its health, its problems, and what to do.
 
-This module does no I/O. `status.AsyncMonitor` collects the reports.
+Each node's own report comes first. Then come the members that do not answer, and the connections
+that fail. The leader's view explains only what remains, because to the leader a dead node, a full
+disk and a cut connection look the same. This module does no I/O; `monitor` collects the statuses.
 """
 
-import shlex
-import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, Literal
+from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from liferaft.cluster.members.founding import configured_name
-from liferaft.cluster.node_connection import SILENT
+from liferaft.cluster.status.problems import ProblemKind, with_remedy
 from liferaft.cluster.status.report import (
-    Event,
-    Member,
+    ConnectionStatus,
     Membership,
-    NodeFigures,
-    NodeReport,
+    NodeEvent,
     NodeStatus,
+    Problem,
     VersionStatus,
 )
+from liferaft.cluster.status.tolerance import judge_members
 
 Health = Literal["healthy", "degraded", "unavailable"]
-
-CERTIFICATE_WARNING: Final = 14 * 24 * 3600.0
-"""Seconds before the end of a node's certificate from which the cluster counts as degraded."""
-
-_LOGS: Final = "journalctl -u liferaft -n 50"
-
-
-class Advice(msgspec.Struct, frozen=True):
-    """One problem, its cause if that is known, and what to do about it.
-
-    `command` is the next command to run, and `section` the anchor of the matching section in
-    docs/guides/troubleshooting.md.
-    """
-
-    problem: str
-    cause: str
-    action: str
-    command: str
-    section: str
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
     """A cluster as its nodes report it. `liferaft status --json` prints these fields.
 
-    - `health`: "healthy" if all members are up to date; "degraded" if the cluster works but has a
-      problem; "unavailable" if it cannot execute commands or cannot be reached.
-    - `problems`: one sentence for each problem. `advice` has the same problems with their remedies.
-    - `leader`, `term`, `log_time`, `pending_timers`, `versions`, `membership`: as the leader
-      reports them; None without a leader.
+    - `health`: "healthy" if there is no problem; "degraded" if the cluster works but has one;
+      "unavailable" if it cannot execute commands or cannot be reached.
+    - `problems`: each problem with its kind, its facts and its remedy.
+    - `cluster_name`, `cluster_id`: as in `NodeStatus`; None if no node answers.
+    - `leader`, `term`, `log_time`, `pending_timers`, `versions`: as the leader reports them; None
+      without a leader. So is `membership`, which says how many voters may fail.
     - `waiting_queries`: the sum over the nodes that answered.
     - `addresses`: the address of each known member, also without a leader.
-    - `nodes`, `figures`: the status and the measurements of each node that answered, by name.
+    - `nodes`: the status of each node that answered, by name.
     - `unreachable`: why this client got no answer, by the member's name or else by its address.
     - `events`: the recent elections and other events of the nodes, the oldest first.
     """
 
     health: Health
-    problems: list[str]
-    advice: list[Advice] = []
-    cluster: str | None = None
+    problems: list[Problem]
+    cluster_name: str | None = None
+    cluster_id: str | None = None
     leader: str | None = None
     term: int | None = None
     log_time: float | None = None
@@ -73,221 +56,175 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     membership: Membership | None = None
     addresses: dict[str, str] = {}
     nodes: dict[str, NodeStatus] = {}
-    figures: dict[str, NodeFigures] = {}
-    unreachable: dict[str, str] = {}
-    events: list[Event] = []
+    unreachable: dict[str, ConnectionStatus] = {}
+    events: list[NodeEvent] = []
 
 
-def most_current(reports: Sequence[NodeReport]) -> NodeReport | None:
-    """Return the report of the leader, or else that of the node with the newest log."""
+def most_current(statuses: Sequence[NodeStatus]) -> NodeStatus | None:
+    """Return the status of the leader, or else that of the node with the newest log."""
 
-    def rank(report: NodeReport) -> tuple[int, bool, int]:
+    def rank(status: NodeStatus) -> tuple[int, bool, int]:
         # A leader that was cut off still claims its old term for a moment.
-        status = report.status
         return status.current_term, status.role == "leader", status.last_index
 
-    return max(reports, key=rank, default=None)
+    return max(statuses, key=rank, default=None)
 
 
 def summarize(
-    reports: Sequence[NodeReport], addresses: Mapping[str, str], unreachable: Mapping[str, str]
+    statuses: Sequence[NodeStatus],
+    addresses: Mapping[str, str],
+    unreachable: Mapping[str, ConnectionStatus],
 ) -> ClusterStatus:
-    """Combine the reports of one cluster's nodes. The leader's view decides the health."""
-    main = most_current(reports)
-    by_name = {each.status.node_id: each for each in reports}
+    """Combine the statuses of one cluster's nodes."""
+    by_name = sorted(statuses, key=lambda each: each.node_id)
     found = ClusterStatus(
         "unavailable",
         [],
-        cluster=None if main is None else main.status.cluster_name,
         addresses=dict(addresses),
-        nodes={name: each.status for name, each in sorted(by_name.items())},
-        figures={name: each.figures for name, each in sorted(by_name.items())},
+        nodes={each.node_id: replace(each, events=()) for each in by_name},
         unreachable=dict(unreachable),
-        events=sorted((e for each in reports for e in each.events), key=lambda e: e.time_wall),
+        events=sorted((e for each in statuses for e in each.events), key=lambda e: e.time_wall),
     )
-    if main is None or main.status.role != "leader":
-        advice = list(_without_leader(found, main))
-        return replace(found, problems=[each.problem for each in advice], advice=advice)
-    leader = main.status
-    members = tuple(_completed(each, found, leader.node_id) for each in main.membership.members)
-    found = replace(
-        found,
-        leader=leader.node_id,
-        term=leader.current_term,
-        log_time=leader.log_time,
-        pending_timers=leader.pending_timers,
-        waiting_queries=sum(each.waiting_queries for each in found.nodes.values()),
-        versions=leader.versions,
-        membership=replace(main.membership, members=members),
+    if (main := most_current(statuses)) is None:
+        cause = "; ".join(each.cause for each in unreachable.values())
+        return replace(found, problems=[ProblemKind.NO_NODE_ANSWERS.of(cause=cause)])
+    found = replace(found, cluster_name=main.cluster_name, cluster_id=main.cluster_id)
+    if not main.cluster_id:
+        # The other addresses come from a configuration file, and may be those of removed hosts.
+        waiting = ProblemKind.NOT_FOUNDED.of(nodes=list(found.nodes))
+        return replace(found, problems=[waiting, *_own_problems(found)])
+    problems = [*_own_problems(found), *_silent_members(found, main), *_failed_connections(found)]
+    if main.role != "leader":
+        return replace(found, problems=[_missing_leader(found, main), *problems])
+
+    membership = judge_members(main, found.nodes)
+    problems += _lagging_members(membership, problems)
+    # A member that does not answer cannot name its problem itself.
+    members = tuple(
+        replace(each, problem=each.problem or _first_about(each.node_id, problems))
+        for each in membership.members
     )
-    advice = [
-        _member_advice(each, members, found)
-        for each in members
-        if each.state != "up to date" or each.problem
-    ]
-    advice += _other_problems(found)
-    health: Health = "degraded" if advice else "healthy"
-    if leader.problem or main.membership.spare is None or main.membership.spare < 0:
+    health: Health = "degraded" if problems else "healthy"
+    assert membership.spare is not None
+    if membership.spare < 0 or ProblemKind.STOPPED_APPLYING.among(main.problems):
         health = "unavailable"
-    return replace(found, health=health, problems=[each.problem for each in advice], advice=advice)
-
-
-def _completed(member: Member, found: ClusterStatus, leader: str) -> Member:
-    """Add the problem that the leader cannot know, or has not asked a lagging member for."""
-    if member.state == "unreachable" and SILENT in _cause(member.node_id, found, leader):
-        return replace(member, problem=f"it {SILENT}")
-    if member.state == "behind" and not member.problem and member.node_id in found.nodes:
-        return replace(member, problem=found.nodes[member.node_id].disk_problem)
-    return member
-
-
-def _cause(node: str, found: ClusterStatus, asker: str | None) -> str:
-    """Return why `asker` and the node do not reach each other, as far as that is known."""
-    if node in found.unreachable:
-        return found.unreachable[node]
-    for source, target in ((asker, node), (node, asker)):
-        figures = found.figures.get(source or "")
-        for link in figures.links if figures else ():
-            if link.node_id == target and link.problem:
-                return f"{source} cannot reach {target}: {link.problem}"
-    return ""
-
-
-def _without_leader(found: ClusterStatus, main: NodeReport | None) -> Iterator[Advice]:
-    if main is None:
-        yield Advice(
-            "no node answers",
-            "; ".join(found.unreachable.values()),
-            "start the nodes, or correct the address and the TLS settings of this client",
-            "liferaft node --config liferaft.toml",
-            "no-node-answers",
-        )
-        return
-    # The first sentence says how many nodes answer. The others get their own advice below.
-    summary, _, details = main.status.reach.partition(". ")
-    problem = f"the cluster has no leader: {summary}"
-    action = (
-        "commands fail until a majority of the voters run and reach each other. If their disks are"
-        " lost for good, recover the cluster from a remaining node"
+    return replace(
+        found,
+        health=health,
+        problems=problems,
+        leader=main.node_id,
+        term=main.current_term,
+        log_time=main.log_time,
+        pending_timers=main.pending_timers,
+        waiting_queries=sum(each.waiting_queries for each in statuses),
+        versions=main.versions,
+        membership=replace(membership, members=members),
     )
-    if not summary:
-        problem = f"no leader answers: the other nodes last followed {main.status.leader}"
-        action = "if it has failed, a majority elects another leader within seconds"
-    elif not main.status.cluster:
-        action = "start all first nodes. If they run, their logs say why they found no cluster"
-    yield Advice(problem, "" if found.unreachable else details, action, "", "no-leader")
-    for node, cause in found.unreachable.items():
-        yield _unreachable(node, f"{node}: unreachable", cause, found.addresses.get(node, node))
-    for node, status in found.nodes.items():
-        if status.disk_problem:
-            yield _disk_advice(node, status.disk_problem, found)
 
 
-def _member_advice(member: Member, members: Sequence[Member], found: ClusterStatus) -> Advice:
-    node = member.node_id
-    problem, cause = f"{node}: {member.problem or member.state}", _cause(node, found, found.leader)
-    match member.state:
-        case "unreachable":
-            return _unreachable(node, problem, cause, member.address)
-        case "never answered":
-            action = f"start {node}, or remove it from the cluster"
-            return Advice(
-                problem, cause, action, f"liferaft member remove {node}", "a-node-is-down"
-            )
-        case "stopped applying":
-            action = _halt_action(members, found.nodes)
-            return Advice(problem, "", action, _LOGS, "a-node-has-stopped-applying")
-        case "behind" | "up to date" if member.problem:
-            return _disk_advice(node, member.problem, found)
+def _first_about(node: str, problems: Sequence[Problem]) -> Problem | None:
+    return next((each for each in problems if each.node == node), None)
+
+
+def _own_problems(found: ClusterStatus) -> Iterator[Problem]:
+    """Yield the problems that the nodes report themselves."""
+    seen = set()
+    for status in found.nodes.values():
+        halt = ProblemKind.STOPPED_APPLYING.among(status.problems)
+        for problem in status.problems:
+            # All nodes report a problem of the whole cluster.
+            if (problem.kind, problem.node) not in seen:
+                seen.add((problem.kind, problem.node))
+                yield _with_safe_remedy(problem, found) if problem is halt else problem
+
+
+def _with_safe_remedy(halt: Problem, found: ClusterStatus) -> Problem:
+    """Make sure that the operator does not restart the only node with the newest state."""
+    nodes = list(found.nodes.values())
+    applying = [each for each in nodes if not ProblemKind.STOPPED_APPLYING.among(each.problems)]
+    newest = max(each.applied_index for each in nodes)
+    keepers = applying or [each for each in nodes if each.applied_index == newest]
+    unstored = ProblemKind.SNAPSHOT_FAILED.among(p for each in keepers for p in each.problems)
+    if not applying and unstored is None:
+        return halt  # No node can continue, so there is no state to wait for.
+    return with_remedy(halt, [each.node_id for each in keepers], unstored)
+
+
+def _silent_members(found: ClusterStatus, main: NodeStatus) -> Iterator[Problem]:
+    """Yield a problem for each member that does not answer this client."""
+    for member in main.members:
+        node, address = member.node_id, member.address
+        if node in found.nodes:
+            continue
+        own = found.unreachable.get(node, ConnectionStatus("network"))
+        views = {name: each.peers[node] for name, each in found.nodes.items() if node in each.peers}
+        # The other nodes may get further than this client, and so know a better reason.
+        specific = [each for each in (own, *views.values()) if each.failure not in ("", "network")]
+        if specific:
+            yield _connection_problem(node, address, specific[0].failure, specific[0].cause, [])
+        elif peers := [name for name, each in views.items() if not each.failure]:
+            kind = ProblemKind.NOT_REACHED_BY_CLIENT
+            yield kind.of(node, cause=own.cause, peers=peers, address=address)
+        elif member.state == "never answered":
+            yield ProblemKind.NEVER_ANSWERED.of(node, cause=own.cause, address=address)
+        else:
+            yield ProblemKind.UNREACHABLE.of(node, cause=own.cause)
+
+
+def _failed_connections(found: ClusterStatus) -> Iterator[Problem]:
+    """Yield the connections that fail between nodes that answer, grouped by the likely culprit."""
+    failed = {
+        (source, target): connection
+        for source, status in found.nodes.items()
+        for target, connection in status.peers.items()
+        if connection.failure and target in found.nodes
+    }
+    while failed:
+        # Among equals the target comes first: a wrong certificate or firewall is usually there.
+        [(node, _)] = Counter(each for pair in failed for each in reversed(pair)).most_common(1)
+        group = {pair: failed.pop(pair) for pair in list(failed) if node in pair}
+        peers = sorted({each for pair in group for each in pair} - {node})
+        causes = (f"{a} cannot reach {b}: {each.cause}" for (a, b), each in group.items())
+        kinds = (each.failure for each in group.values() if each.failure != "network")
+        address = found.nodes[node].address
+        yield _connection_problem(node, address, next(kinds, "network"), "; ".join(causes), peers)
+
+
+def _connection_problem(
+    node: str, address: str, failure: str, cause: str, peers: list[str]
+) -> Problem:
+    match failure:
+        case "paused":
+            return ProblemKind.PAUSED.of(node)
+        case "tls":
+            name = configured_name(node)
+            return ProblemKind.TLS_FAILS.of(node, cause=cause, name=name, address=address)
+        case "credentials":
+            return ProblemKind.CREDENTIALS_REFUSED.of(node, cause=cause)
         case _:
-            action = f"wait: {node} is catching up, or the leader was elected a moment ago"
-            return Advice(problem, cause, action, "liferaft status", "a-node-is-behind")
+            return ProblemKind.CONNECTIONS_FAIL.of(node, cause=cause, peers=peers)
 
 
-def _unreachable(node: str, problem: str, cause: str, address: str) -> Advice:
-    if SILENT in cause:
-        action = f"on the machine of {node}, read the log, and continue or restart the process"
-        cause = "" if SILENT in problem else cause
-        command = "ps -eo pid,stat,args | grep 'liferaft node'"
-        return Advice(problem, cause, action, command, "a-node-is-paused-or-stuck")
-    words = {word.strip(":;,.()") for word in cause.split()}  # not parts of a name or an address
-    if words & {"certificate", "TLS"}:
-        return _certificate_advice(node, problem, cause, address)
-    if words & {"token", "role"}:
-        action = "correct token_file or tokens in the configuration of the nodes"
-        return Advice(problem, cause, action, _LOGS, "a-token-is-wrong")
-    action = (
-        f"start {node} on its machine, or check the network. If the machine is lost, replace it"
-    )
-    return Advice(problem, cause, action, "liferaft node --config liferaft.toml", "a-node-is-down")
+def _lagging_members(membership: Membership, known: Sequence[Problem]) -> list[Problem]:
+    """Return a problem for each member that lags for a reason that is not `known`."""
+    explained = {each.node for each in known}
+    for each in known:
+        # A leader whose connections fail also explains the silence of their other ends.
+        if isinstance(peers := each.facts.get("peers"), list) and each.node == membership.leader:
+            explained.update(peers)
+    lagging = []
+    for member in membership.members:
+        if member.node_id in explained or member.state == "up to date":
+            continue
+        if member.state in ("behind", "unknown"):
+            lagging.append(ProblemKind.BEHIND.of(member.node_id, state=member.state))
+        else:
+            lagging.append(ProblemKind.NO_HEARTBEATS.of(member.node_id))
+    return lagging
 
 
-def _certificate_advice(node: str, problem: str, cause: str, address: str) -> Advice:
-    host = address.rpartition(":")[0].strip("[]")
-    command = f"liferaft certs renew {configured_name(node)} --host {host}"
-    action = "issue a certificate where you have run `liferaft init`, and copy it and"
-    action += f" its key to {node}"
-    return Advice(problem, cause, action, command, "a-certificate-is-wrong")
-
-
-def _disk_advice(node: str, problem: str, found: ClusterStatus) -> Advice:
-    if problem.startswith("its disk"):
-        data = shlex.quote(found.figures[node].data) if node in found.figures else ""
-        action = f"on the machine of {node}, free space or stop other users of the disk. Do not"
-        action += " delete files in the data directory"
-        return Advice(f"{node}: {problem}", "", action, f"df -h {data}", "a-disk-is-full-or-slow")
-    action = f"fix the cause; {node} tries again by itself, and its log grows meanwhile"
-    return Advice(f"{node}: {problem}", "", action, _LOGS, "a-snapshot-or-backup-fails")
-
-
-def _halt_action(members: Sequence[Member], nodes: Mapping[str, NodeStatus]) -> str:
-    """Return what to do about the members that have stopped applying."""
-    halted = [each.node_id for each in members if each.state == "stopped applying"]
-    applied = {node: each.applied_index for node, each in nodes.items()}
-    ahead = [node for node in applied if node not in halted] or [
-        node for node in applied if applied[node] == max(applied.values())
-    ]
-    logs = f"follow the advice in the log of {', '.join(halted)}"
-    if problem := next(filter(None, (nodes[node].snapshot_problem for node in ahead)), ""):
-        return (
-            f"do not restart {' or '.join(ahead)}: no other node has the state, and {problem}."
-            " Start the other nodes with the old code; see docs/guides/stuck.md"
-        )
-    if len(ahead) == 1:
-        return (
-            f"keep {ahead[0]} running until the others have copied its state, because no other node"
-            f" has it. If they do not, {logs}"
-        )
-    if ahead[0] not in halted:
-        return (
-            "during a rolling restart with changed code, restart the next node that runs the old"
-            f" code. Otherwise {logs}"
-        )
-    return logs
-
-
-def _other_problems(found: ClusterStatus) -> Iterator[Advice]:
-    if difference := next(filter(None, (each.difference for each in found.nodes.values())), ""):
-        action = "the nodes copy one state, but the class must be corrected"
-        action += " (docs/guides/replicated.md, Deterministic commands)"
-        yield Advice(difference, "", action, "liferaft sim module:Class", "the-replicas-differ")
-    for member in found.membership.members if found.membership else ():
-        # Raft's connections are older than a wrong certificate, and still work. New ones fail.
-        node, cause = member.node_id, _cause(member.node_id, found, found.leader)
-        advice = _unreachable(node, f"{node}: new connections fail", cause, member.address)
-        if member.state == "up to date" and advice.section == "a-certificate-is-wrong":
-            yield advice
-    for node, figures in found.figures.items():
-        if (backups := figures.backups) is not None and backups.problem:
-            yield Advice(
-                f"{node}: its last backup has failed",
-                backups.problem,
-                f"make the directory writable and free space; {node} tries again by itself",
-                f"df -h {shlex.quote(backups.directory)}",
-                "a-snapshot-or-backup-fails",
-            )
-        expiry = figures.certificate_expiry_wall
-        if expiry is not None and expiry < time.time() + CERTIFICATE_WARNING:
-            day = time.strftime("%Y-%m-%d", time.gmtime(expiry))
-            problem = f"{node}: its certificate or that of the authority ends on {day}"
-            yield _certificate_advice(node, problem, "", found.nodes[node].address)
+def _missing_leader(found: ClusterStatus, main: NodeStatus) -> Problem:
+    if main.leader is not None and main.leader not in found.nodes:
+        return ProblemKind.LEADER_SILENT.of(leader=main.leader)
+    answering = sum(each in found.nodes for each in main.voters)
+    return ProblemKind.NO_LEADER.of(answering=answering, voters=len(main.voters))

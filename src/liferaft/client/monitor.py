@@ -11,8 +11,9 @@ from typing import Final, Self
 from liferaft.api import BackgroundLoop
 from liferaft.client.client import Client
 from liferaft.client.health import ClusterStatus, most_current, summarize
-from liferaft.cluster.node_connection import NodeConnection
-from liferaft.cluster.status.report import STATUS_OBJECT, NodeReport, StatusSource
+from liferaft.client.node_connection import NodeConnection
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.report import NODE_OBJECT, ConnectionStatus, NodeStatus, StatusSource
 from liferaft.errors import (
     AddressError,
     ConfigurationError,
@@ -29,6 +30,10 @@ NODE_TIMEOUT: Final = 2.0
 POLL_INTERVAL: Final = 0.1
 """Seconds between two requests while the cluster has no leader."""
 
+RECONNECT_SECONDS: Final = 1.5
+"""A little more than the longest pause of a node between two attempts to connect."""
+
+_PASSING: Final = (ProblemKind.CONNECTIONS_FAIL, ProblemKind.NOT_REACHED_BY_CLIENT)
 _CLIENT_FAULTS: Final = (AddressError, ConfigurationError, NoSuchObject, Unauthenticated)
 
 
@@ -47,7 +52,16 @@ def status(cluster: str | Client = "") -> ClusterStatus:
 async def astatus(cluster: str | Client = "") -> ClusterStatus:
     """Return the status of a cluster from the running event loop; see `status`."""
     async with AsyncMonitor(cluster) as monitor:
-        return await monitor.wait_leader()
+        found = await monitor.wait_leader()
+        # A node that has just started or ended is not yet so for the other nodes. Report only a
+        # difference that outlasts their next attempt to connect.
+        until = asyncio.get_running_loop().time() + RECONNECT_SECONDS
+        while found.leader is not None and asyncio.get_running_loop().time() < until:
+            if not any(kind.among(found.problems) for kind in _PASSING):
+                break
+            await asyncio.sleep(POLL_INTERVAL)
+            found = await monitor.wait_leader()
+        return found
 
 
 class AsyncMonitor:
@@ -61,10 +75,10 @@ class AsyncMonitor:
         self.leader_address = ""
         """The address at which the leader answered the last request; empty without a leader."""
         self._client = Client(cluster) if isinstance(cluster, str) else cluster
-        self._creator = self._client.stub_creator(StatusSource, STATUS_OBJECT)
+        self._creator = self._client.stub_creator(StatusSource, NODE_OBJECT)
         self._given = [str(each) for each in parse_addresses(self._client.address)]
         self._cluster = ""
-        self._connections: dict[str, NodeConnection[StatusSource]] = {}
+        self._connections: dict[str, NodeConnection] = {}
         # The members by name: the address that the cluster knows, and the one that has answered.
         self._members: dict[str, str] = {}
         self._answered_at: dict[str, str] = {}
@@ -86,23 +100,24 @@ class AsyncMonitor:
 
         The result has only the events that no earlier result had. Raises as `liferaft.status` does.
         """
-        answers: dict[str, NodeReport | LiferaftError] = {}
-        reports: dict[str, NodeReport] = {}
+        answers: dict[str, NodeStatus | LiferaftError] = {}
+        reports: dict[str, NodeStatus] = {}
         # A second round asks the members that the first one has named.
         for _ in range(2):
             asked = [each for each in self._addresses() if each not in answers]
             results = await asyncio.gather(*(self._ask(each, timeout) for each in asked))
             answers |= dict(zip(asked, results, strict=True))
             reports = self._learn(answers)
-        for address in self._connections.keys() - set(self._addresses()):
-            await self._connections.pop(address).close()
         errors = {at: each for at, each in answers.items() if isinstance(each, LiferaftError)}
         for error in () if reports else errors.values():
             if isinstance(error, _CLIENT_FAULTS):
                 raise error
+        failures = {at: self._connections[at].status_after(each) for at, each in errors.items()}
+        for address in self._connections.keys() - set(self._addresses()):
+            await self._connections.pop(address).close()
         names = self._routes()
         unreachable = {
-            name: str(errors.get(at, f"another node answers at {at}"))
+            name: failures.get(at) or ConnectionStatus("network", f"another node answers at {at}")
             for name, at in (names or {at: at for at in errors}).items()
             if name not in reports and at in answers
         }
@@ -131,13 +146,13 @@ class AsyncMonitor:
     def _addresses(self) -> list[str]:
         return list(dict.fromkeys([*self._given, *filter(None, self._routes().values())]))
 
-    async def _ask(self, address: str, seconds: float) -> NodeReport | LiferaftError:
+    async def _ask(self, address: str, seconds: float) -> NodeStatus | LiferaftError:
         if address not in self._connections:
             self._connections[address] = NodeConnection(self._creator, address)
         try:
             with deadline(seconds):
                 source = await self._connections[address].stub()
-                report = await source.report(self._last_events.get(address, 0))
+                report = await source.status(self._last_events.get(address, 0))
         except NoSuchObject:
             return NoSuchObject(f"the server at {address} is not a node of a cluster")
         except LiferaftError as error:
@@ -146,27 +161,27 @@ class AsyncMonitor:
             self._last_events[address] = report.events[-1].number
         return report
 
-    def _learn(self, answers: dict[str, NodeReport | LiferaftError]) -> dict[str, NodeReport]:
+    def _learn(self, answers: dict[str, NodeStatus | LiferaftError]) -> dict[str, NodeStatus]:
         """Update the members, and return the reports of this cluster's nodes by name."""
-        answered = {at: each for at, each in answers.items() if isinstance(each, NodeReport)}
+        answered = {at: each for at, each in answers.items() if isinstance(each, NodeStatus)}
         # A node of another cluster may have got the address of a member. The given addresses decide
         # which cluster is meant.
-        given = (each.status.cluster for at, each in answered.items() if at in self._given)
+        given = (each.cluster_id for at, each in answered.items() if at in self._given)
         if clusters := Counter(filter(None, given)).most_common(1):
             self._cluster = clusters[0][0]
         answered = {
-            at: each for at, each in answered.items() if each.status.cluster in ("", self._cluster)
+            at: each for at, each in answered.items() if each.cluster_id in ("", self._cluster)
         }
         main = most_current(list(answered.values()))
         if main is None:
             return {}
-        if members := {each.node_id: each.address for each in main.membership.members}:
+        if members := {each.node_id: each.address for each in main.members}:
             if members != self._members:
                 self._answered_at.clear()  # A node may have moved.
             self._members = members
-        reports: dict[str, NodeReport] = {}
+        reports: dict[str, NodeStatus] = {}
         for address, report in answered.items():
-            name = report.status.node_id
+            name = report.node_id
             if name not in reports:
                 reports[name] = report
                 # A given address may work where the member's own does not, as through a tunnel.

@@ -27,8 +27,7 @@ Modules:
 
 - Start and stop: `config` (settings), `startup` (recovery from the disk), `shutdown` (orderly
   stop), `tasks` (cancelling background tasks).
-- Other nodes: `peers` (connections), `inbox` (checks of received messages), `node_connection`
-  (asks one node, and says why it cannot be reached).
+- Other nodes: `peers` (connections), `inbox` (checks of received messages).
 - Checks while the node runs: `disk_watch` (its files still exist), `divergence` (the replicas are
   equal).
 """

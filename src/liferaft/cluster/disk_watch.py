@@ -1,12 +1,11 @@
 """Stops a running node if its data directory or its log is deleted, replaced or moved away.
 
 Writes to a deleted file succeed. So without this check, the node would acknowledge entries that are
-lost at its next start.
+lost at its next start. The same check measures the free space, for the node's status.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 
 from liferaft.cluster.engine.driver import Driver
@@ -22,13 +21,20 @@ WATCH_INTERVAL: Final = 0.5
 
 
 async def watch_disk(
-    disk: Disk, node: RecoveredNode, driver: Driver, store_state: Callable[[], Awaitable[None]]
+    disk: Disk,
+    node: RecoveredNode,
+    driver: Driver,
+    store_state: Callable[[], Awaitable[None]],
+    note_free: Callable[[int], None],
 ) -> None:
-    """Check the node's files until the driver stops. `store_state` takes a last snapshot."""
+    """Check the node's files until the driver stops.
+
+    `store_state` takes a last snapshot. `note_free` gets the free bytes of the disk.
+    """
     while not driver.is_stopped:
         await asyncio.sleep(WATCH_INTERVAL)
         try:
-            await _check_files(disk, node, driver, store_state)
+            note_free(await _check_files(disk, node, driver, store_state))
         except DataDirectoryError as error:
             driver.fail(error)
         except OSError as error:
@@ -38,9 +44,13 @@ async def watch_disk(
 
 async def _check_files(
     disk: Disk, node: RecoveredNode, driver: Driver, store_state: Callable[[], Awaitable[None]]
-) -> None:
+) -> int:
+    """Return the free bytes of the disk; raises `DataDirectoryError` if files are missing."""
     own, path = node.member_table.node_id, node.directory.path
-    if not await disk.run_concurrently(partial(is_in_place, disk, node.directory)):
+    free_bytes = await disk.run_concurrently(
+        lambda: disk.free_bytes(path) if is_in_place(disk, node.directory) else None
+    )
+    if free_bytes is None:
         raise DataDirectoryError(
             f"{path} was deleted, replaced or moved away while node {own} was running, so nothing"
             " more can be stored in it. Put the directory back and start the node again, or"
@@ -58,3 +68,4 @@ async def _check_files(
     # A halted node must not take a replacement snapshot, because its state may be incomplete.
     if driver.halt is None:
         await node.store.replace_deleted()
+    return free_bytes

@@ -12,10 +12,12 @@ import asyncio
 import logging
 import random as random_module
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
-from functools import partial
-from typing import Protocol
+from pathlib import Path
+from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from liferaft.cluster.admin.interface import NodeAdmin, QueryCounts, StateDigest
 from liferaft.cluster.admin.service import AdminService
@@ -28,7 +30,7 @@ from liferaft.cluster.divergence import (
     ReplicaComparison,
 )
 from liferaft.cluster.engine.apply_queue import Halt
-from liferaft.cluster.engine.driver import Driver, Observer, StateMachine
+from liferaft.cluster.engine.driver import Driver, StateMachine
 from liferaft.cluster.engine.snapshots import (
     SNAPSHOT_OBJECT,
     Position,
@@ -58,8 +60,11 @@ from liferaft.cluster.members.stale_disk import ASK_TIMEOUTS, StaleDiskCheck
 from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.startup import recover_node
-from liferaft.cluster.status.events import EventLog
-from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus
+from liferaft.cluster.status.events import EventKind, EventLog
+from liferaft.cluster.status.observer import Observer
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus, Problem
+from liferaft.cluster.status.tolerance import listed_members
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.cluster.upgrades.coordinator import UpgradeCoordinator
 from liferaft.cluster.upgrades.state_transfer import OverridableMachine, StateTransfer
@@ -150,24 +155,25 @@ class ClusterNode:
         network: Network,
         disk: Disk,
         random: random_module.Random,
-        observer: Observer | None = None,
         work_clock: Callable[[], float] = time.perf_counter,
         level: int = LEVEL,
     ) -> None:
         self.config = checked(config)
         self._token_name = ""
-        self.on_role: Callable[[RoleChanged], None] | None = None
-        """Called when the node's role, its term or its leader has changed."""
+        self.observers: Final[list[Observer]] = []
+        """They see each turn, each change of the role and each event; see `status.observer`."""
+        self.status_parts: Final[list[Callable[[NodeStatus], NodeStatus]]] = []
+        """Each one adds its measurements and problems to the result of `status`."""
+        self._free_bytes: int | None = None
         self._level = level
         self.machine = machine
         self._dispatchers = dispatchers
         self._network = network
         self._disk = disk
         self._random = random
-        self._observer = observer
         self._work_clock = work_clock
         self._loop = asyncio.get_running_loop()
-        self.event_log = EventLog(config.node_id)
+        self.event_log = EventLog(config.node_id, self.observers)
         self._failure: asyncio.Future[LiferaftError] = self._loop.create_future()
         self.query_counts = QueryCounts()
         self._driver: Driver | None = None
@@ -232,6 +238,7 @@ class ClusterNode:
             tokens=tokens,
             redirect_reason=self._describe_reach,
             cluster=self._cluster,
+            on_refused=self.event_log.refused,
         )
         self._parts.push_async_callback(server.stop)
         server.revoke(self.revocations.names)
@@ -277,7 +284,7 @@ class ClusterNode:
             reach=peers.reach_identity,
         )
         work = [
-            watch_disk(self._disk, recovered, driver, self.prepare_stop),
+            watch_disk(self._disk, recovered, driver, self.prepare_stop, self._note_free),
             check.watch_addresses(),
             self._stale_disk.ask_members(),
         ]
@@ -300,7 +307,7 @@ class ClusterNode:
             replaces=config.replaces,
             is_joining=config.is_joining,
             reach=peers.reach_admin,
-            on_problem=partial(self.event_log.line, "join", logging.WARNING, "cannot join yet: %s"),
+            on_problem=lambda reason: self.event_log.note(EventKind.JOIN_DELAYED, reason=reason),
         )
 
     async def _ask_for_revocations(self, configuration: Configuration) -> None:
@@ -350,7 +357,7 @@ class ClusterNode:
             on_configuration=self._configuration_changed,
             on_halt=self._halted,
             on_role=self._role_changed,
-            observer=self._observer,
+            observers=self.observers,
             work_clock=self._work_clock,
         )
 
@@ -538,35 +545,75 @@ class ClusterNode:
 
     def status(self) -> NodeStatus:
         """Return the node's view of itself and of the cluster."""
-        driver = self.driver
-        core = driver.core
+        config, core = self.config, self.driver.core
         log_time, pending_timers = self.machine.time_status()
-        return NodeStatus(
-            node_id=self.config.node_id,
-            cluster_name=self.config.cluster_name,
+        statistics, snapshot = core.statistics(), self.store.newest
+        status = NodeStatus(
+            node_id=config.node_id,
+            cluster_name=config.cluster_name,
             role=core.role,
             current_term=core.current_term,
             leader=core.leader,
             commit_index=core.commit_index,
-            applied_index=driver.applied_index,
+            applied_index=self.driver.applied_index,
             last_index=core.last_index,
-            compared_index=self.comparison.compared_index,
-            address=self.config.peers[self.config.node_id],
+            cluster_id=self._cluster(),
+            address=config.peers[config.node_id],
             leader_address="" if core.leader is None else self.addresses.get(core.leader, ""),
-            members=members(core.configuration),
-            reach="" if core.leader else self._describe_reach(),
-            cluster=self._cluster(),
-            problem=self._upgrades.problem() if driver.halt is None else str(driver.halt.error),
-            log_time=log_time,
-            pending_timers=pending_timers,
-            waiting_queries=self.query_counts.waiting,
-            disk_problem=self.event_log.disk_problem,
-            snapshot_problem=self.event_log.snapshot_problem,
-            difference=self.comparison.recent_difference,
+            members=tuple(listed_members(core, self.addresses, self._loop.time())),
+            voters=core.configuration.voters,
+            voters_outgoing=core.configuration.voters_outgoing,
+            peers={each: self.peers.status_of(each) for each in self.other_members()},
             versions=self._upgrades.status(),
             revoked=self.revoked,
             token_name=self._token_name,
+            data=str(Path(config.data).absolute()),
+            log_time=log_time,
+            pending_timers=pending_timers,
+            compared_index=self.comparison.compared_index,
+            snapshot_index=0 if snapshot is None else snapshot.index,
+            snapshot_bytes=0 if snapshot is None else snapshot.size_bytes,
+            elections=statistics.elections_started,
+            invalid_messages=statistics.invalid_messages,
+            commands_failed=self.query_counts.refused_commands,
+            queries=dict(self.query_counts.answered),
+            waiting_queries=self.query_counts.waiting,
+            connections=self.server.connection_count,
+            refused_connections=self.event_log.refused_connections,
+            disk_free_bytes=self._free_bytes,
         )
+        status = replace(status, problems=tuple(self._problems(status)))
+        for complete in self.status_parts:
+            status = complete(status)
+        return status
+
+    def _problems(self, status: NodeStatus) -> Iterator[Problem]:
+        """Yield the problems of this node, the most serious first."""
+        own, halt, free_bytes = status.node_id, self.driver.halt, status.disk_free_bytes
+        if reason := self._upgrades.problem() if halt is None else str(halt.error):
+            yield ProblemKind.STOPPED_APPLYING.of(own, reason=reason)
+        # The node allocates a whole segment, and writes a snapshot beside the previous one. Twice
+        # that leaves the operator some time.
+        needed_bytes = 2 * (self.config.segment_bytes + status.snapshot_bytes)
+        if kind := self.event_log.disk_problem:
+            yield kind.of(own, data=status.data)
+        elif free_bytes is not None and free_bytes < needed_bytes:
+            yield ProblemKind.DISK_LOW.of(
+                own, data=status.data, free_bytes=free_bytes, needed_bytes=needed_bytes
+            )
+        if reason := self.event_log.snapshot_failure:
+            yield ProblemKind.SNAPSHOT_FAILED.of(own, reason=reason)
+        if difference := self.comparison.recent_difference:
+            yield ProblemKind.REPLICAS_DIFFER.of(difference=difference)
+
+    def note_status(self, other: NodeStatus) -> None:
+        """Learn the revoked names from a member: a node whose disk is full gets no entries."""
+        self.revocations.note_reported(other.cluster_id, other.revoked)
+
+    def other_members(self) -> dict[NodeId, str]:
+        """Return the address of each other member whose address is known."""
+        known = (each for each in members(self.configuration) if each in self.addresses)
+        return {each: self.addresses[each] for each in known if each != self.config.node_id}
 
     @property
     def has_credentials(self) -> bool:
@@ -611,12 +658,13 @@ class ClusterNode:
         self._shutdown.note_message(node_id, info.boot_id)
         self._note_fitness(node_id, is_fit=info.is_fit)
 
+    def _note_free(self, free_bytes: int) -> None:
+        self._free_bytes = free_bytes
+
     def _halted(self, _: Halt) -> None:
         self._state_transfer.begin()
 
-    def _role_changed(self, effect: RoleChanged) -> None:
-        if self.on_role is not None:
-            self.on_role(effect)
+    def _role_changed(self, _: RoleChanged) -> None:
         self._upgrades.role_changed()
         self._shutdown.role_changed()
 

@@ -40,7 +40,7 @@ from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.members.revocation import REMOVAL_OBJECT, RemovalSource
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
-from liferaft.cluster.status.report import NODE_OBJECT
+from liferaft.cluster.status.report import NODE_OBJECT, ConnectionStatus
 from liferaft.errors import AddressError, ProtocolError, Unauthenticated, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
@@ -136,6 +136,12 @@ class PeerConnections:
             for node_id, each in found
             if each.failure is not None
         ]
+
+    def status_of(self, node_id: NodeId) -> ConnectionStatus:
+        """Return whether the connection to a node works, or why it does not."""
+        if (connection := self._connections.get(node_id)) is None:
+            return ConnectionStatus("network", f"no address of node {node_id} is known")
+        return ConnectionStatus.after(connection.failure, is_tls_failure=connection.is_tls_failure)
 
     def refusing(self) -> list[str]:
         """Return the addresses of the nodes that refuse the credentials of this node."""
@@ -433,6 +439,7 @@ class Peers:
         self.reach_shutdown: Final = self._connections.reach_shutdown
         self.reach_admin: Final = self._connections.reach_admin
         self.reach_removal: Final = self._connections.reach_removal
+        self.status_of: Final = self._connections.status_of
         self.refusing: Final = self._connections.refusing
 
     @property

@@ -24,7 +24,7 @@ EVENTS_MAX: Final = 500
 class NodeView(msgspec.Struct, frozen=True):
     """One column of the table of nodes.
 
-    A node that does not answer keeps its last `status` and `figures`, which are from `seen_wall`;
+    A node that does not answer keeps its last `status`, which is from `seen_wall`;
     `problem` says why. `lag` is the number of committed entries that the node has not applied.
     `sync_p99` is from the last second in which the node synced its log.
     """
@@ -33,8 +33,7 @@ class NodeView(msgspec.Struct, frozen=True):
     address: str
     problem: str = ""
     seen_wall: float | None = None
-    status: Any = None
-    figures: liferaft.NodeFigures | None = None
+    status: liferaft.NodeStatus | None = None
     lag: int | None = None
     sync_p99: float | None = None
 
@@ -67,7 +66,7 @@ class History:
 
     def __init__(self) -> None:
         self.samples: Final[deque[Sample]] = deque(maxlen=SECONDS_KEPT)
-        self.events: Final[deque[Any]] = deque(maxlen=EVENTS_MAX)
+        self.events: Final[deque[liferaft.NodeEvent]] = deque(maxlen=EVENTS_MAX)
         self.nodes: dict[str, NodeView] = {}
         self.updated = asyncio.Event()
         """Is set and replaced after each new moment."""
@@ -83,7 +82,8 @@ class History:
                 try:
                     status = await monitor.status(NODE_TIMEOUT)
                 except liferaft.LiferaftError as error:
-                    status = liferaft.ClusterStatus("unavailable", [str(error)])
+                    problem = liferaft.Problem("client_refused", text=str(error))
+                    status = liferaft.ClusterStatus("unavailable", [problem])
                 self.add(status, time.time())
                 await asyncio.sleep(began + INTERVAL - loop.time())
 
@@ -97,11 +97,11 @@ class History:
     def add(self, status: liferaft.ClusterStatus, now: float) -> None:
         """Add the moment with this status."""
         # A restarted node has new counters, and one that was silent has none for this second.
+        earlier = {name: view.status for name, view in self.nodes.items() if not view.problem}
         pairs = {
-            name: (figures, view.figures)
-            for name, figures in status.figures.items()
-            if (view := self.nodes.get(name)) and view.figures and not view.problem
-            if view.figures.uptime < figures.uptime
+            name: (new, old)
+            for name, new in status.nodes.items()
+            if (old := earlier.get(name)) and old.uptime < new.uptime
         }
         syncs = {name: new.sync.quantile(0.99, old.sync) for name, (new, old) in pairs.items()}
         names = dict.fromkeys([*(status.addresses or self.nodes), *status.nodes])
@@ -131,13 +131,14 @@ class History:
         )
         moment = Moment(
             sample,
-            replace(status, nodes={}, figures={}, events=[]),
+            replace(status, nodes={}, events=[]),
             [_without_methods(each) for each in self.nodes.values()],
         )
         self.samples.append(sample)
         self._moments.append(zlib.compress(msgspec.json.encode(moment), 1))
-        known = set(self.events)  # A node that is reached at a new address repeats its events.
-        self.events.extend(each for each in status.events if each not in known)
+        # A node that is reached at a new address repeats its events.
+        known = {(each.node_id, each.number) for each in self.events}
+        self.events.extend(e for e in status.events if (e.node_id, e.number) not in known)
         updated, self.updated = self.updated, asyncio.Event()
         updated.set()
 
@@ -152,11 +153,11 @@ class History:
                 view.address or status.nodes[name].address,
                 seen_wall=now,
                 status=status.nodes[name],
-                figures=status.figures[name],
                 sync_p99=sync_p99 or view.sync_p99,
             )
         else:
-            view = replace(view, problem=status.unreachable.get(name, "no answer"))
+            failure = status.unreachable.get(name)
+            view = replace(view, problem="no answer" if failure is None else failure.cause)
         if status.leader is None or view.status is None:
             return replace(view, lag=None)
         lag = status.nodes[status.leader].commit_index - view.status.applied_index
@@ -164,9 +165,7 @@ class History:
 
 
 def _without_methods(view: NodeView) -> NodeView:
-    return (
-        view if view.figures is None else replace(view, figures=replace(view.figures, methods=[]))
-    )
+    return view if view.status is None else replace(view, status=replace(view.status, methods=()))
 
 
 def _greatest(values: Iterable[Any]) -> Any:

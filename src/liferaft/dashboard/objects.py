@@ -40,8 +40,8 @@ class Objects:
 
     async def methods(self, nodes: Collection[NodeView]) -> list[dict[str, Any]]:
         """Return each object with its version and methods, and their calls, errors and time."""
-        answering = [each for each in nodes if each.figures and not each.problem]
-        versions = answering[0].status.versions.active if answering else {}
+        answering = [each.status for each in nodes if each.status and not each.problem]
+        versions = answering[0].versions.active if answering else {}
         objects = []
         for name, version in sorted(versions.items()):
             if (name, version) not in self._descriptions:
@@ -155,11 +155,11 @@ class Objects:
         return text[:TEXT_CHARACTERS_MAX] + "…" * (len(text) > TEXT_CHARACTERS_MAX)
 
 
-def _method_row(name: str, method: Any, nodes: Collection[NodeView]) -> dict[str, Any]:
+def _method_row(name: str, method: Any, nodes: Collection[liferaft.NodeStatus]) -> dict[str, Any]:
     counts = [
         each
         for node in nodes
-        for each in (node.figures.methods if node.figures else ())
+        for each in node.methods
         if (each.object, each.method) == (name, method.name)
     ]
     if counts and not method.is_query:

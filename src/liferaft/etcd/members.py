@@ -84,7 +84,7 @@ class Members:
         found = await asyncio.shield(self._asking)
         if not found.addresses:
             raise EtcdError(*errors.NO_LEADER)
-        self._urls |= {name: each.etcd_url for name, each in found.figures.items()}
+        self._urls |= {name: each.etcd_url for name, each in found.nodes.items()}
         return found
 
 

@@ -65,6 +65,7 @@ async def aserve(
     tls: Callable[[], ssl.SSLContext] | None = None,
     quota_bytes: int = QUOTA_BYTES,
     refusals: Refusals | None = None,
+    on_serving: Callable[[], object] | None = None,
 ) -> None:
     """Serve etcd's API until this is cancelled. Each client of `listener` may use all keys.
 
@@ -77,6 +78,7 @@ async def aserve(
             so that it can load changed certificates.
         quota_bytes: puts are refused if the keys and values need more memory than this.
         refusals: locks out clients, for example by their certificates.
+        on_serving: called when the server accepts connections.
     """
     async with AsyncExitStack() as stack:
 
@@ -112,6 +114,8 @@ async def aserve(
         loop = asyncio.get_running_loop()
         server = await loop.create_server(connect, sock=listener, ssl=context, backlog=1024)
         try:
+            if on_serving is not None:
+                on_serving()
             await backend.run()
         finally:
             server.close()

@@ -7,10 +7,8 @@
     loader           imports the hosted classes
     runner           runs one node in this process, and handles signals
     embedded         `liferaft.Node`, with which an application starts its own node
-    service          adds the measurements of the process to the node's status
-    recorder         counts and times: commits, syncs, delays of the event loop
-    links            asks each other member once a second
-    logs             log lines about elections and refused connections
+    process_status   adds the measurements of the process to the node's status
+    tls_log          reports failed TLS handshakes
     endpoints        /livez, /readyz and /metrics, on threads of their own
     metrics          the status in the format of Prometheus
     log_format       log lines as text or JSON

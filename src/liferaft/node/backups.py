@@ -6,7 +6,6 @@ The time in the name of the newest file determines the next backup, so a restart
 
 import asyncio
 import datetime as dt
-import logging
 import math
 import re
 import time
@@ -15,9 +14,12 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from liferaft.cluster.node import ClusterNode
-from liferaft.cluster.status.report import BackupFigures
+from liferaft.cluster.status.events import EventKind
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.report import BackupFigures, NodeStatus
 from liferaft.errors import ChangeRefused, LiferaftError
 from liferaft.operating_system import create_private, sync_all
 from liferaft.storage.disk import SystemDisk
@@ -55,17 +57,16 @@ class Backups:
         self._problem = ""
         self._has_looked = False  # for the backups from before this start
 
-    def figures(self) -> BackupFigures:
-        """Return the time of the newest backup, and the last failure."""
+    def complete(self, status: NodeStatus) -> NodeStatus:
+        """Add the time of the newest backup, and the last failure, to the node's status."""
         is_known = self._has_looked or bool(self._problem)
         is_missing = is_known and self._newest_wall is None and not self._node.machine.is_initial
-        return BackupFigures(
-            str(self._directory),
-            self._newest_wall,
-            self._problem,
-            interval=self._policy.interval,
-            is_missing=is_missing,
-        )
+        directory, problems = str(self._directory), status.problems
+        figures = BackupFigures(directory, self._policy.interval, self._newest_wall, is_missing)
+        if self._problem:
+            failed = ProblemKind.BACKUP_FAILED
+            problems += (failed.of(status.node_id, cause=self._problem, directory=directory),)
+        return replace(status, backups=figures, problems=problems)
 
     @property
     def _prefix(self) -> str:
@@ -93,9 +94,7 @@ class Backups:
                     self._problem = str(error)
             except (LiferaftError, OSError) as error:
                 self._problem, pause = str(error), min(RETRY_AFTER, self._policy.interval)
-                self._node.event_log.line(
-                    "failed backup", logging.ERROR, "no backup could be written: %s", error
-                )
+                self._node.event_log.note(EventKind.BACKUP_FAILED, reason=self._problem)
             await asyncio.sleep(pause)
 
     def _is_due(self) -> bool:
@@ -128,9 +127,7 @@ class Backups:
         finally:
             await asyncio.to_thread(aside.unlink, missing_ok=True)
         self._newest_wall = now
-        self._node.event_log.line(
-            "backup", logging.INFO, "wrote the backup %s, up to entry %d", path, snapshot.index
-        )
+        self._node.event_log.note(EventKind.BACKUP_WRITTEN, path=str(path), index=snapshot.index)
 
     def _create(self, path: Path) -> BinaryIO:
         self._directory.mkdir(parents=True, exist_ok=True)

@@ -53,7 +53,7 @@ class ChildProcess:
         arguments: Sequence[str],
         *,
         log: Path | int | None = None,
-        env: Mapping[str, str] | None = None,
+        **options: Any,
     ) -> Self:
         """Start a process whose stdout this event loop reads.
 
@@ -62,7 +62,7 @@ class ChildProcess:
         """
         with contextlib.ExitStack() as stack:
             stderr = stack.enter_context(log.open("ab")) if isinstance(log, Path) else log
-            child = cls(arguments, stdout=PIPE, stderr=stderr, env=env)
+            child = cls(arguments, stdout=PIPE, stderr=stderr, **options)
         assert child._process.stdout is not None
         child._stdout = _reader_of(child._process.stdout)
         if child._process.stderr is not None:

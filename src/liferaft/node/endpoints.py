@@ -19,9 +19,9 @@ from typing import Any, Final, TypeVar
 
 from typing_extensions import override
 
+from liferaft.cluster.status.recorder import Recorder
 from liferaft.errors import ConfigurationError, StubClosed
-from liferaft.node.recorder import Recorder
-from liferaft.node.service import StatusService
+from liferaft.node.process_status import ProcessStatus
 from liferaft.node.watchdog import STUCK_AFTER
 from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import close_on_fork
@@ -63,7 +63,7 @@ class Endpoints(socketserver.ThreadingTCPServer):
         super().__init__(listening.getsockname(), _Handler, bind_and_activate=False)
         self.socket.close()
         self.socket = listening
-        self.service: StatusService | None = None
+        self.service: ProcessStatus | None = None
         """None until the node has read its data directory."""
         self._exposition = exposition
         self._recorder = recorder
@@ -94,15 +94,15 @@ class Endpoints(socketserver.ThreadingTCPServer):
         try:
             if path == "/metrics":
                 return 200, self._collect(service)
-            reason = self._on_loop(service.not_ready())
+            reason = self._on_loop(service.report())[0].not_ready
         except (TimeoutError, StubClosed, concurrent.futures.CancelledError):
             return 503, b"the node is busy or stopping\n"
         return 503 if reason else 200, f"{reason or 'ok'}\n".encode()
 
-    def _collect(self, service: StatusService) -> bytes:
+    def _collect(self, service: ProcessStatus) -> bytes:
         with self._collecting:
             if time.monotonic() >= self._metrics_until:
-                self._metrics = self._exposition(self._on_loop(service.report()))
+                self._metrics = self._exposition(*self._on_loop(service.report()))
                 self._metrics_until = time.monotonic() + CACHE_SECONDS
             return self._metrics
 

@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -20,6 +21,8 @@ import msgspec
 
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.members.revocation import Revocations
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.child import ChildProcess
 from liferaft.settings import ClientSettings
@@ -93,6 +96,7 @@ class EtcdProcess:
         self._listener = open_listener(at, exposure)
         self._closed = close_on_fork(self._listener.fileno())
         self._config = config
+        self._failure = ""
         is_wildcard = at.host in ("0.0.0.0", "::") and own.kind == "tcp"
         reachable = msgspec.structs.replace(at, host=own.host) if is_wildcard else at
         self.url: Final = f"{'https' if config.tls else 'http'}://{reachable}"
@@ -107,9 +111,9 @@ class EtcdProcess:
         """Keep the process running until this is cancelled. Raises `OSError`."""
         # The process also ends if this one is killed, because its standard input is then closed.
         while True:
-            process = ChildProcess(
+            process = await ChildProcess.start(
                 [sys.executable, "-P", "-m", "liferaft.cli.etcd_front"],
-                stdout=subprocess.DEVNULL,
+                log=subprocess.PIPE,
                 pass_fds=[self._listener.fileno()],
             )
             send = partial(_send, process)
@@ -120,12 +124,29 @@ class EtcdProcess:
                 assert process.stdin is not None
                 os.set_blocking(process.stdin.fileno(), False)
                 _log.info("the etcd API is at %s, process %d", self.url, process.pid)
+                _, last_line = await asyncio.gather(self._await_start(process), _copy_log(process))
                 await asyncio.wrap_future(process.ended)  # `wait` would close the pipe of `send`.
             finally:
                 revocations.listeners.remove(send)
                 status = await process.kill()  # It stores nothing.
+            # A traceback ends with the error. After a signal, the last line is an unrelated one.
+            self._failure = f"its process ended with status {status}"
+            self._failure += f": {last_line[:500]}" if status > 0 and last_line else ""
             _log.error("the process of the etcd API ended with status %d", status)
             await asyncio.sleep(RESTART_PAUSE)
+
+    async def _await_start(self, process: ChildProcess) -> None:
+        # The process writes one line when it serves. A process that cannot start never does.
+        if await process.read_line():
+            self._failure = ""
+
+    def complete(self, status: NodeStatus) -> NodeStatus:
+        """Add the address of the API to the node's status, and why it is not served."""
+        problems = status.problems
+        if self._failure:
+            down = ProblemKind.ETCD_API_DOWN.of(status.node_id, cause=self._failure, url=self.url)
+            problems += (down,)
+        return msgspec.structs.replace(status, etcd_url=self.url, problems=problems)
 
     def _settings(self, log_format: str, revoked: frozenset[str]) -> FrontSettings:
         config, tls = self._config, self._config.tls or Tls()
@@ -150,6 +171,15 @@ class EtcdProcess:
             log_format,
             revoked,
         )
+
+
+async def _copy_log(process: ChildProcess) -> str:
+    """Copy the log of the process to that of the node until it ends; return its last line."""
+    line = ""
+    async for line in process.error_lines():
+        with suppress(OSError):  # Like a log handler, continue if the terminal is closed.
+            sys.stderr.write(f"{line}\n")
+    return line
 
 
 def _send(process: ChildProcess, value: object) -> None:

@@ -36,6 +36,8 @@ class _JsonFormatter(logging.Formatter):
             "node": self._node_id,
             "message": record.getMessage(),
         }
+        if event := getattr(record, "event", None):  # a `NodeEvent`, from the `EventLog`
+            fields |= {"kind": event.kind, "facts": event.facts}
         if record.exc_info:
             fields["exception"] = self.formatException(record.exc_info)
         return json.dumps(fields)

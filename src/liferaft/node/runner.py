@@ -24,25 +24,29 @@ from typing_extensions import override
 
 from liferaft.api import aserve
 from liferaft.cluster.config import NodeConfig
-from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.startup import with_auto_join
+from liferaft.cluster.status.events import ElectionLog
+from liferaft.cluster.status.links import Links
+from liferaft.cluster.status.observer import Observer
+from liferaft.cluster.status.recorder import Recorder, TimedDisk
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ConfigurationError
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.endpoints import Endpoints
 from liferaft.node.etcd_process import EtcdProcess
-from liferaft.node.links import Links
-from liferaft.node.logs import ElectionLog
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
-from liferaft.node.recorder import Recorder, TimedDisk
-from liferaft.node.service import StatusService
+from liferaft.node.process_status import ProcessStatus
 from liferaft.node.settings import NodeSettings
+from liferaft.node.tls_log import watch_handshakes
 from liferaft.node.watchdog import Watchdog, guarding
 from liferaft.operating_system import new_event_loop
-from liferaft.raft.effects import Effect, RoleChanged
-from liferaft.raft.events import Event
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
+from liferaft.replicated.state_tree import STATE_OBJECT, StateSource, StateTree
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.schema.interface import Interface
+from liferaft.storage.disk import Disk
 from liferaft.storage.memory import MemoryDisk
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
@@ -104,15 +108,14 @@ async def serve_node(
     *,
     stop: asyncio.Event,
     on_listening: Callable[[str], None],
-    on_role: Callable[[RoleChanged], None] | None = None,
+    observers: Sequence[Observer] = (),
     make_disk: Callable[[], TimedDisk | MemoryDisk] = TimedDisk,
     socket_path: str = "",
 ) -> None:
     """Run the node until `stop` is set, then stop it cleanly.
 
-    `on_listening` is called with a sentence for the log when the node accepts connections, and
-    `on_role` when its role or its leader changes. With `socket_path`, the node also listens at that
-    Unix socket.
+    `on_listening` is called with a sentence for the log when the node accepts connections.
+    With `socket_path`, the node also listens at that Unix socket.
 
     Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
     """
@@ -125,7 +128,7 @@ async def serve_node(
         random = random_module.Random()
         if options.auto_join:
             config = await with_auto_join(config, network=network, disk=disk, random=random)
-        recorder = Recorder(config.node_id)
+        recorder = Recorder()
         _run_aside(stack, recorder.watch_loop())
         # Listen before the recovery, which can take minutes, so that /livez answers meanwhile.
         endpoints = Endpoints(options.http_listen, recorder) if options.http_listen else None
@@ -136,37 +139,29 @@ async def serve_node(
             etcd = EtcdProcess(options.etcd_listen, config, options.objects)
             stack.callback(etcd.close)
 
-        def turn_ended(driver: Driver, events: Sequence[Event], effects: Sequence[Effect]) -> None:
-            recorder.turn_ended(driver, effects)
-            elections.turn_ended(events, effects)
-
         node = replicated_node(
             config,
             options.objects,
             network=network,
             disk=disk,
             random=random,
-            observer=turn_ended,
             guard=stack.enter_context(guarding()),
         )
-        elections = ElectionLog(node.event_log)
-        node.on_role, node.event_log.on_line = on_role, recorder.note_event
+        node.observers.extend([recorder, ElectionLog(node.event_log), *observers])
         await node.start()
         stack.push_async_callback(node.stop)
 
-        links = Links(node)
-        name, policy = options.config.node_id, options.backups
-        backups = None if policy is None else Backups(node, name, policy)
-        service = StatusService(node, disk, recorder, links, backups.figures if backups else None)
-        service.serve(system.server_credentials)
+        service = _serve_status(stack, node, disk, recorder)
+        if system.server_credentials is not None:
+            watch_handshakes(system.server_credentials.context, node.event_log.refused)
         if endpoints is not None:
             endpoints.service = service
-        _run_aside(stack, service.run())
-        _run_aside(stack, links.run())
-        if backups is not None:
+        if options.backups is not None:
+            backups = Backups(node, options.config.node_id, options.backups)
+            node.status_parts.append(backups.complete)
             _run_aside(stack, backups.run())
         if etcd is not None:
-            service.etcd_url = etcd.url
+            node.status_parts.append(etcd.complete)
             _run_aside(stack, etcd.run(options.log_format, node.revocations))
         on_listening(
             f"node {config.node_id} of cluster {config.cluster_name} "
@@ -175,6 +170,21 @@ async def serve_node(
         await _wait_stopped_or_failed(node, stop)
         service.is_stopping = True
         await node.prepare_stop()
+
+
+def _serve_status(
+    stack: AsyncExitStack, node: ClusterNode, disk: Disk, recorder: Recorder
+) -> ProcessStatus:
+    """Start the parts that complete the status of a node, and let operators read its state."""
+    links = Links(node.other_members, node.peers.reach_admin, node.note_status)
+    service = ProcessStatus(node, disk, links)
+    node.status_parts.extend([recorder.complete, links.complete, service.complete])
+    _run_aside(stack, service.run())
+    _run_aside(stack, links.run())
+    assert isinstance(node.machine, ReplicatedMachine)
+    tree = StateTree(node.machine, node.driver)
+    node.server.host(STATE_OBJECT, ObjectDispatcher(tree, Interface.of(StateSource), threads=0))
+    return service
 
 
 def _run_aside(stack: AsyncExitStack, work: Coroutine[Any, Any, None]) -> None:

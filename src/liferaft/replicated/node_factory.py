@@ -10,7 +10,7 @@ from typing import Final
 
 from liferaft.cluster.admin.interface import QueryCounts
 from liferaft.cluster.config import NodeConfig
-from liferaft.cluster.engine.driver import Driver, Observer
+from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import ReadKind
 from liferaft.cluster.members.envelope import LEVEL
 from liferaft.cluster.node import ClusterNode
@@ -45,7 +45,6 @@ def replicated_node(
     disk: Disk,
     random: random_module.Random,
     wall_clock: Callable[[], float] = time.time,
-    observer: Observer | None = None,
     work_clock: Callable[[], float] = time.perf_counter,
     level: int = LEVEL,
     make_machine: Callable[..., ReplicatedMachine] = ReplicatedMachine,
@@ -96,7 +95,6 @@ def replicated_node(
         network=network,
         disk=disk,
         random=random,
-        observer=observer,
         work_clock=work_clock,
         level=level,
     )

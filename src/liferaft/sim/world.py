@@ -25,6 +25,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.cluster.members.exclusion import exclusion_for, exclusion_path
 from liferaft.cluster.node import ClusterNode
+from liferaft.cluster.status.observer import Observation, Turn
 from liferaft.errors import (
     DataDirectoryError,
     DiskFailed,
@@ -347,9 +348,9 @@ class World:
             level=self.programs.started(node_id),
             checks_changed=True,
             guard=self.machines[node_id].query_guard,
-            observer=partial(self._observe, loop, node_id, life),
             make_machine=partial(machine, environment=self.environments.get(node_id, {})),
         )
+        node.observers.append(partial(self._observe, loop, node_id, life))
         self.nodes[node_id] = node
         self.instances[node_id] = objects
         return node
@@ -622,18 +623,18 @@ class World:
         loop: VirtualLoop,
         node_id: NodeId,
         life: int,
-        driver: Driver,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
+        turn: Observation,
     ) -> None:
+        if type(turn) is not Turn:
+            return
         if self._start_counts[node_id] != life or node_id not in self.nodes:
             return  # ignore a task that is left over from before the node crashed
-        core = driver.core
+        core, events, effects = turn.core, turn.events, turn.effects
         try:
             if type(core.state.role) is Leader and self.safety.has_new_commit(node_id, core):
                 self._report_writes()
             self.safety.observe(node_id, core, events, effects)
-            self._drivers[node_id] = driver
+            self._drivers[node_id] = self.nodes[node_id].driver
             self.members.observe(node_id, core, effects)
             self.programs.check(core.state.configurations.latest)
         except InvariantViolated as violation:

@@ -22,6 +22,7 @@ from typing import Final, Self
 
 from liferaft import api
 from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus
 from liferaft.errors import (
     ConfigurationError,
@@ -356,10 +357,10 @@ class LocalCluster:
                 await (await self.admin(leader.node_id)).take_snapshot()
         found: dict[int, tuple[NodeId, str]] = {}
         for status in await self.statuses():
-            if status.difference:
-                raise InvariantViolated(f"equal replicas: {status.difference}")
-            if status.snapshot_problem:
-                raise InvariantViolated(f"no snapshot could be taken: {status.snapshot_problem}")
+            if problem := ProblemKind.REPLICAS_DIFFER.among(status.problems):
+                raise InvariantViolated(f"equal replicas: {problem.text}")
+            if problem := ProblemKind.SNAPSHOT_FAILED.among(status.problems):
+                raise InvariantViolated(f"no snapshot could be taken: {problem.text}")
             state = await (await self.admin(status.node_id)).digest()
             first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))
             if digest != state.digest:

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from liferaft.errors import Unreachable
+from liferaft.errors import TlsFailed, Unreachable
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
 
@@ -92,7 +92,7 @@ async def resolve(address: Address) -> list[str]:
 async def _first_connected(ips: list[str], connect: Connect) -> Transport:
     """Try the IP addresses in parallel with staggered starts; return the first connection made."""
     attempts: list[asyncio.Task[Transport]] = []
-    reasons: list[str] = []
+    failures: list[Unreachable] = []
     try:
         while ips or attempts:
             if ips:
@@ -104,12 +104,14 @@ async def _first_connected(ips: list[str], connect: Connect) -> Transport:
                 try:
                     return attempt.result()
                 except Unreachable as error:
-                    reasons.append(str(error))
+                    failures.append(error)
     finally:
         for attempt in attempts:
             attempt.cancel()
             attempt.add_done_callback(_discard)
-    raise Unreachable("; ".join(reasons))
+    # A name often has a further address, such as ::1, at which nothing listens.
+    is_tls = any(isinstance(each, TlsFailed) for each in failures)
+    raise (TlsFailed if is_tls else Unreachable)("; ".join(map(str, failures)))
 
 
 def _discard(attempt: asyncio.Task[Transport]) -> None:

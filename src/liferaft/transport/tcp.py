@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any
 
-from liferaft.errors import AddressError, Unreachable
+from liferaft.errors import AddressError, TlsFailed, Unreachable
 from liferaft.operating_system import TCP_NOTSENT_LOWAT
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
@@ -61,11 +61,11 @@ async def connect_tcp(
             transport.abort()
         raise
     except ssl.SSLError as error:
-        raise Unreachable(f"cannot connect to {where} with TLS: {_tls_reason(error)}") from error
+        raise TlsFailed(f"cannot connect to {where} with TLS: {_tls_reason(error)}") from error
     except ConnectionError as error:
         if credentials is None or isinstance(error, ConnectionRefusedError):
             raise Unreachable(f"cannot connect to {where}: {reason_of(error)}") from error
-        raise Unreachable(
+        raise TlsFailed(
             f"cannot connect to {where} with TLS: the server closed the connection during the"
             " handshake. It may not use TLS"
         ) from error

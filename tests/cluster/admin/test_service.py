@@ -10,7 +10,9 @@ from msgspec.structs import replace
 
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.admin.service import AdministeredNode, AdminService
-from liferaft.cluster.status.report import Member, Membership, NodeStatus
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.report import ConnectionStatus, Member, Membership, NodeStatus
+from liferaft.cluster.status.tolerance import listed_members
 from liferaft.errors import ChangeRefused, Unreachable
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, Promotion
@@ -47,13 +49,26 @@ class FakeNode:
         self._node_id = node_id
 
     def status(self) -> NodeStatus:
-        return status(self._node_id, cluster="blue-1")
+        core, now = self.driver.core, asyncio.get_running_loop().time()
+        return status(
+            self._node_id,
+            cluster_id="blue-1",
+            role=core.role,
+            leader=core.leader,
+            commit_index=core.commit_index,
+            members=tuple(listed_members(core, ADDRESSES, now)),
+            voters=core.configuration.voters,
+        )
 
 
 def status(node_id: str, **others: Any) -> NodeStatus:
     """Return the status of a node that waits to be added, with these fields changed."""
     waiting = NodeStatus(node_id, "blue", "follower", 0, None, 0, 0, 0, address=ADDRESSES[node_id])
-    return replace(waiting, **others)
+    return replace(waiting, peers=dict.fromkeys(ADDRESSES, ConnectionStatus()), **others)
+
+
+def voters(names: str) -> tuple[Member, ...]:
+    return tuple(Member(each, "", "voter", False, 0, None) for each in names)
 
 
 Answers = Mapping[str, NodeStatus]
@@ -156,7 +171,7 @@ ELSEWHERE = "10.0.0.9:7404"
             "belongs to cluster red, and this is cluster blue",
         ),
         (
-            {ADDRESSES["d"]: status("d", members=("d", "e"), cluster="blue-2")},
+            {ADDRESSES["d"]: status("d", members=voters("de"), cluster_id="blue-2")},
             r"is a member of another cluster \(d, e\), which needs its data",
         ),
         (
@@ -177,7 +192,7 @@ async def test_a_node_that_could_not_take_part_is_not_added(answers: Answers, re
     "answers",
     [
         # A leader added the node before, and lost its leadership before the change was committed.
-        {ADDRESSES["d"]: status("d", members=("a", "b", "c", "d"), cluster="blue-1")},
+        {ADDRESSES["d"]: status("d", members=voters("abcd"), cluster_id="blue-1")},
         # The host name of the node has two addresses.
         {
             ADDRESSES["d"]: status("d", address=ELSEWHERE),
@@ -268,7 +283,8 @@ async def test_a_member_that_never_answered_has_another_state_than_an_unreachabl
         cluster.pass_time(0.05)
         cluster.settle(cut=["d"])
     await now_is(cluster)
-    membership = await admin_of(cluster)[0].members()
+    answers = {ADDRESSES[each]: status(each) for each in "bc"}
+    membership = await admin_of(cluster, answers=answers)[0].members()
 
     assert ["up to date"] * 3 + ["never answered"] == states_of(membership)
     assert 1 == membership.spare
@@ -291,14 +307,15 @@ async def test_a_voter_that_is_behind_is_not_counted_as_spare() -> None:
 async def test_a_member_that_cannot_apply_an_entry_is_shown_with_the_reason() -> None:
     cluster = lead()
     await now_is(cluster)
+    halt = ProblemKind.STOPPED_APPLYING.of("b", reason="it needs newer code")
     answers = {
-        ADDRESSES["b"]: status("b", problem="it needs newer code"),
+        ADDRESSES["b"]: status("b", problems=(halt,)),
         ADDRESSES["c"]: status("c"),
     }
     membership = await admin_of(cluster, answers=answers)[0].members()
 
     assert ["up to date", "stopped applying", "up to date"] == states_of(membership)
-    assert ["", "it needs newer code", ""] == [each.problem for each in membership.members]
+    assert [None, halt, None] == [each.problem for each in membership.members]
     assert 0 == membership.spare
 
 
@@ -341,4 +358,5 @@ async def test_a_voter_with_a_full_disk_is_no_spare() -> None:
     await cluster.stop()
 
     [member] = [each for each in listed.members if each.node_id == full]
-    assert ("behind", "its disk is full", 0) == (member.state, member.problem, listed.spare)
+    assert member.problem is not None
+    assert ("behind", "disk_full", 0) == (member.state, member.problem.kind, listed.spare)

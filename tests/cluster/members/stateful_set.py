@@ -19,6 +19,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.startup import with_auto_join
+from liferaft.cluster.status.observer import Observation, Turn
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import (
     DiskFailed,
@@ -247,10 +248,10 @@ class StatefulSet(World):
     def _make_node(self, node_id: str) -> ClusterNode:
         (config, random), machine = self._chosen.pop(node_id), self.machines[node_id]
 
-        def observe(driver: Driver, events: Sequence[Event], effects: Sequence[Effect]) -> None:
-            if self.nodes.get(node_id) is node and node.is_in_cluster:
-                self._check_turn(node, driver, events, effects)
-                self.triggers.turn(node_id, events, effects)
+        def observe(turn: Observation) -> None:
+            if type(turn) is Turn and self.nodes.get(node_id) is node and node.is_in_cluster:
+                self._check_turn(node, node.driver, turn.events, turn.effects)
+                self.triggers.turn(node_id, turn.events, turn.effects)
 
         node = self.nodes[node_id] = replicated_node(
             config,
@@ -260,9 +261,9 @@ class StatefulSet(World):
             random=random,
             wall_clock=lambda: machine.clock.wall(running_loop().true_time),
             work_clock=lambda: machine.work_seconds,
-            observer=observe,
             make_machine=partial(ReplicatedMachine, environment={}),
         )
+        node.observers.append(observe)
         return node
 
     def _check_turn(

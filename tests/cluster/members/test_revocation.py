@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -23,9 +22,9 @@ from liferaft.cluster.members.revocation import (
     revoked_names,
     with_revocations,
 )
-from liferaft.cluster.status.report import NODE_OBJECT
+from liferaft.cluster.status.links import Links
+from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus
 from liferaft.errors import CannotApply, ChangeRefused, Removed, Unauthenticated
-from liferaft.node.links import Links
 from liferaft.raft.configuration import after_joint, first_step
 from liferaft.raft.types import Configuration
 from liferaft.rpc.server.access import add_token
@@ -184,9 +183,10 @@ async def test_a_node_that_gets_no_entries_learns_revocations_from_the_status_of
     await asyncio.sleep(1)
     await cluster.connect("web", node.config.node_id)
 
-    monkeypatch.setattr("liferaft.cluster.node_connection.probe", AsyncMock())  # It needs a socket.
     with suppress(TimeoutError):
-        await asyncio.wait_for(Links(node).run(), 1.5)
+        await asyncio.wait_for(
+            Links(node.other_members, node.peers.reach_admin, node.note_status).run(), 1.5
+        )
 
     await cluster.assert_refused("web", node.config.node_id)
 
@@ -198,12 +198,12 @@ async def test_a_node_takes_no_status_from_a_server_with_a_revoked_certificate(
     monkeypatch.setattr(MemoryTransport, "certificate", Certificate("old", 1))
     node = cluster.nodes["n1"]
     node.revocations.note_reported(node.member_table.cluster, ["old"])
-    monkeypatch.setattr("liferaft.cluster.node_connection.probe", AsyncMock())  # It needs a socket.
-    links = Links(node)
+    answers: list[NodeStatus] = []
+    links = Links(node.other_members, node.peers.reach_admin, answers.append)
     with suppress(TimeoutError):
         await asyncio.wait_for(links.run(), 2.5)
 
-    assert "the certificate of the server at memory:n2 was revoked" in links.last["n2"].problem
+    assert not answers
 
 
 async def test_an_uncommitted_revocation_does_not_count(
@@ -360,7 +360,7 @@ async def test_a_new_node_cannot_use_the_credentials_of_the_member_that_it_repla
 
     with pytest.raises(ChangeRefused, match=f"n4 uses .* {old}, .*`liferaft init n4=HOST"):
         await change("n4", f"memory:{old}", replaces=replaces)
-    assert "n4" not in (await cluster.leader()).status().members
+    assert "n4" not in (await cluster.leader()).status().peers
 
 
 async def test_shared_credentials_are_revoked_by_no_change(cluster: SecuredCluster) -> None:
@@ -437,7 +437,7 @@ async def test_a_second_member_with_its_name_does_not_shield_a_removed_member(
     await asyncio.sleep(1)
 
     await cluster.assert_refused(bad, *cluster.others(bad))
-    assert has_same_token == (f"{bad}.aaaa" not in (await admin.status()).members)
+    assert has_same_token == (f"{bad}.aaaa" not in (await admin.status()).peers)
 
 
 async def test_the_removal_of_a_second_member_with_its_name_spares_a_voter_that_is_down(

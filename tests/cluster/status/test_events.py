@@ -8,8 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from liferaft.cluster.status.events import BURST, INTERVAL, EventLog
+from liferaft.cluster.status.observer import Observation, Turn
+from liferaft.cluster.status.report import NodeEvent
 from liferaft.errors import DiskFailed, DiskFull
-from liferaft.raft.effects import ConfigurationChanged
+from liferaft.raft.effects import ConfigurationChanged, RoleChanged
 from liferaft.raft.types import Configuration, Snapshot
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.world import Settings
@@ -210,3 +212,17 @@ async def test_lines_that_were_left_out_are_counted(lines: Lines) -> None:
 
     assert BURST == len(shown)
     assert lines.take()[0].endswith("(5 lines about this were left out before)")
+
+
+def test_an_observer_gets_each_turn_each_new_role_and_each_event_with_its_facts(
+    cluster: SimulatedCluster,
+) -> None:
+    old, seen = str(cluster.leader), list[Observation]()
+    cluster.world.nodes[old].observers.append(seen.append)
+    cluster.run(cluster.world.nodes[old].prepare_stop())
+    cluster.sleep(1)
+    [event] = [each for each in seen if isinstance(each, NodeEvent)]
+
+    assert {Turn, RoleChanged, NodeEvent} == set(map(type, seen))
+    assert "leader_found" == event.kind
+    assert {"leader": cluster.leader, "term": 2, "has_handed_over": True} == event.facts

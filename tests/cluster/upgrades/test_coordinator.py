@@ -151,7 +151,9 @@ def test_a_version_without_a_declaration_executes_no_old_entry_and_is_migrated(
     cluster.sleep(2.0)
 
     assert [[(2, 200)]] * 2 == [cluster.replica(each).upgrades for each in ("n1", "n2")]
-    assert "Till version 2" in cluster.world.nodes["n3"].status().problem, "n3 keeps running"
+    assert "Till version 2" in cluster.world.nodes["n3"].status().problems[0].text, (
+        "n3 keeps running"
+    )
 
 
 def test_after_a_crash_a_version_without_a_declaration_replays_nothing(

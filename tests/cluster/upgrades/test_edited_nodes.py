@@ -6,12 +6,10 @@ from collections.abc import Iterator
 import pytest
 
 import liferaft
-from liferaft.client.health import ClusterStatus, summarize
-from liferaft.cluster.admin.service import AdminService
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.client.reports import report_of
+from tests.client.reports import cluster_status
 from tests.cluster.upgrades.test_coordinator import administer, roll
 from tests.replicated.board import start, waiting_on
 from tests.replicated.tills import Edited, Till
@@ -100,23 +98,6 @@ def test_a_repeating_timer_and_a_waiting_query_survive_an_edit(cluster: Simulate
     assert 110 == cluster.run(asyncio.wait_for(quote, 10.0))
     cluster.sleep(2.0)
     assert all(cluster.replica(each).sum > 100 for each in cluster.nodes)
-
-
-def cluster_status(cluster: SimulatedCluster) -> ClusterStatus:
-    """Return what `liferaft status` would show."""
-    found: list[ClusterStatus] = []
-    statuses = {
-        node_id: cluster.world.machines[node_id].context.run(node.status)
-        for node_id, node in cluster.world.nodes.items()
-    }
-
-    async def ask(admin: AdminService) -> None:
-        leader = await admin.status()
-        members, statuses[leader.node_id] = await admin.members(), leader
-        found.append(summarize([report_of(each, members) for each in statuses.values()], {}, {}))
-
-    administer(cluster, ask)
-    return found[0]
 
 
 def health(cluster: SimulatedCluster) -> str:

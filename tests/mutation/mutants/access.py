@@ -5,7 +5,7 @@ from tests.mutation.mutant import Edit, Mutant
 MUTANTS = (
     Mutant(
         "ignore_the_revocations_in_a_status",
-        Edit("Links._ask", "status.revoked", "()"),
+        Edit("ClusterNode.note_status", "other.revoked", "()"),
         test="test_a_node_that_gets_no_entries_learns_revocations_from_the_status_of_the_others",
     ),
     Mutant(
@@ -140,11 +140,6 @@ MUTANTS = (
             "core.configuration",
         ),
         test="test_a_restored_node_refuses_revoked_names_before_its_cluster_is_founded",
-    ),
-    Mutant(
-        "ask_a_revoked_server_for_its_status",
-        Edit("Links.__init__", "node.peer_network", "node._network"),
-        test="test_a_node_takes_no_status_from_a_server_with_a_revoked_certificate",
     ),
     Mutant(
         "wait_for_a_refused_client_to_read",

@@ -139,7 +139,7 @@ MUTANTS = [
     ),
     Mutant(
         "promote_the_successor_of_a_learner",
-        Edit("AdminService.join", "_kind(current, each) == 'learner'", "False"),
+        Edit("AdminService.join", "member_kind(current, each) == 'learner'", "False"),
         test="test_a_learner_that_loses_its_volume_does_not_become_a_voter",
     ),
     Mutant(

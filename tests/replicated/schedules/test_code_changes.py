@@ -58,7 +58,7 @@ def test_nodes_stop_in_any_order_under_load_and_start_with_edited_code(seed: int
             draw.shuffle(steps)
 
         def is_refusing() -> bool:
-            return all("other code" in node.status().problem for node in world.nodes.values())
+            return all("other code" in str(node.status().problems) for node in world.nodes.values())
 
         async def schedule() -> list[int]:
             async with load(cluster) as sums:

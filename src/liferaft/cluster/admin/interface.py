@@ -5,7 +5,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from liferaft.cluster.status.report import Membership, NodeStatus
+from liferaft.cluster.status.report import Membership, StatusSource
 from liferaft.errors import ChangeRefused
 from liferaft.raft.types import NodeId
 from liferaft.rpc.schema.interface import raises, role
@@ -47,7 +47,7 @@ class TakenSnapshot(msgspec.Struct, frozen=True):
 
 
 @role(ADMIN_ROLE)
-class NodeAdmin(Protocol):
+class NodeAdmin(StatusSource, Protocol):
     """Administration of a node. Only the leader changes anything; other nodes refuse.
 
     A change raises `ChangeRefused` if another one is in progress. Removing a node is also refused
@@ -115,11 +115,6 @@ class NodeAdmin(Protocol):
 
         The piece has at most `length` bytes, and fits in one frame.
         """
-
-    # Peers may call this method too: the leader requests the status of members and of new nodes.
-    @role(ADMIN_ROLE, "peer")
-    async def status(self) -> NodeStatus:
-        """Return the node's view of itself and of the cluster."""
 
     async def digest(self) -> StateDigest:
         """Return the digest of the whole state. This takes time in proportion to its size."""

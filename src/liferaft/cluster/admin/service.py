@@ -8,7 +8,7 @@ certificate or token that a remaining member presents.
 import asyncio
 import re
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -19,11 +19,10 @@ from liferaft.cluster.engine.pending import Barrier
 from liferaft.cluster.engine.snapshots import SnapshotProvider
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.members.revocation import names_of, revoked_names
-from liferaft.cluster.status.report import Member, Membership, MemberState, NodeStatus
+from liferaft.cluster.status.report import Membership, MemberState, NodeStatus
+from liferaft.cluster.status.tolerance import count_spare, judge_members, member_kind, member_states
 from liferaft.errors import AddressError, ChangeRefused, LiferaftError
 from liferaft.raft.configuration import members, promoted
-from liferaft.raft.core import RaftCore
-from liferaft.raft.state import FollowerStatistics
 from liferaft.raft.types import Configuration, NodeId, Promotion
 from liferaft.rpc.context.deadline import deadline
 from liferaft.transport.address import parse_address
@@ -34,17 +33,9 @@ NEW_NODE_SECONDS: Final = 3.0
 STATUS_SECONDS: Final = 1.0
 """Timeout for the status request to a member."""
 
-UP_TO_DATE_ENTRIES: Final = 1000
-"""A member that is receiving the log is "up to date" if it lags by at most this many entries.
-
-Under full load, the cluster commits that many entries in a fraction of a second."""
-
 _OWN_CREDENTIALS: Final = (
     "First install another certificate or token on {node} (docs/guides/access.md), or remove it"
 )
-
-_Problems = dict[NodeId, tuple[MemberState, str]]
-"""Maps each member that reports a problem to its `MemberState` and a description of the problem."""
 
 _Credentials = dict[NodeId, set[str]]
 """Maps nodes to the names of the certificate and the token that they present."""
@@ -95,9 +86,12 @@ class AdminService:
         self._node = node
         self._reach = reach
 
-    async def status(self) -> NodeStatus:
+    async def status(self, after_event: int | None = None) -> NodeStatus:
         """Return the node's own view of itself and the cluster."""
-        return self._node.status()
+        status = self._node.status()
+        if after_event is None:
+            return replace(status, events=())
+        return replace(status, events=tuple(e for e in status.events if e.number > after_event))
 
     async def digest(self) -> StateDigest:
         """Return the digest of the node's state."""
@@ -133,21 +127,8 @@ class AdminService:
 
     async def members(self) -> Membership:
         """Return the members, and their states if this node leads."""
-        problems = await self._problems()
-        core, now = self._node.driver.core, asyncio.get_running_loop().time()
-        configuration = core.configuration
-        states = self._states(problems)
-        followers = {each.node_id: each for each in core.statistics().followers}
-        listed = tuple(
-            replace(
-                self._member(node, states[node], followers.get(node), now),
-                problem=problems[node][1] if node in problems else "",
-            )
-            for node in members(configuration)
-        )
-        is_leader = core.role == "leader"
-        spare = _spare(configuration, _up_to_date(states)) if is_leader else None
-        return Membership(listed, core.leader, spare, core.commit_index)
+        statuses = await self._member_statuses()
+        return judge_members(self._node.status(), statuses)
 
     async def add(
         self, node_id: NodeId, address: str, *, is_learner: bool, replaces: NodeId
@@ -163,7 +144,9 @@ class AdminService:
         earlier = [member for member, known in current.addresses if known == at]
         voters = [each for each in earlier if each in current.voters]
         voters += [each for each in current.voters if replaces in (each, configured_name(each))]
-        was_learner = not voters and any(_kind(current, each) == "learner" for each in earlier)
+        was_learner = not voters and any(
+            member_kind(current, each) == "learner" for each in earlier
+        )
         # One change removes the learners and adds the node. Between two changes, no member would
         # have the name of the node's certificate, and it would be revoked.
         for learner in [each for each in earlier if each not in current.voters]:
@@ -233,7 +216,7 @@ class AdminService:
     async def remove(self, node_id: NodeId, *, is_forced: bool) -> None:
         """Remove a member."""
         presented = await self._credentials(except_for=node_id)
-        problems = {} if is_forced else await self._problems()
+        statuses = {} if is_forced else await self._member_statuses()
         current = self._configuration()
         if node_id not in members(current):
             raise ChangeRefused(
@@ -258,7 +241,7 @@ class AdminService:
         if not target.voters:
             raise ChangeRefused(f"{node_id} is the only voter, and a cluster needs one")
         if not is_forced:
-            self._check_spare(current, target, problems)
+            self._check_spare(current, target, statuses)
         await self._node.driver.change(target)
 
     async def revoke(self, name: str) -> None:
@@ -416,9 +399,10 @@ class AdminService:
                 f"belongs to cluster {status.cluster_name}, and this is cluster {own.cluster_name}."
                 " Correct the address, or start a new node with this --cluster and a new --data"
             )
-        if status.cluster and status.cluster != own.cluster:
+        if status.cluster_id not in ("", own.cluster_id):
+            names = ", ".join(each.node_id for each in status.members)
             return (
-                f"is a member of another cluster ({', '.join(status.members)}), which needs its"
+                f"is a member of another cluster ({names}), which needs its"
                 " data. Start a new node with --join and a new --data"
             )
         return None
@@ -436,66 +420,33 @@ class AdminService:
 
     # The states of the members.
 
-    def _member(
-        self,
-        node_id: NodeId,
-        state: MemberState,
-        follower: FollowerStatistics | None,
-        now: float,
-    ) -> Member:
-        core = self._node.driver.core
-        configuration = core.configuration
-        is_self = node_id == core.state.node_id
-        return Member(
-            node_id=node_id,
-            address=self._node.addresses.get(node_id, ""),
-            kind=_kind(configuration, node_id),
-            is_leader=node_id == core.leader,
-            match_index=core.last_index if is_self else follower.match_index if follower else 0,
-            silence=0.0 if is_self else now - follower.contact if follower else None,
-            has_answered=follower.has_answered if follower else is_self,
-            state=state,
-        )
+    async def _member_statuses(self) -> dict[NodeId, NodeStatus]:
+        """Ask the followers whose logs look up to date; only a leader has any.
 
-    async def _problems(self) -> _Problems:
-        """Return the problems that members report although their logs look up to date.
-
-        Heartbeats do not reveal these problems: a member answers them even if its disk is full or
-        it has stopped applying entries.
+        Heartbeats do not reveal their problems: a member answers them even if its disk is full, it
+        has stopped applying entries, or it does not reach the other followers.
         """
         core, now = self._node.driver.core, asyncio.get_running_loop().time()
-        problems: _Problems = {}
+        statuses: dict[NodeId, NodeStatus] = {}
 
         async def ask(node: NodeId) -> None:
-            try:
-                if node == core.state.node_id:
-                    status = self._node.status()
-                else:
-                    status = await self._status_of(self._node.addresses[node], STATUS_SECONDS)
-            except (LiferaftError, OSError, KeyError):
-                # Ignore the error: `member_states` detects unreachable members by heartbeats.
-                return
-            if status.problem:
-                problems[node] = "stopped applying", status.problem
-            elif status.disk_problem:
-                problems[node] = "behind", status.disk_problem
-            elif status.snapshot_problem:
-                problems[node] = "up to date", status.snapshot_problem
+            # A member that does not answer is left out, and so does not count as a spare voter.
+            with suppress(LiferaftError, OSError, KeyError):
+                statuses[node] = await self._status_of(self._node.addresses[node], STATUS_SECONDS)
 
-        await asyncio.gather(*map(ask, sorted(_up_to_date(member_states(core, now)))))
-        return problems
-
-    def _states(self, problems: _Problems) -> dict[NodeId, MemberState]:
-        states = member_states(self._node.driver.core, asyncio.get_running_loop().time())
-        return states | {node: problems[node][0] for node in _up_to_date(states) & problems.keys()}
+        asked = _up_to_date(member_states(core, now)) - {core.state.node_id}
+        await asyncio.gather(*map(ask, sorted(asked)))
+        return statuses
 
     def _check_spare(
-        self, current: Configuration, target: Configuration, problems: _Problems
+        self, current: Configuration, target: Configuration, statuses: Mapping[NodeId, NodeStatus]
     ) -> None:
         """Refuse a removal that costs the cluster its majority or its last spare voter."""
-        states = self._states(problems)
-        up_to_date = _up_to_date(states)
-        before, after = _spare(current, up_to_date), _spare(target, up_to_date)
+        judged = judge_members(self._node.status(), statuses)
+        states = {each.node_id: each.state for each in judged.members}
+        # Count the voters alone. A failing connection must not make a removal look harmless.
+        before = count_spare(current.voters, (), _up_to_date(states))
+        after = count_spare(target.voters, (), _up_to_date(states))
         if after < 0:
             left = ", ".join(f"{node} ({states[node]})" for node in target.voters)
             raise ChangeRefused(
@@ -506,34 +457,6 @@ class AdminService:
             raise ChangeRefused(
                 f"after this no voter may fail, and now {before} may: add one first, or use --force"
             )
-
-
-def member_states(core: RaftCore, now: float) -> dict[NodeId, MemberState]:
-    """Return the replication state of each member; all are "unknown" except on the leader."""
-    configuration = core.configuration
-    states: dict[NodeId, MemberState] = dict.fromkeys(members(configuration), "unknown")
-    if core.role != "leader":
-        return states
-    states[core.state.node_id] = "up to date"
-    for follower in core.statistics().followers:
-        if follower.node_id in states:
-            states[follower.node_id] = _follower_state(core, follower, now)
-    return states
-
-
-def _follower_state(core: RaftCore, follower: FollowerStatistics, now: float) -> MemberState:
-    is_silent = now - follower.contact > core.state.config.election_timeout
-    if not follower.has_answered:
-        if not is_silent:
-            return "unknown"
-        # The leader records the disk id of a member when it receives its first message.
-        was_seen = follower.node_id in dict(core.configuration.disks)
-        return "unreachable" if was_seen else "never answered"
-    if is_silent:
-        return "unreachable"
-    behind = core.commit_index - follower.match_index
-    is_streaming = follower.state == "replicate" and behind <= UP_TO_DATE_ENTRIES
-    return "up to date" if behind <= 0 or is_streaming else "behind"
 
 
 def _up_to_date(states: Mapping[NodeId, MemberState]) -> set[NodeId]:
@@ -563,20 +486,6 @@ def _without(current: Configuration, node_id: NodeId) -> Configuration:
         addresses=tuple(pair for pair in current.addresses if pair[0] != node_id),
         disks=tuple(pair for pair in current.disks if pair[0] != node_id),
     )
-
-
-def _spare(configuration: Configuration, up_to_date: set[NodeId]) -> int:
-    """Return how many more voters may fail. A negative result is the shortfall from a majority."""
-    halves = [configuration.voters, *filter(None, (configuration.voters_outgoing,))]
-    return min(len(up_to_date & set(half)) - (len(half) // 2 + 1) for half in halves)
-
-
-def _kind(configuration: Configuration, node_id: NodeId) -> str:
-    if node_id in configuration.voters:
-        return "voter"
-    if node_id in configuration.voters_outgoing:
-        return "leaving"
-    return "joining" if any(e.node == node_id for e in configuration.promotions) else "learner"
 
 
 def _sorted(nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:

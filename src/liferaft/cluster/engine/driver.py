@@ -23,6 +23,7 @@ from liferaft.cluster.engine.executor import CommandMachine, Deliver, Executor
 from liferaft.cluster.engine.pending import Changes, Proposal, Read, ReadKind
 from liferaft.cluster.engine.snapshots import Position, SnapshotMachine, Snapshots
 from liferaft.cluster.status.events import EventLog
+from liferaft.cluster.status.observer import Observer, Turn
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, LiferaftError, StorageError
 from liferaft.raft.core import RaftCore
@@ -32,7 +33,6 @@ from liferaft.raft.effects import (
     ChangeRejected,
     Compact,
     ConfigurationChanged,
-    Effect,
     FetchSnapshot,
     Persist,
     ReadEntries,
@@ -117,10 +117,6 @@ class Log(Protocol):
         """Bytes that were written since the log was opened."""
 
 
-Observer = Callable[["Driver", Sequence[Event], Sequence[Effect]], None]
-"""Called after each turn. The simulator checks the safety properties of Raft with it."""
-
-
 class StateMachine(CommandMachine, SnapshotMachine, Protocol):
     """A state machine that executes commands, and writes and restores snapshots."""
 
@@ -145,7 +141,7 @@ class Driver:
         on_configuration: Callable[[ConfigurationChanged], None] = _ignore,
         on_halt: Callable[[Halt], None] = _ignore,
         on_role: Callable[[RoleChanged], None] = _ignore,
-        observer: Observer | None = None,
+        observers: Sequence[Observer] = (),
         work_clock: Callable[[], float] = time.perf_counter,
     ) -> None:
         """Create a driver. Call `start` to run it.
@@ -164,7 +160,7 @@ class Driver:
         self._refusal_reasons: set[str] = set()
         self.halt: Halt | None = None
         """Why the state machine has stopped applying entries; None during normal operation."""
-        self._observer = observer
+        self._observers = observers
         self.after_applying: Callable[[], None] | None = None
         """Called in each turn after the state may have changed, and before reads are answered."""
         self.record_time: Callable[[], None] = lambda: None
@@ -435,8 +431,9 @@ class Driver:
             self._schedule()
         self._arm_timer(self.core.deadline)
         self._event_log.turn_ended(self.core)
-        if self._observer is not None:
-            self._observer(self, events, effects)
+        turn = Turn(self.core, events, effects, self.applied_index, self.applying.slice_seconds)
+        for observer in self._observers:
+            observer(turn)
 
     def _arm_timer(self, at: float) -> None:
         if self._timer is not None:
@@ -523,6 +520,8 @@ class Driver:
 
     def _role_changed(self, effect: RoleChanged) -> None:
         self._event_log.role_changed()
+        for observer in self._observers:
+            observer(effect)
         if effect.role != "leader":
             self._changes.lose_change()
         for listener in self.role_listeners:

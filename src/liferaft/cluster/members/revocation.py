@@ -6,7 +6,7 @@ log or a snapshot, also while the state machine applies nothing. A node refuses 
 these names, and makes none to them.
 
 Names are never taken off the list. So a node whose log is behind can add those that other members
-report: it asks them before it listens, and `node.links` asks them every second.
+report: it asks them before it listens, and `cluster.status.links` asks them every second.
 
 A removed node gets no more messages, and may have missed the entry that removes it. It learns of
 its removal through `RemovalSource`, the only object that a refused client may call.
@@ -21,7 +21,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from liferaft.cluster.members.founding import Reach, configured_name
-from liferaft.errors import LiferaftError, Unreachable
+from liferaft.errors import LiferaftError, TlsFailed
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.rpc.context.deadline import deadline
@@ -187,7 +187,7 @@ class CheckedNetwork:
         transport = await self._network.connect(address)
         if self._is_revoked(transport):
             transport.abort()
-            raise Unreachable(
+            raise TlsFailed(
                 f"the certificate of the server at {address} was revoked: it needs a new one"
             )
         if transport.certificate is not None:

@@ -1,5 +1,17 @@
-"""What a node reports about itself.
+"""What a node reports about itself: its state, problems, events and measurements.
 
-- `report`: the contents of a report, and the interface through which clients ask for it
-- `events`: log lines about elections, snapshots and slow disks
+Programs read the `kind` and the `facts` of a problem or an event. Its sentences are for people, and
+are made from these by the tables in `problems` and `events`.
+
+`ClusterNode.status` builds a `report.NodeStatus`. Parts that only a real process has, such as
+`recorder` and `links`, add their fields through `ClusterNode.status_parts`. `client.health` judges
+a cluster from the statuses of its nodes.
+
+- `report`: `NodeStatus` and its parts, and the interface through which clients ask for it
+- `problems`: the kinds of problems, with their sentences and remedies
+- `events`: the kinds of events, and the log to which the parts of a node report them
+- `observer`: what an observer of a node receives
+- `tolerance`: the states of the members, and how many voters may fail
+- `recorder`: an observer that counts and times the work of a node, and keeps its recent events
+- `links`: asks each other member for its status once a second
 """

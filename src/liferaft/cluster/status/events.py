@@ -1,31 +1,37 @@
-"""The log lines that tell an operator about a node: leader, members, disk, snapshots.
+"""The events of a node, and their log lines: leader, members, disk, snapshots.
 
-The parts of a node report their events here. A stable cluster logs nothing. Each topic is rate
-limited: `BURST` lines at once, then one per `INTERVAL` seconds. When the limit is reached, a line
-about the leader is postponed, and then describes the current state. Lines about other topics are
-dropped, and the next line says how many were dropped.
+The parts of a node report an event to the `EventLog` as a kind and facts. A stable cluster has no
+events. Each kind is rate limited: `BURST` events at once, then one per `INTERVAL` seconds. When the
+limit is reached, an event about the leader is postponed, and then describes the current state.
+Other events are dropped, and the next one says how many were dropped.
 
 docs/guides/operations.md lists the lines, with what to do about each.
 """
 
 import asyncio
 import logging
+import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from enum import Enum
 from typing import Final
 
+from liferaft.cluster.status.observer import Observation, Observer, Turn
+from liferaft.cluster.status.problems import ProblemKind, fill
+from liferaft.cluster.status.report import Fact, NodeEvent
 from liferaft.errors import DiskFull
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import ConfigurationChanged, TransferEnded
+from liferaft.raft.effects import ConfigurationChanged, RoleChanged, Send, TransferEnded
+from liferaft.raft.events import Received
+from liferaft.raft.messages import RequestVoteReply
 from liferaft.raft.types import Configuration, NodeId, Snapshot
-from liferaft.storage.disk import size_text
 
 BURST: Final = 10
-"""The number of lines about one topic that may be logged before the rate limit applies."""
+"""The number of events of one kind that may be logged before the rate limit applies."""
 
 INTERVAL: Final = 30.0
-"""After `BURST` lines about one topic, the node logs only one line per this many seconds."""
+"""After `BURST` events of one kind, the node logs only one per this many seconds."""
 
 NO_LEADER_TIMEOUTS: Final = 10
 """The node warns after this many election timeouts without a leader. A normal election takes one or
@@ -40,8 +46,116 @@ STALLED_WRITE: Final = 5.0
 _log: Final = logging.getLogger("liferaft.cluster")
 
 
-class _Topic:
-    """A token bucket that limits the log lines about one topic."""
+class EventKind(Enum):
+    """A kind of event, with its level and its sentence. `NodeEvent.kind` is its name in lower case.
+
+    `_CLAUSES` continues the sentence for the facts that only some events of a kind have.
+    """
+
+    STARTED = (
+        logging.INFO,
+        (
+            "started at {address}; cluster {cluster_name}, data directory {data}, last log entry"
+            " {last_index} of term {last_term}"
+        ),
+    )
+    CLUSTER_FOUND = logging.INFO, "cluster {cluster_id}"
+    JOIN_DELAYED = logging.WARNING, "cannot join yet: {reason}"
+    MEMBERS_CHANGED = logging.INFO, "{changes}"
+
+    ELECTION_TIMEOUT = (
+        logging.INFO,
+        "election timeout: no message from a leader; asks for pre-votes for term {term}",
+    )
+    BECAME_CANDIDATE = logging.INFO, "is a candidate in term {term}"
+    VOTE_GIVEN = logging.INFO, "voted for {peer} in term {term}"
+    VOTE_WITHHELD = logging.INFO, "refused to vote for {peer} in term {term}"
+    VOTE_RECEIVED = logging.INFO, "{peer} voted for this node in term {term}"
+    VOTE_DENIED = logging.INFO, "{peer} refused its vote in term {term}"
+    BECAME_LEADER = logging.INFO, "this node is the leader of term {term}"
+    LEADER_FOUND = logging.INFO, "{leader} is the leader of term {term}"
+    MAJORITY_LOST = (
+        logging.WARNING,
+        (
+            "lost contact with the majority of the voters ({electorate}), and no longer leads term"
+            " {term}; commands fail until a majority has elected a leader"
+        ),
+    )
+    LEADER_MISSING = (
+        logging.WARNING,
+        (
+            "there has been no leader for {seconds:.1f} s; commands fail until a majority of the"
+            " voters ({electorate}) run and reach each other"
+        ),
+    )
+
+    WRITE_SLOW = (
+        logging.WARNING,
+        "the disk is slow: a write of the log took {seconds:.1f} s; commands wait for it",
+    )
+    WRITE_STALLED = (
+        logging.WARNING,
+        (
+            "the disk does not answer: a write of the log has been under way for {seconds:.1f} s;"
+            " commands wait for it"
+        ),
+    )
+    DISK_FULL = logging.ERROR, "{reason}"
+    DISK_FREED = logging.WARNING, "there is enough space again, and writes continue"
+
+    SNAPSHOT_TAKEN = (
+        logging.INFO,
+        "took a snapshot of the state up to entry {index}: {size_bytes:size} in {seconds:.1f} s",
+    )
+    SNAPSHOT_FAILED = (
+        logging.ERROR,
+        (
+            "no snapshot could be taken: {reason}. Nothing is lost, but the log grows; the next"
+            " attempt follows in {again_after:g} s"
+        ),
+    )
+    SNAPSHOT_FETCHED = (
+        logging.INFO,
+        (
+            "fetched the snapshot up to entry {index} from {peer}: {size_bytes:size} in"
+            " {seconds:.1f} s"
+        ),
+    )
+    FETCH_FAILED = (
+        logging.WARNING,
+        (
+            "the snapshot up to entry {index} could not be fetched from {peer}: {reason}. It is"
+            " tried again"
+        ),
+    )
+    BACKUP_WRITTEN = logging.INFO, "wrote the backup {path}, up to entry {index}"
+    BACKUP_FAILED = logging.ERROR, "no backup could be written: {reason}"
+
+    CONNECTION_REFUSED = logging.WARNING, "refused {client}: {reason}"
+    CERTIFICATE_ENDED = (
+        logging.ERROR,
+        (
+            "its certificate or that of the authority has ended, so new connections fail. It leads"
+            " only if no voter with a valid one can. Renew the certificate"
+        ),
+    )
+
+
+_CLAUSES: Final = {
+    "voters": "; voters {voters}",
+    "learners": ", learners {learners}",
+    "is_waiting": "; this node is not a member of the cluster yet",
+    "last_leader": "; the last leader was {last_leader}",
+    "has_handed_over": "; this node handed over leadership",
+    "has_led": "; this node led before",
+    "leaderless_seconds": "; this node knew no leader for {leaderless_seconds:.1f} s",
+    "unreached": ". Not reached: {unreached:; }",
+    "left_out": " ({left_out} lines about this were left out before)",
+}
+
+
+class _RateLimit:
+    """A token bucket that limits the events of one kind."""
 
     def __init__(self, now: float) -> None:
         self.left_out = 0
@@ -59,12 +173,15 @@ class _Topic:
 
 
 class EventLog:
-    """Writes the operational log messages of one node. Use it only from the node's event loop."""
+    """Logs the events of one node, and passes them to `observers`. Use it on the node's loop."""
 
-    def __init__(self, node_id: NodeId) -> None:
+    def __init__(self, node_id: NodeId, observers: Sequence[Observer] = ()) -> None:
+        self.refused_connections = 0
         self._node_id = node_id
+        self._observers = observers
         self._loop = asyncio.get_running_loop()
-        self._topics: dict[str, _Topic] = {}
+        self._limits: dict[tuple[EventKind, str], _RateLimit] = {}
+        self._number = 0
         self._is_started = False
         # The (term, leader) pair that was logged most recently.
         self._logged_leader: tuple[int, NodeId | None] = (0, None)
@@ -79,32 +196,44 @@ class EventLog:
         self._writes: deque[tuple[int, float]] = deque()
         self._is_stall_logged = False
         self._is_disk_full = False
-        self.snapshot_problem = ""
+        self.snapshot_failure = ""
         """Why the last attempt to take a snapshot has failed; empty after a success."""
         self.unreached: Callable[[], list[str]] = list
         """Returns the nodes that this node cannot reach, each with its address and the reason."""
-        self.on_line: Callable[[str, int, str], None] = lambda *_: None
-        """Called with the topic, the level and the text of each line, whatever the log level is."""
 
-    def line(self, topic: str, level: int, text: str, *arguments: object) -> None:
-        """Log a line, unless its topic has reached the rate limit."""
-        limit = self._topic(topic)
+    def note(self, kind: EventKind, topic: str = "", /, **facts: Fact) -> None:
+        """Log an event, unless its kind has reached the rate limit. Each `topic` has its own."""
+        limit = self._limit(kind, topic)
         if not limit.take(self._loop.time()):
             limit.left_out += 1
             return
-        left_out, limit.left_out = limit.left_out, 0
-        if left_out:
-            text += f" ({left_out} lines about this were left out before)"
-        self._write(topic, level, text % arguments)
+        if limit.left_out:
+            facts["left_out"], limit.left_out = limit.left_out, 0
+        self._write(kind, **facts)
 
-    def _write(self, topic: str, level: int, text: str) -> None:
-        _log.log(level, "node %s: %s", self._node_id, text)
-        self.on_line(topic, level, text)
+    def _write(self, kind: EventKind, /, **facts: Fact) -> None:
+        level, sentence = kind.value
+        clauses = [clause for name, clause in _CLAUSES.items() if facts.get(name)]
+        text, now = fill("".join([sentence, *clauses]), **facts), time.time()
+        # A number from the clock lets a client ask for newer events also after a restart.
+        self._number = max(round(now * 1e6), self._number + 1)
+        level_name = logging.getLevelName(level).lower()
+        event = NodeEvent(
+            self._node_id, self._number, now, kind.name.lower(), facts, level_name, text
+        )
+        _log.log(level, "node %s: %s", self._node_id, text, extra={"event": event})
+        for observer in self._observers:
+            observer(event)
 
-    def _topic(self, name: str) -> _Topic:
-        if name not in self._topics:
-            self._topics[name] = _Topic(self._loop.time())
-        return self._topics[name]
+    def _limit(self, kind: EventKind, topic: str = "") -> _RateLimit:
+        if (kind, topic) not in self._limits:
+            self._limits[kind, topic] = _RateLimit(self._loop.time())
+        return self._limits[kind, topic]
+
+    def refused(self, client: str, reason: str) -> None:
+        """Log a refused connection. Each reason has its own limit, so that none hides another."""
+        self.refused_connections += 1
+        self.note(EventKind.CONNECTION_REFUSED, reason, client=client, reason=reason)
 
     # Start and stop.
 
@@ -115,11 +244,13 @@ class EventLog:
         self._logged_leader = (core.current_term, None)
         self._configuration = core.configuration
         self._write(
-            "start",
-            logging.INFO,
-            f"started at {address}; cluster {cluster_name}, data directory {data}, last log entry"
-            f" {core.last_index} of term {core.term_at(core.last_index)};"
-            f" {_described(core.configuration)}",
+            EventKind.STARTED,
+            address=address,
+            cluster_name=cluster_name,
+            data=data,
+            last_index=core.last_index,
+            last_term=core.term_at(core.last_index),
+            **_member_facts(core.configuration),
         )
 
     def joined(self, cluster: str, configuration: Configuration) -> None:
@@ -129,7 +260,7 @@ class EventLog:
         """
         self._configuration = configuration
         self._leaderless_since = self._loop.time()
-        self._write("members", logging.INFO, f"cluster {cluster}; {_described(configuration)}")
+        self._write(EventKind.CLUSTER_FOUND, cluster_id=cluster, **_member_facts(configuration))
 
     def stopped(self) -> None:
         """Log the stop, if the start was logged."""
@@ -174,7 +305,7 @@ class EventLog:
                 self._majority_lost(core)
             return
         if (term, leader) != self._logged_leader or self._is_absence_logged:
-            if not self._topic("leader").take(now):
+            if not self._limit(EventKind.LEADER_FOUND).take(now):
                 # The rate limit is reached. Try to log the leader in the driver's next turn.
                 return
             self._leader_found(term, leader, now)
@@ -187,25 +318,21 @@ class EventLog:
         """Log that the leader stepped down although no higher term has begun."""
         self._is_absence_logged = True
         self._logged_leader = (core.current_term, None)
-        self.line(
-            "majority",
-            logging.WARNING,
-            "lost contact with the majority of the voters (%s), and no longer leads term %d;"
-            " commands fail until a majority has elected a leader%s",
-            ", ".join(core.configuration.voters),
-            core.current_term,
-            self._unreached_text(),
+        self.note(
+            EventKind.MAJORITY_LOST,
+            electorate=list(core.configuration.voters),
+            term=core.current_term,
+            unreached=self.unreached(),
         )
 
     def _leader_found(self, term: int, leader: NodeId, now: float) -> None:
-        text = "this node is" if leader == self._node_id else f"{leader} is"
-        text += f" the leader of term {term}"
-        if self._logged_leader[1] == self._node_id != leader:
-            is_planned = self._handed_over_to is not None
-            text += "; this node handed over leadership" if is_planned else "; this node led before"
+        facts: dict[str, Fact] = {"leader": leader, "term": term}
+        is_own = leader == self._node_id
+        if self._logged_leader[1] == self._node_id and not is_own:
+            facts["has_led" if self._handed_over_to is None else "has_handed_over"] = True
         if self._is_absence_logged and self._leaderless_since is not None:
-            text += f"; this node knew no leader for {now - self._leaderless_since:.1f} s"
-        self._write("leader", logging.INFO, text)
+            facts["leaderless_seconds"] = now - self._leaderless_since
+        self._write(EventKind.BECAME_LEADER if is_own else EventKind.LEADER_FOUND, **facts)
 
     def _check_missing_leader(self, core: RaftCore, since: float) -> None:
         seconds = self._loop.time() - since
@@ -213,19 +340,12 @@ class EventLog:
         if not voters or seconds < NO_LEADER_TIMEOUTS * core.state.config.election_timeout:
             return
         self._is_absence_logged = True
-        self.line(
-            "majority",
-            logging.WARNING,
-            "there has been no leader for %.1f s; commands fail until a majority of the voters (%s)"
-            " run and reach each other%s",
-            seconds,
-            ", ".join(voters),
-            self._unreached_text(),
+        self.note(
+            EventKind.LEADER_MISSING,
+            seconds=seconds,
+            electorate=list(voters),
+            unreached=self.unreached(),
         )
-
-    def _unreached_text(self) -> str:
-        unreached = self.unreached()
-        return f". Not reached: {'; '.join(unreached)}" if unreached else ""
 
     # The members.
 
@@ -241,7 +361,7 @@ class EventLog:
             # This node has just joined and learns of all members at once. Do not log them as added.
             changes = ["the members are known"]
         if changes:
-            self.line("members", logging.INFO, "%s; %s", ", ".join(changes), _described(after))
+            self.note(EventKind.MEMBERS_CHANGED, changes=changes, **_member_facts(after))
 
     # The disk.
 
@@ -258,40 +378,29 @@ class EventLog:
             self._writes.popleft()
         self._is_stall_logged = False
         if seconds >= SLOW_WRITE:
-            self.line(
-                "disk",
-                logging.WARNING,
-                "the disk is slow: a write of the log took %.1f s; commands wait for it",
-                seconds,
-            )
+            self.note(EventKind.WRITE_SLOW, seconds=seconds)
 
     def _check_stalled_write(self, since: float) -> None:
         seconds = self._loop.time() - since
         if seconds >= STALLED_WRITE:
             self._is_stall_logged = True
-            self.line(
-                "disk",
-                logging.WARNING,
-                "the disk does not answer: a write of the log has been under way for %.1f s;"
-                " commands wait for it",
-                seconds,
-            )
+            self.note(EventKind.WRITE_STALLED, seconds=seconds)
 
     @property
-    def disk_problem(self) -> str:
-        """Why log writes are delayed (a full or slow disk), or an empty string if they are not."""
+    def disk_problem(self) -> ProblemKind | None:
+        """Why log writes are delayed, or None if they are not."""
         if self._is_disk_full:
-            return "its disk is full"
+            return ProblemKind.DISK_FULL
         is_slow = self._writes and self._loop.time() >= self._writes[0][1] + SLOW_WRITE
-        return "its disk is slow" if is_slow else ""
+        return ProblemKind.DISK_SLOW if is_slow else None
 
     def disk_full(self, reason: DiskFull | None) -> None:
         """Log that the disk is full or, if `reason` is None, that writes have resumed."""
         self._is_disk_full = reason is not None
         if reason is not None:
-            self._write("disk", logging.ERROR, str(reason))
+            self._write(EventKind.DISK_FULL, reason=str(reason))
             return
-        self._write("disk", logging.WARNING, "there is enough space again, and writes continue")
+        self._write(EventKind.DISK_FREED)
         # Reset the start times of the pending writes: waiting for space does not mean a slow disk.
         now = self._loop.time()
         self._writes = deque((mark, now) for mark, _ in self._writes)
@@ -300,51 +409,65 @@ class EventLog:
 
     def snapshot_taken(self, snapshot: Snapshot, seconds: float) -> None:
         """Log a snapshot that this node took."""
-        self.snapshot_problem = ""
-        self.line(
-            "snapshot",
-            logging.INFO,
-            "took a snapshot of the state up to entry %d: %s in %.1f s",
-            snapshot.index,
-            size_text(snapshot.size_bytes),
-            seconds,
-        )
+        self.snapshot_failure = ""
+        self.note(EventKind.SNAPSHOT_TAKEN, **_snapshot_facts(snapshot), seconds=seconds)
 
     def snapshot_failed(self, error: BaseException, again_after: float) -> None:
         """Log that no snapshot could be taken."""
-        self.snapshot_problem = f"it cannot store a snapshot: {error}"
-        self.line(
-            "failed snapshot",
-            logging.ERROR,
-            "no snapshot could be taken: %s. Nothing is lost, but the log grows; the next attempt"
-            " follows in %g s",
-            error,
-            again_after,
-        )
+        self.snapshot_failure = str(error) or type(error).__name__
+        self.note(EventKind.SNAPSHOT_FAILED, reason=self.snapshot_failure, again_after=again_after)
 
     def snapshot_fetched(self, snapshot: Snapshot, source: NodeId, seconds: float) -> None:
         """Log a snapshot that this node fetched from `source`."""
-        self.snapshot_problem = ""
-        self.line(
-            "fetched snapshot",
-            logging.INFO,
-            "fetched the snapshot up to entry %d from %s: %s in %.1f s",
-            snapshot.index,
-            source,
-            size_text(snapshot.size_bytes),
-            seconds,
-        )
+        self.snapshot_failure = ""
+        facts = _snapshot_facts(snapshot)
+        self.note(EventKind.SNAPSHOT_FETCHED, **facts, peer=source, seconds=seconds)
 
     def fetch_failed(self, snapshot: Snapshot, source: NodeId, error: BaseException) -> None:
         """Log that a snapshot could not be fetched."""
-        self.line(
-            "failed fetch",
-            logging.WARNING,
-            "the snapshot up to entry %d could not be fetched from %s: %s. It is tried again",
-            snapshot.index,
-            source,
-            error,
-        )
+        self.note(EventKind.FETCH_FAILED, index=snapshot.index, peer=source, reason=str(error))
+
+
+class ElectionLog:
+    """An observer that logs the steps of elections: the timeout, the candidacy and the votes."""
+
+    def __init__(self, event_log: EventLog) -> None:
+        self._note = event_log.note
+        self._leader = ""
+        # A node without a majority times out again and again. Only the first time is logged.
+        self._has_timed_out = False
+
+    def __call__(self, turn: Observation) -> None:
+        """Log the steps of an election that a turn contains."""
+        if type(turn) is not Turn:
+            return
+        for event in turn.events:
+            if type(event) is Received and type(vote := event.message) is RequestVoteReply:
+                self._vote(vote, EventKind.VOTE_RECEIVED, EventKind.VOTE_DENIED, vote.source)
+        for effect in turn.effects:
+            if type(effect) is RoleChanged:
+                self._role_changed(effect)
+            elif type(effect) is Send and type(vote := effect.message) is RequestVoteReply:
+                self._vote(vote, EventKind.VOTE_GIVEN, EventKind.VOTE_WITHHELD, vote.target)
+
+    def _vote(self, vote: RequestVoteReply, yes: EventKind, no: EventKind, peer: NodeId) -> None:
+        if not vote.is_prevote:
+            # The name comes from another process, and must be safe in a log line.
+            self._note(yes if vote.is_granted else no, peer=ascii(peer[:80])[1:-1], term=vote.term)
+
+    def _role_changed(self, change: RoleChanged) -> None:
+        if change.leader is not None:
+            self._leader = "" if change.role == "leader" else change.leader
+            self._has_timed_out = False
+        elif change.role == "candidate":
+            self._note(EventKind.BECAME_CANDIDATE, term=change.term)
+        elif change.role == "pre-candidate" and not self._has_timed_out:
+            self._has_timed_out = True
+            self._note(EventKind.ELECTION_TIMEOUT, term=change.term + 1, last_leader=self._leader)
+
+
+def _snapshot_facts(snapshot: Snapshot) -> dict[str, Fact]:
+    return {"index": snapshot.index, "size_bytes": snapshot.size_bytes}
 
 
 def _changes(before: Configuration, after: Configuration) -> list[str]:
@@ -367,9 +490,7 @@ def _changes(before: Configuration, after: Configuration) -> list[str]:
     return changes
 
 
-def _described(configuration: Configuration) -> str:
+def _member_facts(configuration: Configuration) -> dict[str, Fact]:
     if not members(configuration):
-        return "this node is not a member of the cluster yet"
-    learners = configuration.learners
-    described = f"voters {', '.join(configuration.voters)}"
-    return f"{described}, learners {', '.join(learners)}" if learners else described
+        return {"is_waiting": True}
+    return {"voters": list(configuration.voters), "learners": list(configuration.learners)}

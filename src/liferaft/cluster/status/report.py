@@ -1,25 +1,146 @@
-"""The report of one node: its status, figures and recent events. It needs no role to read it.
+"""The status of one node, and the interface through which any client may read it.
 
-A report contains no arguments, results or state of the hosted objects. Times are in seconds, and
-counters begin at 0 when the node starts.
+A status contains no arguments, results or state of the hosted objects. Times are in seconds, and
+counters begin at 0 when the node starts. A new field needs a default, because older nodes do not
+send it. For the same reason a `kind` is a string: a newer node may report one that is unknown here.
 """
 
 from bisect import bisect_left
-from typing import Final, Literal, Protocol
+from typing import Final, Literal, Protocol, Self, TypeAlias
 
 import msgspec
 
+from liferaft.errors import LiferaftError, PermissionDenied, Unauthenticated
 from liferaft.raft.types import NodeId
-from liferaft.rpc.schema.interface import idempotent
+from liferaft.rpc.schema.interface import idempotent, role
 
 NODE_OBJECT: Final = "_node"
-STATUS_OBJECT: Final = "_status"
+"""The name under which every node serves `StatusSource` and the rest of `NodeAdmin`."""
+
+Fact: TypeAlias = str | bool | int | float | list[str]
 
 BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
     *(0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
 )
 """The upper bounds of a histogram's buckets. One more bucket takes all greater values."""
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """One problem of a cluster, and what to do about it.
+
+    Programs read `kind`, such as "disk_full", `node` and `facts`; docs/reference/status.md lists
+    them. `node` is empty for a problem of the whole cluster. The other fields are for people:
+    `command` is the next command to run, and `section` an anchor in docs/guides/troubleshooting.md.
+    """
+
+    kind: str
+    node: NodeId = ""
+    facts: dict[str, Fact] = {}
+    text: str = ""
+    cause: str = ""
+    action: str = ""
+    command: str = ""
+    section: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.node}: {self.text}" if self.node else self.text
+
+
+class NodeEvent(msgspec.Struct, frozen=True):
+    """Something that happened on a node. `text` is its line in the node's log.
+
+    Programs read `kind`, such as "became_leader", and `facts`; docs/reference/status.md lists them.
+    `level` is "info", "warning" or "error". `number` rises with each event of the node, also across
+    restarts unless its clock goes back.
+    """
+
+    node_id: NodeId
+    number: int
+    time_wall: float
+    kind: str
+    facts: dict[str, Fact]
+    level: str
+    text: str
+
+
+class ConnectionStatus(msgspec.Struct, frozen=True):
+    """A connection to one node.
+
+    `failure` is empty while it works, and otherwise one of:
+
+    - "network": the node cannot be reached, or its process does not run;
+    - "paused": its machine accepts connections, but its process does not react;
+    - "tls": the TLS handshake fails;
+    - "credentials": the node refuses the token or the certificate.
+
+    `cause` describes the failure. `round_trip` is the duration of the last request, if known.
+    """
+
+    failure: str = ""
+    cause: str = ""
+    round_trip: float | None = None
+
+    @classmethod
+    def after(cls, error: LiferaftError | None, *, is_tls_failure: bool = False) -> Self:
+        """Return the status of a connection whose last attempt has ended with this error."""
+        if error is None:
+            return cls()
+        if isinstance(error, Unauthenticated | PermissionDenied):
+            return cls("credentials", str(error))
+        return cls("tls" if is_tls_failure else "network", str(error))
+
+
+MemberState = Literal[
+    "up to date", "behind", "stopped applying", "unreachable", "never answered", "unknown"
+]
+
+
+class Member(msgspec.Struct, frozen=True):
+    """One member of a cluster as its leader sees it.
+
+    `kind` is "voter", "learner", "joining" (a learner that becomes a voter once it has caught up)
+    or "leaving" (a voter until the present change is done). `match_index` is the last entry that
+    its log shares with the leader's. `silence` is the number of seconds since the leader sent the
+    last heartbeat that the member answered, or since the leader was elected if it answered none.
+    `problem` is the most serious problem of the member.
+
+    `state` is one of:
+
+    - "up to date": the member's log lags only slightly behind the leader's, if at all;
+    - "behind": it runs, and `match_index` is well below the leader's `commit_index`, or its disk is
+      full or slow;
+    - "stopped applying": its log is complete, and it cannot apply an entry;
+    - "unreachable": it has not answered the leader for `silence` seconds;
+    - "never answered": it was added and has never taken part;
+    - "unknown": the leader was elected a moment ago, or the node that answers is not the leader.
+      Then `silence` is None and `match_index` is 0.
+    """
+
+    node_id: NodeId
+    address: str
+    kind: str
+    is_leader: bool
+    match_index: int
+    silence: float | None
+    state: MemberState = "unknown"
+    problem: Problem | None = None
+    has_answered: bool = True
+    """Whether the member has answered the current leader. If not, `silence` is a lower bound."""
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """The members of a cluster.
+
+    `spare` is a promise: any so many voters can be killed now, and the cluster still commits. It is
+    negative if the cluster lacks a majority already, and None if the node that was asked does not
+    lead.
+    """
+
+    members: tuple[Member, ...]
+    leader: NodeId | None
+    spare: int | None
+    commit_index: int = 0
 
 
 class VersionStatus(msgspec.Struct, frozen=True):
@@ -41,104 +162,6 @@ class VersionStatus(msgspec.Struct, frozen=True):
     is_held: bool = False
     environment: dict[str, str] = {}
     is_environment_mixed: bool = False
-
-
-class NodeStatus(msgspec.Struct, frozen=True):
-    """One node's view of the cluster, which may be outdated. Indexes are as in the Raft paper.
-
-    - `compared_index`: the last entry after which the state was found equal to that of a majority
-      since the node started, 0 if there was no comparison yet.
-    - `address`: the address of the node for other nodes, and `leader_address` that of the leader.
-    - `members`: the members in the node's log; empty while it waits to be added.
-    - `cluster`: the identity of its cluster, empty while it belongs to none.
-    - `problem`: why the node cannot apply committed entries, empty while it can.
-    - `reach`: why the node knows no leader, and which voters it reaches; empty if it knows one.
-    - `log_time`: log time at the last applied entry, in seconds.
-    - `pending_timers`: the number of timers that have neither run nor been cancelled.
-    - `waiting_queries`: the number of waiting and watched queries on this node.
-    - `disk_problem`: why the node does not store new entries, empty while it does.
-    - `snapshot_problem`: why the node's last snapshot has failed, empty if it has not.
-    - `difference`: the attributes in which the replicas differed recently, empty if they did not.
-    - `revoked`: the names of the certificates and tokens that the cluster refuses.
-    - `token_name`: the name of the token that the node presents, empty if it has none.
-    """
-
-    node_id: NodeId
-    cluster_name: str
-    role: str
-    current_term: int
-    leader: NodeId | None
-    commit_index: int
-    applied_index: int
-    last_index: int
-    compared_index: int = 0
-    address: str = ""
-    leader_address: str = ""
-    members: tuple[NodeId, ...] = ()
-    cluster: str = ""
-    problem: str = ""
-    reach: str = ""
-    disk_problem: str = ""
-    snapshot_problem: str = ""
-    difference: str = ""
-    log_time: float = 0.0
-    pending_timers: int = 0
-    waiting_queries: int = 0
-    versions: VersionStatus = msgspec.field(default_factory=VersionStatus)
-    revoked: tuple[str, ...] = ()
-    token_name: str = ""
-
-
-MemberState = Literal[
-    "up to date", "behind", "stopped applying", "unreachable", "never answered", "unknown"
-]
-
-
-class Member(msgspec.Struct, frozen=True):
-    """One member of a cluster as its leader sees it.
-
-    `kind` is "voter", "learner", "joining" (a learner that becomes a voter once it has caught up)
-    or "leaving" (a voter until the present change is done). `match_index` is the last entry that
-    its log shares with the leader's. `silence` is the number of seconds since the leader sent the
-    last heartbeat that the member answered, or since the leader was elected if it answered none.
-
-    `state` is one of:
-
-    - "up to date": the member's log lags only slightly behind the leader's, if at all. `problem`
-      is not empty if its last snapshot has failed;
-    - "behind": it answers, and `match_index` is well below the leader's `commit_index`, or its
-      disk is full or slow, in which case `problem` says so;
-    - "stopped applying": its log is complete, and it cannot apply an entry; `problem` says why;
-    - "unreachable": it has not answered for `silence` seconds;
-    - "never answered": it was added and has never taken part;
-    - "unknown": the leader was elected a moment ago, or the node that answers is not the leader.
-      Then `silence` is None and `match_index` is 0.
-    """
-
-    node_id: NodeId
-    address: str
-    kind: str
-    is_leader: bool
-    match_index: int
-    silence: float | None
-    state: MemberState = "unknown"
-    problem: str = ""
-    has_answered: bool = True
-    """Whether the member has answered the current leader. If not, `silence` is a lower bound."""
-
-
-class Membership(msgspec.Struct, frozen=True):
-    """The members of a cluster.
-
-    `spare` is the number of voters that may fail while the cluster can still write. Only voters
-    that are up to date are counted; the number is negative if they are not a majority. It is None
-    if the node that was asked does not lead, because only the leader knows it.
-    """
-
-    members: tuple[Member, ...]
-    leader: NodeId | None
-    spare: int | None
-    commit_index: int = 0
 
 
 class Histogram(msgspec.Struct):
@@ -184,100 +207,126 @@ class MethodFigures(msgspec.Struct, frozen=True):
     seconds: float
 
 
-class Link(msgspec.Struct, frozen=True):
-    """The last request of a node to the member `node_id`: its duration, or why it has failed."""
-
-    node_id: str
-    round_trip: float | None
-    problem: str = ""
-
-
 class BackupFigures(msgspec.Struct, frozen=True):
-    """The scheduled backups of a node. `problem` says why the last attempt has failed.
+    """The scheduled backups of a node.
 
     `is_missing` is True if the node has executed a command, and has no backup in its directory.
     """
 
     directory: str
+    interval: float
     newest_wall: float | None = None
-    problem: str = ""
-    interval: float | None = None
     is_missing: bool = False
 
 
-class NodeFigures(msgspec.Struct, frozen=True, kw_only=True):
-    """The measurements of one node. docs/reference/metrics.md describes the matching metrics.
+class NodeStatus(msgspec.Struct, frozen=True):
+    """One node's view of itself and of the cluster, which may be outdated, and its measurements.
 
-    - `uptime`: seconds since the start, on the node's monotonic clock. Rates are computed with it.
+    Indexes are as in the Raft paper. docs/reference/metrics.md describes the matching metrics.
+
+    The cluster:
+
+    - `cluster_name`: the setting `cluster`. `cluster_id` is unique, and changes when a backup is
+      restored; it is empty while the node belongs to no cluster.
+    - `address`: the address of the node for other nodes, and `leader_address` that of the leader.
+    - `members`: the members in the node's log; empty while it waits to be added. Only the leader
+      knows their states. `voters_outgoing` is empty except during a change of the voters.
+    - `peers`: the connections on which the node sends its Raft messages, by member.
+    - `revoked`: the names of the certificates and tokens that the cluster refuses.
+    - `token_name`: the name of the token that the node presents, empty if it has none.
+
+    The node:
+
+    - `problems`: what the node knows to be wrong with itself, the most serious first.
+    - `events`: its recent events, if the request has asked for them.
     - `not_ready`: why `/readyz` fails; empty if the node is ready.
+    - `release`: its version of liferaft. `data` is its data directory.
+    - `etcd_url`: where it serves etcd's API; empty if it does not.
+
+    The state:
+
+    - `log_time`: log time at the last applied entry.
+    - `pending_timers`: the number of timers that have neither run nor been cancelled.
+    - `compared_index`: the last entry after which the state was found equal to that of a majority,
+      0 if there was no comparison since the start. `comparison_age` is the time since then.
+
+    Measurements:
+
+    - `uptime`: time since the start, on the node's monotonic clock. Rates are computed with it.
     - `commands`: the commands that this node has appended as the leader, and applied.
-    - `queries`: the answered queries by kind of read.
+    - `queries`: the answered queries by kind of read. `waiting_queries` includes watched ones.
     - `commit`: the time from the append of a command until the leader has applied it.
     - `apply`: the time for which the node applied entries without a break.
     - `loop_delay`: how late a timer of the event loop fired.
-    - `comparison_age`: seconds since the state was found equal to that of a majority.
     - `disk_free_bytes`, `log_bytes`: None until the first measurement.
-    - `etcd_url`: where the node serves etcd's API; empty if it does not.
     """
 
-    liferaft: str
-    data: str
-    uptime: float
-    not_ready: str
-    leader_changes: int
-    elections: int
-    invalid_messages: int
-    commands: int
-    commands_pending: int
-    commands_failed: int
-    queries: dict[str, int]
-    sessions: int
-    connections: int
-    refused_connections: int
-    methods: list[MethodFigures]
-    links: list[Link]
-    commit: Histogram
-    apply: Histogram
-    sync: Histogram
-    round_trip: Histogram
-    loop_delay: Histogram
-    memory_bytes: int
-    disk_free_bytes: int | None
-    log_bytes: int | None
-    snapshot_index: int
-    snapshot_bytes: int
-    comparison_age: float | None
-    certificate_expiry_wall: float | None
-    backups: BackupFigures | None
+    node_id: NodeId
+    cluster_name: str
+    role: str
+    current_term: int
+    leader: NodeId | None
+    commit_index: int
+    applied_index: int
+    last_index: int
+
+    cluster_id: str = ""
+    address: str = ""
+    leader_address: str = ""
+    members: tuple[Member, ...] = ()
+    voters: tuple[NodeId, ...] = ()
+    voters_outgoing: tuple[NodeId, ...] = ()
+    peers: dict[NodeId, ConnectionStatus] = {}
+    versions: VersionStatus = msgspec.field(default_factory=VersionStatus)
+    revoked: tuple[str, ...] = ()
+    token_name: str = ""
+
+    problems: tuple[Problem, ...] = ()
+    events: tuple[NodeEvent, ...] = ()
+    not_ready: str = ""
+    release: str = ""
+    data: str = ""
     etcd_url: str = ""
+    certificate_expiry_wall: float | None = None
+    backups: BackupFigures | None = None
 
+    log_time: float = 0.0
+    pending_timers: int = 0
+    sessions: int = 0
+    compared_index: int = 0
+    comparison_age: float | None = None
+    snapshot_index: int = 0
+    snapshot_bytes: int = 0
 
-class Event(msgspec.Struct, frozen=True):
-    """A log line of a node. `level` is "info", "warning" or "error".
-
-    `number` rises with each event of the node, also across restarts unless its clock goes back.
-    """
-
-    node_id: str
-    number: int
-    time_wall: float
-    topic: str
-    level: str
-    text: str
-
-
-class NodeReport(msgspec.Struct, frozen=True):
-    """All that a node reports. Only the `membership` of a leader has the states of the members."""
-
-    status: NodeStatus
-    membership: Membership
-    figures: NodeFigures
-    events: list[Event]
+    uptime: float = 0.0
+    leader_changes: int = 0
+    elections: int = 0
+    invalid_messages: int = 0
+    commands: int = 0
+    commands_pending: int = 0
+    commands_failed: int = 0
+    queries: dict[str, int] = {}
+    waiting_queries: int = 0
+    methods: tuple[MethodFigures, ...] = ()
+    connections: int = 0
+    refused_connections: int = 0
+    commit: Histogram = msgspec.field(default_factory=Histogram)
+    apply: Histogram = msgspec.field(default_factory=Histogram)
+    sync: Histogram = msgspec.field(default_factory=Histogram)
+    round_trip: Histogram = msgspec.field(default_factory=Histogram)
+    loop_delay: Histogram = msgspec.field(default_factory=Histogram)
+    memory_bytes: int = 0
+    disk_free_bytes: int | None = None
+    log_bytes: int | None = None
 
 
 class StatusSource(Protocol):
-    """The remote object through which clients read the report of a node."""
+    """The part of a node's remote object that needs no role."""
 
+    @role()
     @idempotent
-    async def report(self, after_event: int = 0) -> NodeReport:
-        """Return the report, with the recent events whose number is above `after_event`."""
+    async def status(self, after_event: int | None = None) -> NodeStatus:
+        """Return the status, with the recent events whose number is above `after_event`.
+
+        Without `after_event`, the status has no events.
+        """

@@ -24,10 +24,10 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.service import member_states
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import AwaitedEntry, Proposal
 from liferaft.cluster.status.report import VersionStatus
+from liferaft.cluster.status.tolerance import member_states
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.cluster.upgrades.active_code import (
     ActiveCode,

@@ -95,9 +95,8 @@ export function Activity({ cluster, selected, onSelect }) {
 function eventItem(event, onSelect) {
   return html`
     <li key="${event.node_id} ${event.number}">
-      <button type="button" class=${event.text.startsWith("this node is the leader")
-        ? "major"
-        : ""} onClick=${() => onSelect(event.time_wall)}>
+      <button type="button" class=${event.kind === "became_leader" ? "major" : ""} onClick=${() =>
+        onSelect(event.time_wall)}>
         <time>${clock(event.time_wall)}</time>
         <span>
           ${LEVELS[event.level] && html`<${Icon} kind=${LEVELS[event.level]} />`}

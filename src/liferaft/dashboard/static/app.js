@@ -33,7 +33,7 @@ function App() {
   const moment = (!View && past) || cluster.moment;
   const age = (performance.now() - cluster.receivedAt) / 1000;
   const health = age < STALE_AFTER ? cluster.moment?.status.health : undefined;
-  const clusterName = cluster.moment?.status.cluster;
+  const clusterName = cluster.moment?.status.cluster_name;
   document.title = [health, clusterName, "liferaft"].filter(Boolean).join(" · ");
   const select = (time) => request(`status?time=${time}`).then(setPast);
   const permissions = {
@@ -122,9 +122,6 @@ function Health({ moment: { status, sample, nodes } }) {
         <dd class=${isLow ? "low" : ""}>${value ?? NONE}</dd>
       </div>
     `;
-  const advice = status.advice.length
-    ? status.advice
-    : status.problems.map((problem) => ({ problem }));
   return html`
     <section class="health ${KINDS[status.health]}" aria-label="Health">
       <div class="summary">
@@ -140,22 +137,24 @@ function Health({ moment: { status, sample, nodes } }) {
           ${figure("Commands/s", number(sample.commands))}
         </dl>
       </div>
-      ${advice.length > 0 && html`<ul class="problems">${advice.map(problem)}</ul>`}
+      ${status.problems.length > 0 &&
+        html`<ul class="problems">${status.problems.map(problemItem)}</ul>`}
     </section>
   `;
 }
 
-function problem(advice) {
+function problemItem(problem) {
+  const text = problem.node ? `${problem.node}: ${problem.text}` : problem.text;
   return html`
-    <li key=${advice.problem}>
+    <li key=${text}>
       <div>
-        <strong>${sentence(advice.problem)}</strong>
-        ${advice.cause && html`<p class="muted">${sentence(advice.cause)}</p>`}
+        <strong>${sentence(text)}</strong>
+        ${problem.cause && html`<p class="muted">${sentence(problem.cause)}</p>`}
       </div>
-      ${advice.action && html`
+      ${problem.action && html`
         <div>
-          <p>${sentence(advice.action)} <a href="guide#${advice.section}">Read the guide</a></p>
-          ${advice.command && html`<${Command} text=${advice.command} />`}
+          <p>${sentence(problem.action)} <a href="guide#${problem.section}">Read the guide</a></p>
+          ${problem.command && html`<${Command} text=${problem.command} />`}
         </div>
       `}
     </li>

@@ -19,16 +19,16 @@ const ROWS = [
   ["Lag", (node) => number(node.lag), "if behind"],
   ["Last contact", (_, member) => member?.is_leader ? NONE : duration(member?.silence)],
   ["Sync time p99", (node) => duration(node.sync_p99)],
-  ["Free disk", (node) => size(node.figures.disk_free_bytes)],
-  ["Memory", (node) => size(node.figures.memory_bytes)],
+  ["Free disk", (node) => size(node.status.disk_free_bytes)],
+  ["Memory", (node) => size(node.status.memory_bytes)],
   [
     "Last snapshot",
-    ({ figures }) => figures.snapshot_index ? `at ${number(figures.snapshot_index)}` : "none",
+    ({ status }) => status.snapshot_index ? `at ${number(status.snapshot_index)}` : "none",
   ],
-  ["Running for", (node) => duration(Math.round(node.figures.uptime))],
+  ["Running for", (node) => duration(Math.round(node.status.uptime))],
   [
     "Versions",
-    (node) => `${node.figures.liferaft}, Python ${node.status.versions.environment.python}`,
+    (node) => `${node.status.release}, Python ${node.status.versions.environment.python}`,
     "always",
   ],
 ];
@@ -152,8 +152,7 @@ const NODE_RADIUS = 25;
 
 /** The nodes on a circle with one arrow for each direction, and the same facts as a table. */
 export function Links({ moment: { nodes, status } }) {
-  const linkOf = (from, to) =>
-    from.problem ? undefined : from.figures.links.find((link) => link.node_id === to.name);
+  const linkOf = (from, to) => from.problem ? undefined : from.status.peers[to.name];
   const places = nodes.map((_, index) => {
     const angle = 2 * Math.PI * index / nodes.length;
     const radius = nodes.length > 1 ? 105 : 0;
@@ -177,8 +176,8 @@ export function Links({ moment: { nodes, status } }) {
   const cell = (from, to) => {
     const link = linkOf(from, to);
     if (!link) return html`<td class="number muted">${from === to ? NONE : "unknown"}</td>`;
-    const failed = html`<mark class="bad" title=${link.problem}>✕ fails</mark>`;
-    return html`<td class="number">${link.problem ? failed : duration(link.round_trip)}</td>`;
+    const failed = html`<mark class="bad" title=${link.cause}>✕ fails</mark>`;
+    return html`<td class="number">${link.failure ? failed : duration(link.round_trip)}</td>`;
   };
   return html`
     <${Card} title="Connections" tools=${html`<span class="muted">round-trip time</span>`}>
@@ -210,7 +209,7 @@ function arrow(from, to, link) {
   const degrees = Math.atan2(to.y - from.y, to.x - from.x) * 180 / Math.PI;
   const [start, end] = [NODE_RADIUS + 7, length - NODE_RADIUS - 7];
   return html`
-    <g class="arrow ${link.problem ? "bad" : ""}" transform="translate(${from.x} ${from
+    <g class="arrow ${link.failure ? "bad" : ""}" transform="translate(${from.x} ${from
       .y}) rotate(${degrees})">
       <path class="shaft" d="M${start} 6H${end}" />
       <path d="M${end - 6} 2L${end} 6L${end - 6} 10" />

@@ -22,6 +22,8 @@ from typing import Final, NoReturn
 from typing_extensions import override
 
 from liferaft import errors
+from liferaft.cluster.status.observer import Observation
+from liferaft.cluster.status.recorder import TimedDisk
 from liferaft.errors import ConfigurationError, DataDirectoryError, NodeExited
 from liferaft.node.embedded.classes import load_class
 from liferaft.node.embedded.messages import (
@@ -36,9 +38,9 @@ from liferaft.node.embedded.messages import (
 )
 from liferaft.node.embedded.process import remove_socket
 from liferaft.node.loader import make_objects
-from liferaft.node.recorder import TimedDisk
 from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.operating_system import end_descriptor
+from liferaft.raft.effects import RoleChanged
 from liferaft.storage.memory import MemoryDisk
 from liferaft.transport.descriptors import raise_limit
 
@@ -164,10 +166,14 @@ class _Program:
             self._options,
             stop=stop,
             on_listening=lambda _: report(Listening()),
-            on_role=lambda change: report(LeaderChanged(change.leader)),
+            observers=[self._observe],
             make_disk=MemoryDisk if self._start.is_in_memory else _ApplicationDisk,
             socket_path=self._start.socket_path,
         )
+
+    def _observe(self, observation: Observation) -> None:
+        if type(observation) is RoleChanged:
+            self._reporter.report(LeaderChanged(observation.leader))
 
     def _wait_for_stop(self) -> None:
         with contextlib.suppress(ConnectionError):  # the application has ended

@@ -13,7 +13,7 @@ own (`for_own_class`). So all nodes read an entry in the same way, for every ver
 
 import inspect
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final, Protocol
 
 import msgspec
@@ -130,6 +130,19 @@ def _code_of(name: str, hosted: HostedObject) -> ClassCode:
         records=record_fields(hosted.state.hints.values()),
         description=encoded_description(hosted.interface),
     )
+
+
+def _class_differences(own: ClassIds, active: ClassIds) -> Iterator[str]:
+    """Describe each object whose class on this node is not the active one."""
+    for name in sorted(own.keys() | active.keys()):
+        if name not in own:
+            yield f"this node lacks {name}"
+        elif name not in active:
+            yield f"only this node has {name}"
+        elif own[name].version != active[name].version:
+            yield f"it needs {name} version {active[name].version}, not {own[name].version}"
+        elif own[name] != active[name]:
+            yield f"{name} was edited"
 
 
 def change_in(frame: bytes | memoryview, active: ActiveCode) -> ActiveCode | None:
@@ -281,8 +294,8 @@ class VersionGate:
 
     def _difference(self, own: ClassIds, active: ActiveCode) -> str:
         if not self._behaves_like(own, active):
-            needed = ", ".join(f"{n} version {e.id.version}" for n, e in active.classes.items())
-            return f"other code of the hosted classes than this node has (it needs {needed})"
+            changed = "; ".join(_class_differences(own, ids_of(active.classes)))
+            return f"other code of the hosted classes than this node has ({changed})"
         if self.report.environment not in active.environments:
             names = sorted(dict(self.environment.items() ^ active.environment.items()))
             return f"another environment than this node has (it differs in {', '.join(names)})"

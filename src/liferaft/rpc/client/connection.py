@@ -21,6 +21,7 @@ from liferaft.errors import (
     ProtocolError,
     Refused,
     StubClosed,
+    TlsFailed,
     Unreachable,
 )
 from liferaft.operating_system import after_fork, suspended_seconds
@@ -132,6 +133,8 @@ class ClientConnection(CallDriver):
         )
         super().__init__(calls, interface=interface, timeout=timeout, interceptors=interceptors)
         self.lender: Final = SocketLender(calls, self.begin)
+        self.is_tls_failure = False
+        """Whether the last attempt to connect has failed because of TLS, or probably has."""
         self._network = network
         self._inquiry: asyncio.Task[None] | None = None
         self.transport: Transport | None = None
@@ -443,6 +446,7 @@ class ClientConnection(CallDriver):
                     transport = await self._network.connect(address)
             except (LiferaftError, TimeoutError) as error:
                 reason = str(error) or f"{address} did not answer within {timeout:g} s"
+                self.is_tls_failure = isinstance(error, TlsFailed)
                 self._calls.connection_lost(self._book.failed(Unreachable(reason)))
                 self._flush()
                 self._hand_over(is_refused=isinstance(error, LiferaftError))
@@ -607,8 +611,11 @@ class ClientConnection(CallDriver):
             if not self.is_closed and not transport.is_closed:
                 transport.abort()
             reason = reason or ConnectionLost(f"{transport.peer}: closed")
+            guess = ""
             if type(reason) is ConnectionLost and self._calls.state is State.GREETING:
-                reason = ConnectionLost(f"{reason} before it answered{refusal_of(self._network)}")
+                guess = refusal_of(self._network)
+                reason = ConnectionLost(f"{reason} before it answered{guess}")
+            self.is_tls_failure = bool(guess)
             self._calls.connection_lost(self._book.failed(reason), stays=events.stays)
             self._flush()
             if was_bound and self._loop.time() - opened_at > SETTLED_AFTER:

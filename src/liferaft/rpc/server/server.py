@@ -127,12 +127,14 @@ class Server:
         tokens: Tokens | None = None,
         redirect_reason: Callable[[], str] = str,
         cluster: Callable[[], str] = str,
+        on_refused: Callable[[str, str], None] | None = None,
     ) -> None:
         """Create the server. With `tokens`, only clients that have one of them are accepted.
 
         `redirect_reason` returns the explanation that a client gets if a dispatcher redirects it
         but knows no address, for example because there is no leader. `cluster` returns the identity
-        of the cluster that this server is a node of.
+        of the cluster that this server is a node of. `on_refused` gets the address of each client
+        whose credentials are refused, and the reason; by default the server logs them.
         """
         self.cluster = cluster
         self.members = b""
@@ -144,8 +146,7 @@ class Server:
         self._revoked: frozenset[str] = frozenset()
         self.public_names: Final[set[str]] = set()
         """The objects that a client may call although its credentials are refused."""
-        self.on_refused: Callable[[str, str], None] = self.warn
-        """Called with the address of a client whose credentials are refused, and the reason."""
+        self.on_refused: Final = on_refused or self.warn
         self.limits = limits or Limits()
         self.frame_bytes_max = self.limits.frame_bytes_max
         self.incarnation = random.randbytes(INCARNATION_BYTES)

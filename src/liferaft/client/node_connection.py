@@ -7,11 +7,9 @@ difference between a process that is down, one that is paused, and one that refu
 import asyncio
 from contextlib import suppress
 from contextvars import Context
-from typing import Final, Generic, TypeVar
+from typing import Final
 
-from typing_extensions import TypeForm
-
-from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.status.report import ConnectionStatus, StatusSource
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError, Unreachable
 from liferaft.rpc.client.connection import ClientConnection
@@ -19,32 +17,34 @@ from liferaft.rpc.client.router import Router
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.deadline import deadline, time_left
 from liferaft.rpc.runtime.stub import core_of
-from liferaft.rpc.server.access import read_token
 from liferaft.transport.address import parse_address
-from liferaft.transport.base import Network
 from liferaft.transport.tcp import reason_of
-
-StubT = TypeVar("StubT")
 
 PROBE_TIMEOUT: Final = 1.0
 """Seconds in which a running node accepts a connection, and in which it reacts to its end."""
 
 HANDSHAKE_TIMEOUT: Final = 3.0
 
-SILENT: Final = "accepts connections but does not answer: its process is stuck or paused"
 
+class NodeConnection:
+    """Connects to the node at `address`, again after each failure."""
 
-class NodeConnection(Generic[StubT]):
-    """Connects to one object of the node at `address`, again after each failure."""
-
-    def __init__(self, creator: CallerStubCreator[StubT], address: str) -> None:
+    def __init__(self, creator: CallerStubCreator[StatusSource], address: str) -> None:
         self.address: Final = address
         self._creator = creator
-        self._stub: StubT | None = None
+        self._stub: StatusSource | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._failure: LiferaftError | None = None
+        self._is_paused = False
+        self._is_tls_failure = False
 
-    async def stub(self) -> StubT:
+    def status_after(self, error: LiferaftError) -> ConnectionStatus:
+        """Return the kind of the failure for which `stub`, or a call of it, has raised `error`."""
+        if self._is_paused:
+            return ConnectionStatus("paused", str(error))
+        return ConnectionStatus.after(error, is_tls_failure=self._is_tls_failure)
+
+    async def stub(self) -> StatusSource:
         """Return a connected async stub. Raises the reason if there is none by the deadline.
 
         The attempt to connect continues after the deadline, so a distant node is reached by a later
@@ -79,24 +79,20 @@ class NodeConnection(Generic[StubT]):
 
     async def _connect(self) -> None:
         await self._drop()
+        is_paused = is_tls_failure = False
         try:
-            await probe(self.address)
+            if is_paused := not await probe(self.address):
+                raise Unreachable(f"{self.address} accepts connections but does not answer")
             self._stub = await self._creator.aconnect_in_background(self.address)
             with deadline(HANDSHAKE_TIMEOUT):
                 await _connection_of(self._stub).wait_bound()
             self._failure = None
         except LiferaftError as error:
             self._failure = error
+            is_tls_failure = self._stub is not None and _connection_of(self._stub).is_tls_failure
+        self._is_paused, self._is_tls_failure = is_paused, is_tls_failure
+        if self._failure is not None:
             await self._drop()
-
-
-def peer_creator(
-    config: NodeConfig, network: Network, interface: TypeForm[StubT], name: str
-) -> CallerStubCreator[StubT]:
-    """Return the creator of a node's stubs for an object of the other nodes."""
-    token = read_token(config.token) if config.token else ""
-    # The node's own listener has already checked that it uses TLS or may do without.
-    return CallerStubCreator(interface, name=name, network=network, token=token, is_insecure=True)
 
 
 def _connection_of(stub: object) -> ClientConnection:
@@ -105,8 +101,8 @@ def _connection_of(stub: object) -> ClientConnection:
     return router.connections[0]
 
 
-async def probe(address: str) -> None:
-    """Raise `Unreachable` unless a process at `address` accepts a connection and reacts to it.
+async def probe(address: str) -> bool:
+    """Return whether the process at `address` reacts to a connection; raises `Unreachable`.
 
     The kernel accepts connections for a process that is stuck or paused. A running node closes a
     connection that ends without a handshake, with or without TLS.
@@ -128,9 +124,11 @@ async def probe(address: str) -> None:
         async with asyncio.timeout(PROBE_TIMEOUT):
             await reader.read(1)
     except TimeoutError:
-        raise Unreachable(f"{address} {SILENT}") from None
+        return False
     except OSError:
-        return  # A reset is a reaction too.
+        return True  # A reset is a reaction too.
+    else:
+        return True
     finally:
         writer.transport.abort()
         with suppress(OSError):

@@ -37,14 +37,14 @@ def test_the_status_the_logs_and_the_probes_explain_each_fault(cluster: Provisio
     for node in NODES[1:]:
         cluster.start(node, "--log-format=json")
     healthy = cluster.wait_for(
-        lambda s: s.leader and not any(f.not_ready for f in s.figures.values())
+        lambda s: s.leader and not any(f.not_ready for f in s.nodes.values())
     )
-    assert {""} == {each.reach for each in healthy.nodes.values() if each.leader}
+    assert "became_leader" in {each.kind for each in healthy.events}
     with pytest.raises(liferaft.PermissionDenied):
         liferaft.Admin(cluster.client()).state("KeyValue")
 
     cluster.processes["n3"].send_signal(signal.SIGSTOP)
-    cluster.wait_for(lambda s: [e.section for e in s.advice] == ["a-node-is-paused-or-stuck"])
+    cluster.wait_for(lambda s: [e.section for e in s.problems] == ["a-node-is-paused-or-stuck"])
     cluster.kill("n3")
 
     other = cluster.directory / "other"
@@ -52,18 +52,18 @@ def test_the_status_the_logs_and_the_probes_explain_each_fault(cluster: Provisio
     issue_certificate(other, "n3", hosts=[cluster.host("n3")], days=100)
     wrong = [f"--tls-certificate={other}/n3.crt", f"--tls-key={other}/n3.key"]
     cluster.start("n3", "--log-format=json", *wrong)
-    cluster.wait_for(lambda s: [e.section for e in s.advice] == ["a-certificate-is-wrong"])
+    cluster.wait_for(lambda s: [e.section for e in s.problems] == ["a-certificate-is-wrong"])
     assert wait_until(lambda: "the client's certificate is not valid" in cluster.log("n1"))
 
     cluster.kill("n2")
-    lost = cluster.wait_for(lambda s: "1 of 3 nodes answers, no majority" in "".join(s.problems))
+    lost = cluster.wait_for(lambda s: "voters that answer: 1 of 3" in str(s.problems))
     assert ("unavailable", {"n2", "n3"}) == (lost.health, set(lost.unreachable))
     assert [200, 503] == [cluster.get("n1", path)[0] for path in ("/livez", "/readyz")]
 
     # The right files take effect without a restart.
     for suffix in ("crt", "key"):
         shutil.copy(cluster.directory / f"n3/n3.{suffix}", other)
-    cluster.wait_for(lambda s: s.problems == ["n2: unreachable"])
+    cluster.wait_for(lambda s: [*map(str, s.problems)] == ["n2: unreachable"])
     lines = [json.loads(line) for node in NODES for line in cluster.log(node).splitlines()]
     for step in ("election timeout", "is a candidate", "voted for n", "voted for this node"):
         assert any(step in line["message"] and line["level"] == "info" for line in lines), step
@@ -109,8 +109,8 @@ def test_a_client_is_told_what_it_lacks_and_the_node_logs_it(tmp_path: Path) -> 
         def status(token: str, settings: dict[str, Path]) -> liferaft.ClusterStatus:
             return liferaft.status(liferaft.Client(address, token=token, timeout=0.1, **settings))
 
-        assert wait_until(lambda: "requires TLS" in status("", {}).advice[0].cause)
-        assert wait_until(lambda: "a client certificate" in status("", trust).advice[0].cause)
+        assert wait_until(lambda: "requires TLS" in status("", {}).problems[0].cause)
+        assert wait_until(lambda: "a client certificate" in status("", trust).problems[0].cause)
         # A certificate without a role needs a token.
         plain = issue_certificate(cluster.directory / "authority", "plain", hosts=["h"], days=1)
         own = trust | {"tls_certificate": plain, "tls_key": plain.with_suffix(".key")}
@@ -124,7 +124,7 @@ def test_a_client_is_told_what_it_lacks_and_the_node_logs_it(tmp_path: Path) -> 
             with socket.create_connection((cluster.host("n1"), 7400)) as browser:
                 browser.sendall(b"GET / HTTP/1.0\r\n\r\n")
                 browser.makefile("rb").close()
-        cluster.wait_for(lambda s: s.figures and s.figures["n1"].refused_connections > 100)
+        cluster.wait_for(lambda s: s.nodes and s.nodes["n1"].refused_connections > 100)
 
     for reason in ("does not use TLS", "has no certificate", "client has none", "not accept this"):
         assert reason in cluster.log("n1")
@@ -152,11 +152,12 @@ def test_a_full_disk_is_named_and_the_node_is_not_ready_until_there_is_space(
             store.put("first", "x")
             assert wait_until(lambda: "wrote the backup" in cluster.log("n3"))
             disk.fill()
+            cluster.wait_for(lambda s: [each.kind for each in s.problems] == ["disk_low"])
             for number in range(20):
                 store.put(str(number), "x" * 65536)
-        full = cluster.wait_for(lambda s: s.problems == ["n3: its disk is full"])
+        full = cluster.wait_for(lambda s: [*map(str, s.problems)] == ["n3: its disk is full"])
 
-        assert f"df -h {disk.mount_point}/data" == full.advice[0].command
+        assert f"df -h {disk.mount_point}/data" == full.problems[0].command
         assert (503, "its disk is full\n") == cluster.get("n3", "/readyz")
         disk.free()
         cluster.wait_healthy()

@@ -1,0 +1,232 @@
+"""The kinds of problems that `liferaft status` reports, with their sentences and remedies.
+
+A node reports the problems that it can see itself. `client.health` adds those that only the
+statuses of several nodes show. Both make them here, from a kind and facts.
+"""
+
+import shlex
+import string
+from collections.abc import Iterable
+from enum import Enum
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+from typing_extensions import override
+
+from liferaft.cluster.status.report import Fact, Problem
+from liferaft.raft.types import NodeId
+from liferaft.storage.disk import size_text
+
+
+class _FactFormatter(string.Formatter):
+    @override
+    def format_field(self, value: Fact, format_spec: str) -> str:
+        match format_spec, value:
+            case "size", int(size_bytes):
+                return size_text(size_bytes)
+            case "quoted", str(word):
+                return shlex.quote(word)
+            case "host", str(address):
+                return address.rpartition(":")[0].strip("[]")
+            case _, list(items):
+                return (format_spec or ", ").join(items)
+        return format(value, format_spec)
+
+
+fill: Final = _FactFormatter().format
+"""Like `str.format`, with the formats `size`, `quoted` and `host`. A list is joined with its
+format, by default with commas."""
+
+
+class _Wording(msgspec.Struct, frozen=True):
+    """The templates of a `Problem`'s sentences."""
+
+    text: str
+    action: str
+    command: str
+    section: str
+
+
+_LOGS: Final = "journalctl -u liferaft -n 50"
+_FREE_SPACE: Final = (
+    (
+        "on the machine of {node}, free space or stop other users of the disk. Do not delete files"
+        " in the data directory"
+    ),
+    "df -h {data:quoted}",
+    "a-disk-is-full-or-slow",
+)
+_RENEW: Final = (
+    "issue a certificate where you have run `liferaft init`, and copy it and its key to {node}",
+    "liferaft certs renew {name} --host {address:host}",
+    "a-certificate-is-wrong",
+)
+
+
+class ProblemKind(Enum):
+    """A kind of problem. `Problem.kind` is its name in lower case."""
+
+    # A node reports these about itself.
+
+    STOPPED_APPLYING = _Wording(
+        "{reason}", "follow the advice in the log of {node}", _LOGS, "a-node-has-stopped-applying"
+    )
+    DISK_FULL = _Wording("its disk is full", *_FREE_SPACE)
+    DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
+    DISK_LOW = _Wording(
+        "its disk is almost full: {free_bytes:size} are free, and it should have"
+        " {needed_bytes:size}",
+        *_FREE_SPACE,
+    )
+    SNAPSHOT_FAILED = _Wording(
+        "it cannot store a snapshot: {reason}",
+        "fix the cause; {node} tries again by itself, and its log grows meanwhile",
+        _LOGS,
+        "a-snapshot-or-backup-fails",
+    )
+    BACKUP_FAILED = _Wording(
+        "its last backup has failed",
+        "make the directory writable and free space; {node} tries again by itself",
+        "df -h {directory:quoted}",
+        "a-snapshot-or-backup-fails",
+    )
+    REPLICAS_DIFFER = _Wording(
+        "{difference}",
+        "the nodes copy one state, but the class must be corrected (docs/guides/replicated.md,"
+        " Deterministic commands)",
+        "liferaft sim module:Class",
+        "the-replicas-differ",
+    )
+    CERTIFICATE_ENDING = _Wording("its certificate or that of the authority ends on {day}", *_RENEW)
+    CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
+    ETCD_API_DOWN = _Wording(
+        "it does not serve the etcd API at {url}",
+        "fix the cause; {node} tries again by itself, and its other calls work meanwhile",
+        _LOGS,
+        "the-etcd-api-is-down",
+    )
+
+    # A member that does not answer the client.
+
+    # Only the node's own directory knows whether the node may start again. So the advice must not
+    # be to start it.
+    UNREACHABLE = _Wording(
+        "unreachable",
+        "on the machine of {node}, read the end of the log. If the node cannot rejoin, or its disk"
+        " is lost, replace it. If it runs, repair the network. Only otherwise start it again",
+        _LOGS,
+        "a-node-is-down",
+    )
+    NEVER_ANSWERED = _Wording(
+        "it was added, and has never answered",
+        "check that {node} runs at {address}, or remove it from the cluster",
+        "liferaft member remove {node}",
+        "a-node-is-down",
+    )
+    PAUSED = _Wording(
+        "it accepts connections but does not answer: its process is stuck or paused",
+        "on the machine of {node}, read the log, and continue or restart the process",
+        "ps -eo pid,stat,args | grep 'liferaft node'",
+        "a-node-is-paused-or-stuck",
+    )
+    NOT_REACHED_BY_CLIENT = _Wording(
+        "this client cannot reach it, although it is connected with {peers}",
+        "repair the network between this machine and {address}. Until then, its problems are"
+        " unknown",
+        "",
+        "connections-fail",
+    )
+
+    # Connections, and the leader's view of a member that answers the client.
+
+    CONNECTIONS_FAIL = _Wording(
+        "it runs, but its connections with {peers} fail",
+        "repair the network between these machines: check firewalls, routes and host names",
+        "",
+        "connections-fail",
+    )
+    TLS_FAILS = _Wording("new connections to it fail because of TLS", *_RENEW)
+    CREDENTIALS_REFUSED = _Wording(
+        "a token or a certificate is refused on its connections",
+        "correct token_file or tokens in the configuration of the nodes, or replace what was"
+        " revoked",
+        _LOGS,
+        "a-token-is-wrong",
+    )
+    BEHIND = _Wording(
+        "{state}",
+        "wait: {node} is catching up, or the leader was elected a moment ago",
+        "liferaft status",
+        "a-node-is-behind",
+    )
+    NO_HEARTBEATS = _Wording(
+        "it runs, but does not answer the heartbeats of the leader",
+        "if this lasts, read the logs of {node} and of the leader",
+        _LOGS,
+        "a-node-is-behind",
+    )
+
+    # The whole cluster.
+
+    NO_NODE_ANSWERS = _Wording(
+        "no node answers",
+        "check the address and the TLS settings of this client, and that the nodes run",
+        _LOGS,
+        "no-node-answers",
+    )
+    NOT_FOUNDED = _Wording(
+        "there is no cluster yet on {nodes}",
+        "a new cluster begins when all nodes of --peers run; their logs say which ones are missing."
+        " If an earlier cluster has lost its disks, stop the nodes and restore a backup instead",
+        _LOGS,
+        "no-leader",
+    )
+    NO_LEADER = _Wording(
+        "the cluster has no leader; voters that answer: {answering} of {voters}",
+        "commands fail until a majority of the voters run, can write, and reach each other. If"
+        " their disks are lost for good, recover the cluster from a remaining node",
+        "",
+        "no-leader",
+    )
+    LEADER_SILENT = _Wording(
+        "no leader answers: the other nodes last followed {leader}",
+        "if it has failed, a majority elects another leader within seconds",
+        "",
+        "no-leader",
+    )
+
+    def of(self, node: NodeId = "", /, *, cause: str = "", **facts: Fact) -> Problem:
+        """Return a problem of this kind. `cause` is the message of an error, if there is one."""
+        templates = self.value.text, self.value.action, self.value.command
+        text, action, command = (fill(each, node=node, **facts) for each in templates)
+        kind, section = self.name.lower(), self.value.section
+        return Problem(kind, node, facts, text, cause, action, command, section)
+
+    def among(self, problems: Iterable[Problem]) -> Problem | None:
+        """Return the first of the problems that has this kind."""
+        return next((each for each in problems if each.kind == self.name.lower()), None)
+
+
+def with_remedy(halt: Problem, keepers: list[NodeId], snapshot: Problem | None) -> Problem:
+    """Return a problem `STOPPED_APPLYING` with an action that never risks the newest state.
+
+    `keepers` are the nodes with that state. `snapshot` is the problem of one that cannot store it.
+    """
+    action = halt.action
+    if snapshot is not None:
+        action = (
+            f"do not restart {' or '.join(keepers)}: no other node has the state, and"
+            f" {snapshot.text}. Start the other nodes with the old code; see docs/guides/stuck.md"
+        )
+    elif len(keepers) == 1:
+        action = (
+            f"keep {keepers[0]} running until the others have copied its state, because no other"
+            f" node has it. If they do not, {action}"
+        )
+    elif keepers:
+        action = (
+            "during a rolling restart with changed code, restart the next node that runs the old"
+            f" code. Otherwise {action}"
+        )
+    return replace(halt, action=action)

@@ -1,0 +1,145 @@
+"""`ProcessStatus`: the parts of a node's status that only a real process has, and its readiness."""
+
+import asyncio
+import importlib.util
+import logging
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from importlib.metadata import version
+from typing import Final
+
+from msgspec.structs import replace
+
+from liferaft.cluster.members.founding import configured_name
+from liferaft.cluster.node import ClusterNode
+from liferaft.cluster.status.events import EventKind
+from liferaft.cluster.status.links import Links
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.recorder import TimedDisk
+from liferaft.cluster.status.report import Histogram, Membership, MethodFigures, NodeStatus, Problem
+from liferaft.cluster.status.tolerance import UP_TO_DATE_ENTRIES, judge_members
+from liferaft.errors import ConfigurationError
+from liferaft.operating_system import resident_bytes
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.storage.directory import segment_numbers, segment_path
+from liferaft.storage.disk import Disk
+
+CERTIFICATE_WARNING: Final = 14 * 24 * 3600.0
+"""Seconds before the end of its certificate from which a node reports a problem."""
+
+FILES_INTERVAL: Final = 2.0
+"""Seconds between two measurements of the files. A status never waits for the disk."""
+
+_log: Final = logging.getLogger("liferaft.node")
+
+
+class ProcessStatus:
+    """Completes the status of a node that has started, and answers /readyz and /metrics."""
+
+    def __init__(self, node: ClusterNode, disk: Disk, links: Links) -> None:
+        assert isinstance(node.machine, ReplicatedMachine)
+        self.is_stopping = False
+        self._node = node
+        self._machine = node.machine
+        self._disk = disk
+        self._links = links
+        self._release = version("liferaft")
+        self._log_bytes: int | None = None
+        self._expiry_wall: float | None = None
+        self._compared_index, self._compared_at = 0, 0.0
+
+    async def report(self) -> tuple[NodeStatus, Membership]:
+        """Return the status, and the members by their answers of the last second."""
+        status = self._node.status()
+        return status, judge_members(status, self._links.statuses)
+
+    def complete(self, status: NodeStatus) -> NodeStatus:
+        """Add the measurements of the process and of its files to the node's status."""
+        disk = self._disk
+        return replace(
+            status,
+            problems=(*status.problems, *self._certificate_problems(status)),
+            not_ready=self._not_ready(status),
+            release=self._release,
+            sessions=len(self._machine.sessions),
+            methods=tuple(
+                MethodFigures(name, method, each.is_query, each.calls, each.errors, each.seconds)
+                for name, hosted in self._machine.objects.items()
+                for method, each in hosted.methods.items()
+                if each.calls
+            ),
+            sync=disk.sync_times.copy() if isinstance(disk, TimedDisk) else Histogram(),
+            memory_bytes=resident_bytes(),
+            log_bytes=self._log_bytes,
+            comparison_age=time.monotonic() - self._compared_at if self._compared_index else None,
+            certificate_expiry_wall=self._expiry_wall,
+        )
+
+    def _not_ready(self, status: NodeStatus) -> str:
+        """Return why the node is not ready, or "" if it is a member that stores the current log.
+
+        A node that has stopped applying entries is ready. In a rolling upgrade, a node with the new
+        code waits like this until the next node is restarted.
+        """
+        own, problems = status.node_id, status.problems
+        kinds = {each.node_id: each.kind for each in status.members}
+        if self.is_stopping or self._node.driver.is_stopped:
+            return "the node is stopping"
+        if own not in kinds:
+            return "the node is not a member of a cluster yet"
+        if kinds[own] == "joining":
+            return "the node copies the log, and does not vote yet"
+        if disk := ProblemKind.DISK_FULL.among(problems) or ProblemKind.DISK_SLOW.among(problems):
+            return disk.text
+        if status.leader is None:
+            return "the node knows no leader"
+        if status.leader != own:
+            leader = self._links.statuses.get(status.leader)
+            if leader is None:
+                return f"the node has no answer from the leader {status.leader}"
+            if (missing := leader.commit_index - status.last_index) > UP_TO_DATE_ENTRIES:
+                return f"the node lacks {missing} entries of the log"
+        return ""
+
+    def _certificate_problems(self, status: NodeStatus) -> Iterator[Problem]:
+        expiry, now = self._expiry_wall, time.time()
+        if expiry is not None and expiry < now + CERTIFICATE_WARNING:
+            kind = ProblemKind.CERTIFICATE_ENDING if now < expiry else ProblemKind.CERTIFICATE_ENDED
+            day = time.strftime("%Y-%m-%d", time.gmtime(expiry))
+            name = configured_name(status.node_id)
+            yield kind.of(status.node_id, day=day, name=name, address=status.address)
+
+    async def run(self) -> None:
+        """Update the figures that change slowly, until this is cancelled."""
+        while True:
+            if (index := self._node.comparison.compared_index) != self._compared_index:
+                self._compared_index, self._compared_at = index, time.monotonic()
+            try:
+                await self._disk.run_concurrently(self._measure_files)
+            except (OSError, ConfigurationError) as error:
+                # A file may be replaced at any moment. The node itself reports lasting faults.
+                _log.debug("the files of the node could not be measured: %s", error)
+            self._check_certificate()
+            await asyncio.sleep(FILES_INTERVAL)
+
+    def _check_certificate(self) -> None:
+        """Avoid leading with a certificate that has ended: no new client could connect."""
+        node = self._node
+        is_valid = self._expiry_wall is None or time.time() < self._expiry_wall
+        if is_valid != node.member_table.own.is_fit:
+            node.set_fitness(is_fit=is_valid)
+            if not is_valid:
+                node.event_log.note(EventKind.CERTIFICATE_ENDED)
+
+    def _measure_files(self) -> None:
+        disk, config = self._disk, self._node.config
+        sizes = []
+        for number in segment_numbers(disk.names(config.data)):
+            with closing(disk.open(segment_path(config.data, number))) as file:
+                sizes.append(file.size())
+        self._log_bytes = sum(sizes)
+        if config.tls is not None and importlib.util.find_spec("cryptography"):
+            from liferaft.node.certificates import expiry_wall  # noqa: PLC0415 - an optional extra
+
+            self._expiry_wall = expiry_wall(config.tls.certificate, config.tls.authority)
