@@ -41,6 +41,7 @@ class AsyncHelper(Generic[ObjectT]):
         self._interface = interface
         self._stub: ObjectT | None = None
         self._connecting = asyncio.Lock()
+        # Unlike a set, a dict makes `close` cancel the tasks in an order that a simulation repeats.
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._reports: set[asyncio.Task[Any]] = set()
         self._is_closed = False
@@ -55,6 +56,8 @@ class AsyncHelper(Generic[ObjectT]):
     async def close(self) -> None:
         """Stop all renewals, and close the connection."""
         self._is_closed = True
+        # Wait before the tasks are cancelled. If a release is not sent, the next client has to wait
+        # until the lease runs out.
         if self._reports:
             await asyncio.wait(list(self._reports), timeout=RELEASE_WAIT)
         for task in self._tasks:
@@ -65,9 +68,11 @@ class AsyncHelper(Generic[ObjectT]):
             await self._client.aclose(self._stub)
 
     async def _connected(self) -> ObjectT:
+        # Concurrent first calls must share one stub, because `close` closes only one.
         async with self._connecting:
             if self._stub is None and not self._is_closed:
                 self._stub = await self._connect()
+        # Check again: the helper may have been closed during the wait for the connection.
         if self._stub is None or self._is_closed:
             raise liferaft.StubClosed(f"this {type(self).__name__} is closed; nothing was sent")
         return self._stub
@@ -99,6 +104,7 @@ class AsyncHelper(Generic[ObjectT]):
         """
         task = self._start(persist(call))
         self._reports.add(task)
+        # Unlike `wait_for`, `wait` leaves the task running after a timeout or a cancellation.
         await asyncio.wait([task], timeout=wait)
         return task.done() and not task.cancelled() and task.exception() is None
 
@@ -106,6 +112,7 @@ class AsyncHelper(Generic[ObjectT]):
         del self._tasks[task]
         self._reports.discard(task)
         error = None if task.cancelled() else task.exception()
+        # `Lost` is the normal end of a refused renewal. The holder learns it from its grant.
         if error is not None and not isinstance(error, Lost | liferaft.StubClosed):
             log.error("%s failed in the background", type(self).__name__, exc_info=error)
 
@@ -120,6 +127,7 @@ class AsyncHelper(Generic[ObjectT]):
 
 def describe(error: Exception) -> str:
     """Return the type and the message of an exception as a short text that can be sent."""
+    # A message can contain surrogates, for example from a file name. UTF-8 cannot encode them.
     return f"{type(error).__name__}: {error}"[:1000].encode(errors="replace").decode()
 
 
@@ -128,9 +136,12 @@ async def waiting_for(subject: str, seconds: float | None) -> AsyncIterator[None
     """Raise `NotGranted` if the block takes longer than `seconds`. 0 and None set no limit."""
     check_seconds("timeout", seconds or 0)
     try:
+        # A limit of 0 would cancel the first call before its reply. For 0, the block itself makes
+        # only one attempt.
         async with asyncio.timeout(seconds or None) as limit:
             yield
     except TimeoutError:
+        # A timeout from inside the block, such as `DeadlineExceeded`, keeps its own meaning.
         if not limit.expired():
             raise
         raise NotGranted(f"{subject} was not available within {seconds:g} s") from None

@@ -47,6 +47,7 @@ class Blocking(Generic[HelperT]):
 
     def __init__(self, make: Callable[[], HelperT]) -> None:
         self._make = make
+        # Make the helper now, so that a wrong argument raises here and not at the first call.
         self._helper = make()
         self._loop: liferaft.BackgroundLoop | None = None
         self._pid = os.getpid()
@@ -77,6 +78,7 @@ class Blocking(Generic[HelperT]):
 
         with self._starting:
             loop, self._loop, self._is_closed = self._loop, None, True
+        # After a fork, the inherited loop has no thread, and the grants belong to the parent.
         if loop is not None and self._pid == os.getpid():
             with closing(loop):
                 loop.run(close())
@@ -85,6 +87,8 @@ class Blocking(Generic[HelperT]):
         with self._starting:
             if self._is_closed:
                 raise liferaft.StubClosed(_CLOSED)
+            # A fork copies the helper, but not the thread of its loop. And if both processes used
+            # one session, both would hold its locks.
             if self._pid != os.getpid():
                 _inherited.append(self._helper)
                 self._helper, self._loop, self._calls = self._make(), None, set()
@@ -102,6 +106,7 @@ class Blocking(Generic[HelperT]):
         try:
             return self._started().run(run())
         except concurrent.futures.CancelledError:
+            # `close` has cancelled the task. Blocking code does not expect a cancellation.
             raise liferaft.StubClosed(_CLOSED) from None
 
     def _track(self, task: asyncio.Task[Any] | None) -> None:
@@ -155,6 +160,7 @@ class Blocking(Generic[HelperT]):
             call.result()
 
     def _iterate(self, make: Callable[[HelperT], AsyncIterator[ValueT]]) -> Iterator[ValueT]:
+        # After a fork, this replaces `self._helper`, so it must come first.
         self._started()
         values = make(self._helper)
         while True:
@@ -168,6 +174,7 @@ class Blocking(Generic[HelperT]):
         self, start: Callable[[HelperT, HandOver], Coroutine[Any, Any, ResultT]]
     ) -> Iterator["_Call[ResultT]"]:
         """Start `start` as a `_Call`, and wait for its end when the block is left."""
+        # Each call is a new task, so a reentrant lock must recognize its owner by the thread.
         thread = threading.get_ident()
 
         async def begin() -> _Call[ResultT]:
@@ -226,6 +233,8 @@ class _Call(Generic[ResultT]):
         except Exception as error:  # noqa: BLE001 - `_hand_over` raises it
             request.error = error
         except BaseException as error:  # noqa: BLE001 - KeyboardInterrupt, SystemExit
+            # These exceptions would stop the event loop if the task raised them. So cancel the
+            # task, which gives back its grant, and let `result` raise the exception.
             self._interrupt = error
             self._loop.run(self._cancel())
         finally:
@@ -243,6 +252,7 @@ class _Call(Generic[ResultT]):
         """Cancel the task if this thread was interrupted, and wait for its cleanup."""
         if not self.task.done():
             self._loop.run(self._cancel())
+            # `_hand_over` waits for an answer even when it is cancelled, so each request needs one.
             for request in self.requests():
                 request.answered.set_result(None)
 
@@ -253,6 +263,8 @@ class _Call(Generic[ResultT]):
         request, cancellation = _Request(value), None
         answered = asyncio.wrap_future(request.answered)
         self._requests.put(request)
+        # Keep waiting after a cancellation. The cleanup releases the grant, and must not do that
+        # while the thread still works under it.
         while not answered.done():
             try:
                 await asyncio.shield(answered)

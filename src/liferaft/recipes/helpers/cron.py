@@ -90,6 +90,7 @@ class AsyncCron(AsyncHelper[Schedule]):
             raise BadInput(
                 f"the time zone {time_zone!r} is unknown: use a name such as Europe/Berlin"
             ) from None
+        # This also parses the expression, so a wrong one is refused without a cluster.
         if not self.next_runs(1):
             raise BadInput(f"the cron expression {expression!r} has no run in the next 50 years")
 
@@ -105,6 +106,8 @@ class AsyncCron(AsyncHelper[Schedule]):
         A run that fails, or whose worker dies, is not repeated. Exceptions of the function are
         logged, and `history` shows them.
         """
+        # The cluster gives the same token to a repeated claim with the same name, so each `run`
+        # needs its own name.
         stub, worker = await self._connected(), self._client.new_name()
         last = await persist(lambda: liferaft.acall(stub.join, self._name, self._client.now()))
         while True:
@@ -118,11 +121,14 @@ class AsyncCron(AsyncHelper[Schedule]):
             except TEMPORARY as error:
                 await pause_after(error)
                 continue  # After an outage, the run time may count as missed.
+            # Another worker may have claimed this time, or later ones. Continue after those.
             last = claimed.last_wall
             if claimed.token:
                 result = await self._fire(function, due, claimed.token)
                 finish = partial(liferaft.acall, stub.finish, self._name, claimed.token, result)
                 await self._deliver(finish)
+            # No worker has this time, so the loop claims it again. Each claim is a write to the
+            # log, which is the reason for the pause.
             elif last < due:
                 log.warning("a run of %r is due here, but not by the leader's clock", self._name)
                 await asyncio.sleep(REFUSED_PAUSE)

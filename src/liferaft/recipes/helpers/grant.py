@@ -43,6 +43,7 @@ class Renewal:
         self._began = began
         self._renew = renew
         self.on_state: Callable[[State], None] = lambda _: None
+        # Unlike a set, a dict loses the grants in an order that a simulation repeats.
         self.grants: dict[Grant, None] = {}
         self._state: State = "connected"
 
@@ -72,12 +73,14 @@ class Renewal:
         """Change the state and report that, unless the lease is already lost."""
         if self._state not in (state, "lost"):
             self._state = state
+            # `lose` removes the grant from the dict, so the loop needs a copy.
             for grant in list(self.grants) if state == "lost" else ():
                 lose(grant)
             self.on_state(state)
 
     def stop(self) -> None:
         """End the renewals, and lose the grants."""
+        # The task handles its cancellation only later, but the grants must be lost at once.
         self.task.cancel()
         self.set_state("lost")
 
@@ -85,6 +88,7 @@ class Renewal:
         suspension = asyncio.get_running_loop().call_later(interval, self.set_state, "suspended")
         began = self._clock()
         try:
+            # `_renew` repeats its call for as long as an outage lasts. Only this limit ends it.
             async with asyncio.timeout(self.seconds_left):
                 if self.seconds_left:
                     await self._renew()
@@ -109,6 +113,7 @@ class Grant:
         self._renewal = renewal
         self._subject = subject
         self._error = error
+        # Not an event of asyncio: blocking code waits for it on its own thread.
         self._lost = threading.Event()
         self._guards: list[asyncio.Timeout] = []
         renewal.grants[self] = None
@@ -141,6 +146,7 @@ class Grant:
             self._lost.set()
             del self._renewal.grants[self]
             for guard in self._guards:
+                # A deadline in the past makes the timeout in `guarded_by` cancel its block.
                 guard.reschedule(-math.inf)
 
 
@@ -165,4 +171,5 @@ async def guarded_by(grant: Grant) -> AsyncIterator[None]:
     except TimeoutError:
         if not guard.expired():
             raise
+    # This also covers a block that never awaited, and so could not be cancelled.
     grant.check()

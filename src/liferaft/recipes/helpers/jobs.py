@@ -118,6 +118,8 @@ class AsyncJobs(AsyncHelper[JobQueue]):
         task = Task(job, renewal)
 
         async def report(method: Callable[..., None], *arguments: str) -> bool:
+            # Read this before `stop` sets it to 0. The report may take the rest of the lease,
+            # because no other worker gets the job until then.
             seconds_left = renewal.seconds_left
             renewal.stop()
             call = partial(liferaft.acall, method, job.id, job.token, *arguments)
@@ -129,6 +131,7 @@ class AsyncJobs(AsyncHelper[JobQueue]):
         except Exception as error:
             await report(stub.fail, describe(error))
             raise
+        # A worker that is stopped says nothing about the job, so the job keeps its attempt.
         except BaseException:
             await report(stub.give_back)
             raise
@@ -150,8 +153,10 @@ class AsyncJobs(AsyncHelper[JobQueue]):
         stopped = asyncio.create_task(self._stopping.wait())
         try:
             done, _ = await asyncio.wait([*workers, stopped], return_when=asyncio.FIRST_COMPLETED)
+            # A worker ends by itself only after `stop`, or with an error that `work` must raise.
             for ended in done:
                 ended.result()
+            # An idle worker would wait for the next job before it noticed `stop`.
             for worker in workers:
                 if worker not in busy:
                     worker.cancel()
@@ -203,6 +208,8 @@ class AsyncJobs(AsyncHelper[JobQueue]):
             except JobLost as error:
                 log.warning("%s", error)
             except Exception:
+                # Without a job, the error is not the handler's. `take` has already retried the
+                # errors of an outage, so another attempt would fail in the same way.
                 if task is None:
                     raise
                 log.exception("attempt %d of job %d failed", task.attempt, task.id)
@@ -221,10 +228,13 @@ class AsyncJobs(AsyncHelper[JobQueue]):
             liferaft.acall(stub.take, self._queue, self._visibility, wait)
         )
         try:
+            # The cluster may execute the call even if it is cancelled here. Only its reply has the
+            # token with which the job can be given back.
             answer = await asyncio.shield(taking)
         except asyncio.CancelledError:
             await self._deliver(give_back)
             raise
+        # The lease counts from `began`, so this job would be lost before its handler starts.
         if self._client.monotonic() >= began + VALID_PART * self._visibility:
             await self._deliver(give_back)
             raise liferaft.DeadlineExceeded("the cluster answered after the visibility timeout")
@@ -243,6 +253,7 @@ class AsyncJobs(AsyncHelper[JobQueue]):
                     return answer, began
                 if not wait:
                     raise NotGranted(f"the queue {self._queue!r} had no job within {timeout:g} s")
+                # A ticket holds no job, so the next round must take one however this wait ends.
                 with suppress(liferaft.DeadlineExceeded), liferaft.deadline(wait):
                     await liferaft.acall(stub.called, self._queue, answer)
             except TEMPORARY as error:

@@ -76,6 +76,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
     async def acquire(self, key: str = "", *, timeout: float | None = None) -> None:
         """Wait for a permit. Raises `NotGranted` after `timeout` seconds."""
         async with waiting_for(f"a permit of {self._name!r}", timeout):
+            # `persist` would wait through an outage, which a timeout of 0 forbids.
             while wait := await (
                 persist(partial(self._try, key)) if timeout != 0 else self._try(key)
             ):
@@ -88,6 +89,8 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
         stub, clock = await self._connected(), self._client.monotonic
         self._forget_idle_keys()
         share = self._shares.get(key) or self._shares.setdefault(key, _Share())
+        # Concurrent requests wait for one call, and then use its share. Otherwise each would write
+        # to the log, and overwrite the permits of the others.
         async with share.taking:
             if share.left and clock() < share.ends:
                 share.left -= 1
@@ -99,6 +102,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
             wanted = min(self._share_max, max(1, 2 * used if began < share.ends else used))
             name = f"{self._name}\0{key}" if key else self._name
             taken = await liferaft.acall(stub.take, name, self._rate, self._burst, wanted)
+            # Count from before the call, so that a late reply cannot extend the share.
             share.granted, share.ends = taken.permits, began + SHARE_SECONDS
             share.left = max(0, taken.permits - 1)
             if taken.permits < wanted:
@@ -108,6 +112,8 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
             return 0.0 if taken.permits else wait
 
     def _forget_idle_keys(self) -> None:
+        # Keys such as user names have no bound, so their shares must not stay for ever. The scan
+        # visits all keys, and therefore runs only now and then.
         now = self._client.monotonic()
         if now > self._cleaned_at + 10 * SHARE_SECONDS:
             self._cleaned_at = now

@@ -107,6 +107,8 @@ class AsyncSession(AsyncHelper[Coordination]):
         try:
             if session is not None and self._stub is not None and session.renewal.seconds_left:
                 session.renewal.stop()
+                # A claim that waits (token 0) and a registration protect no work, so they are no
+                # reason to keep the session.
                 if not any(
                     held.token and held.kind != "member" for held in session.claims.values()
                 ):
@@ -125,6 +127,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         `members` shows `value` to other clients. With `reentrant`, a task or thread that already
         holds the lock in this way gets the same grant again, instead of waiting for itself.
         """
+        # Each call of a blocking helper runs in a new task, so its owner is the thread.
         key = name, calling_thread.get() or asyncio.current_task()
         if reentrant and key in self._reentrant:
             self._reentrant[key].check()
@@ -206,11 +209,14 @@ class AsyncSession(AsyncHelper[Coordination]):
                     with suppress(LockLost):
                         async with guarded_by(held):
                             await asyncio.Event().wait()
+                    # The session may still live, as after a forced release. The old claim would
+                    # then stay until the cluster's timer removes it.
                     await self._release(held)
                     held = await self._acquire(name, "member", 1, value, None)
             finally:
                 await self._release(held)
 
+        # Claim before the old registration ends, so that the member is never missing.
         held = await self._acquire(name, "member", 1, value, timeout)
         old, self._registrations[name] = self._registrations.get(name), self._start(stay(held))
         await _stop(old)
@@ -244,6 +250,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         """Enter as with `barrier`. At the end, wait until the others have left or have died."""
         async with self._holding(name, "barrier", size, "", timeout) as grant:
             yield grant
+        # The participants of one passage share a token, so it is held until the last has left.
         changes = liferaft.watch((await self._connected()).is_held, name, grant.token)
         async with waiting_for(f"the end of {name!r}", timeout):
             while timeout != 0 and await persist(changes.__anext__):
@@ -270,6 +277,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         """
         stub = await self._connected()
         revoked = await liferaft.acall(stub.revoke, name)
+        # The name may never be free, because a waiter gets it at once. So wait for these tokens.
         tokens = {claim.token for claim in revoked}
         changes = liferaft.watch(stub.holders, name)
         while tokens.intersection(claim.token for claim in await persist(changes.__anext__)):
@@ -321,6 +329,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         arguments = *identity, held.name, held.kind, size, value, may_wait
         try:
             async with guarded_by(held):
+                # Repeating is safe: a claim with the same number keeps its place in the queue.
                 held.token = await persist(lambda: liferaft.acall(stub.claim, *arguments))
                 if not held.token:
                     held.token = await persist(liferaft.watch(stub.granted, *identity).__anext__)
@@ -331,6 +340,7 @@ class AsyncSession(AsyncHelper[Coordination]):
             raise
 
     async def _release(self, held: _Held) -> None:
+        # The holder must see the loss before the cluster can grant the name to another client.
         lose(held)
         stub, session = self._stub, held.session
         if session.claims.pop(held.number, None) and stub is not None and not self._is_closed:
@@ -339,10 +349,13 @@ class AsyncSession(AsyncHelper[Coordination]):
     # The session.
 
     async def _open(self, stub: Coordination) -> _Open:
+        # Concurrent claims must share one session, because `close` ends only the current one.
         async with self._opening:
             await self._connected()  # raises if the helper was closed meanwhile
             if self._session is None or not self._session.renewal.seconds_left:
                 if self._session is not None:
+                    # After a pause, the old renewal may not have noticed its end yet. Its loss must
+                    # be reported before the new session is "connected".
                     self._session.renewal.set_state("lost")
                 began = self._client.monotonic()
                 session = _Open(await liferaft.acall(stub.open, self._client.new_name(), self._ttl))
@@ -353,6 +366,7 @@ class AsyncSession(AsyncHelper[Coordination]):
             return self._session
 
     async def _renew(self, stub: Coordination, session: _Open) -> None:
+        # The reply lists the claims that were released by force. The session itself continues.
         for number in await liferaft.acall(stub.renew, session.id):
             if number in session.claims:
                 lose(session.claims[number])

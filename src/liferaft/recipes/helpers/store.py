@@ -92,6 +92,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
     ) -> bool:
         """Set a key if its value is `expected` (None: no key), and return whether it was."""
         key, lease_id = _encoded(key), lease.token if isinstance(lease, Grant) else lease
+        # As in etcd, a key that does not exist has the version 0.
         compare = (
             Compare(key, "version", "==", 0)
             if expected is None
@@ -118,6 +119,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
         end = end_of(_encoded(prefix))
         while start is not None:
             page = await liferaft.acall(stub.range, start, end, revision)
+            # Later pages use the revision of the first, so writes in between do not appear.
             start, revision = page.next, page.revision
             for entry in page.entries:
                 yield _like(prefix, entry.key), _like(prefix, entry.value)
@@ -131,6 +133,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
         """
         stub, start, position = await self._connected(), _encoded(prefix), 0
         if not revision:
+            # Read all pages before the first `yield`, so that a retry yields no key twice.
             present, items = await persist(partial(self._read_all, prefix))
             for key, value in items:
                 yield Change(key, value, present)
@@ -140,11 +143,14 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 page = await anext(
                     liferaft.watch(stub.changes, start, end_of(start), revision, position)
                 )
+            # `TEMPORARY` includes this error, but a watch cannot continue: the restored cluster may
+            # lack changes that were already yielded.
             except liferaft.ClusterReplaced:
                 raise
             except TEMPORARY as error:
                 await pause_after(error)
                 continue
+            # A page can end inside a revision, so the revision alone does not locate the next.
             revision, position = page.revision, page.position
             for event in page.events:
                 entry = event.entry
@@ -163,6 +169,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
             try:
                 await liferaft.acall(method, lease)
             except NoSuchLease as error:
+                # A background task may end with `Lost`. Any other error is logged as a failure.
                 raise LeaseLost(str(error)) from error
 
         stub, began = await self._connected(), self._client.monotonic()
