@@ -51,11 +51,13 @@ async def _call(server: RemoteServer, path: str, arguments: Sequence[str]) -> No
         method = remote.method(name)
         positional, named = read_arguments(method, arguments)
         try:
+            # A stream may run for as long as the user wants, so it gets no deadline.
             if method.has_streams:
                 await _print(remote.call(name, positional, named))
             else:
                 with deadline(server.timeout):
                     await _print(remote.call(name, positional, named))
+        # `main` has an exit status for each of these. A broken pipe comes from our own output.
         except (LiferaftError, BrokenPipeError):
             raise
         except Exception as error:  # an exception that the interface declares
@@ -110,5 +112,6 @@ def _read(text: str, hint: Any, where: str) -> Any:
 async def _lines(hint: Any, where: str) -> AsyncIterator[Any]:
     stream = StreamType.of(hint)
     assert stream is not None
+    # While the input waits, the loop must keep the connection alive and print the results.
     while line := await asyncio.to_thread(sys.stdin.buffer.readline):
         yield read_json(line, stream.item, where)

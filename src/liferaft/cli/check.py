@@ -126,6 +126,7 @@ def _parse_value(text: str) -> object:
     try:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, RecursionError, UnicodeError):
+        # Jepsen's histories write None as nil.
         return None if text == "nil" else text
 
 
@@ -148,6 +149,7 @@ def _search(
     try:
         return search(model, operations, timeout=timeout, memory_bytes=memory_bytes)
     except HistoryError as error:
+        # The search knows the line of an operation, but not the name of its file.
         raise HistoryError(error.problem, file=str(file), line=error.line) from error
 
 

@@ -70,6 +70,7 @@ def cron(
     runner = Runner(command)
 
     async def fire(firing: Firing) -> None:
+        # A run has no lease: its time is never given to another worker, however long it takes.
         await runner.run_step(firing.token, None, {"LIFERAFT_RUN_TIME": firing.time.isoformat()})
 
     async def work() -> int:

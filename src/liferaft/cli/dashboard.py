@@ -98,6 +98,7 @@ async def _serving(
     )
     async with serving(app, exposure, listen, certificate, key) as url:
         try:
+            # A browser does not send the fragment, so the request for the page has no token in it.
             yield f"{url}#token={app.token}"
         finally:
             await app.aclose()  # This ends the streams, for which the server would wait.

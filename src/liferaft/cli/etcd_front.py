@@ -40,6 +40,7 @@ async def _run(settings: FrontSettings, lines: Iterable[bytes]) -> None:
             # The node has ended. The port must be free at once for its next start.
             os._exit(0)
 
+    # Do this before serving, so that a revoked client is never accepted after a restart.
     revoke(settings.revoked)
     threading.Thread(target=follow_node, daemon=True).start()
     await aserve(
@@ -47,6 +48,7 @@ async def _run(settings: FrontSettings, lines: Iterable[bytes]) -> None:
         Client(config=os.devnull, **asdict(settings.client)),
         cluster=settings.cluster,
         node=settings.node,
+        # A function, because reading `context` reloads a renewed certificate.
         tls=None if credentials is None else lambda: credentials.context,
         refusals=refusals,
         on_serving=lambda: print("serving", flush=True),  # The node waits for a line.

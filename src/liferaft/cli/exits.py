@@ -100,6 +100,7 @@ def node_status_of(error: Exception) -> ExitStatus:
     An error that the operating system has reported is never one of these: an address may be
     assigned later, a name may resolve, a port or a lock may be released, and a disk may be mounted.
     """
+    # Check these first: they are permanent, even if their chain of causes has an `OSError`.
     if isinstance(error, Removed | DamagedLog | DamagedSnapshot):
         return status_of(error)
     if isinstance(error, DiskFailed | DiskFull | Refused) or _is_from_system(error):
@@ -111,6 +112,7 @@ def node_status_of(error: Exception) -> ExitStatus:
 
 def _is_from_system(error: BaseException | None) -> bool:
     while error is not None:
+        # Some of our own errors derive from `ConnectionError` or `TimeoutError`.
         if isinstance(error, OSError) and not isinstance(error, LiferaftError):
             return True
         error = error.__cause__ or error.__context__

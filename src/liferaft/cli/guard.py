@@ -31,6 +31,7 @@ FORWARDED_SIGNALS: Final = (*STOP_SIGNALS, "SIGUSR1", "SIGUSR2")
 
 LOST: Final = 76
 """The exit status after the guard has stopped the command; `ExitStatus` is slow to import."""
+# A shell uses the same two statuses.
 CANNOT_EXECUTE: Final = 126
 NOT_FOUND: Final = 127
 
@@ -62,6 +63,7 @@ def _descendants(root: int) -> list[int]:
     for pid, parent in living_processes():
         children.setdefault(parent, []).append(pid)
     found = list(children.get(root, []))
+    # The list grows during the loop, which therefore reaches every generation.
     for pid in found:
         found += children.get(pid, [])
     return found
@@ -138,6 +140,7 @@ class _Guard:
         """Read from the pipe, and return the signals to pass on."""
         data = os.read(self._pipe, 65536)
         self._is_closed = not data
+        # A read can end in the middle of a line.
         *lines, self._unread = (self._unread + data).split(b"\n")
         numbers = []
         for word, value in map(bytes.split, lines):
@@ -152,6 +155,7 @@ class _Guard:
 def _reap(child: subprocess.Popen[bytes]) -> int | None:
     """Collect the adopted orphans that have ended, and return the command's status if it has."""
     while child.returncode is None:
+        # This can collect the command too. `child.poll` would then find no status, so set it here.
         pid, status = os.waitpid(-1, os.WNOHANG)
         if not pid:
             break

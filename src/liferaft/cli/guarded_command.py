@@ -60,6 +60,7 @@ class Runner:
             self._main = asyncio.current_task()
             for name in guard.FORWARDED_SIGNALS:
                 number = signal.Signals[name]
+                # An ignored signal, as under nohup, must stay ignored for the command too.
                 if signal.getsignal(number) != signal.SIG_IGN:
                     asyncio.get_running_loop().add_signal_handler(number, self._signalled, number)
             try:
@@ -74,6 +75,7 @@ class Runner:
         handler = logging.StreamHandler()
         handler.setFormatter(_OneLine())
         logging.basicConfig(handlers=[handler])
+        # If the guard is killed, `_wait` must still find the command's processes to stop them.
         adopt_orphans()
         return asyncio.run(main())
 
@@ -94,11 +96,13 @@ class Runner:
         If the grant is about to end, the command is stopped too, and the status is `guard.LOST`.
         """
         reader, writer = os.pipe()
+        # A paused guard reads nothing. Its full pipe must not block the loop that renews the grant.
         os.set_blocking(writer, False)
         self._pipe = writer
         self._send("until 0")  # If the grant is already lost, the guard starts nothing.
         self._send_deadline(grant)
         environment = os.environ | {FENCING_VARIABLE: str(token)} | dict(variables or {})
+        # With -P, a file in the current directory cannot replace a module that the guard imports.
         command = [sys.executable, "-P", "-m", guard.__name__, str(reader), str(self._grace)]
         with contextlib.ExitStack() as stack:
             stack.callback(os.close, reader)
@@ -114,11 +118,14 @@ class Runner:
         ended = asyncio.ensure_future(asyncio.to_thread(_wait, process))
         try:
             while not ended.done():
+                # The guard learns of renewals only through the pipe. Without a line, it would stop
+                # the command although the grant is valid.
                 await asyncio.wait([ended], timeout=self._grace / 3)
                 self._send_deadline(grant)
             return ended.result()
         finally:
             self._pipe = None
+            # The closed pipe tells the guard to stop the command, if that still runs.
             os.close(writer)
             # The caller releases the grant next, so the command must have ended.
             while not ended.done():

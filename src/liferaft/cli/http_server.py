@@ -29,6 +29,7 @@ def open_page(url: str) -> None:
     """Open an address in the browser of this machine, if it has one."""
     # Without a desktop, a text browser would take over the terminal.
     if sys.platform != "linux" or os.environ.keys() & {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"}:
+        # `open` can wait until the browser exits, and the page must be served meanwhile.
         threading.Thread(target=webbrowser.open, args=[url], daemon=True).start()
 
 
@@ -44,6 +45,7 @@ class HttpServer(uvicorn.Server):
     ) -> None:
         at, config = parse_address(listen), uvicorn.Config(app, **options)
         try:
+            # uvicorn would read the certificate only in `serve`, after the address was announced.
             config.load()
         except OSError as error:
             files = f"{config.ssl_certfile} and {config.ssl_keyfile}"
@@ -51,6 +53,7 @@ class HttpServer(uvicorn.Server):
         super().__init__(config)
         self._takes_signals = takes_signals
         self._listener = open_listener(at, exposure)
+        # With port 0, the system has chosen the port.
         self.address: Final = replace(at, port=self._listener.getsockname()[1])
 
     def close(self) -> None:
@@ -84,6 +87,7 @@ async def serving(
         ssl_keyfile=key or None,
     )
     at = server.address
+    # A wildcard address is for listening, and not every browser can open it.
     shown = replace(at, host="localhost") if at.host in ("0.0.0.0", "::") else at
     with contextlib.closing(server):
         running = asyncio.create_task(server.answer())

@@ -57,6 +57,7 @@ def init(
 
     is_for_clients = (client or admin) and not replaces and provisioning.is_cluster(directory)
     machines = {} if is_for_clients and not nodes else provisioning.parse_machines(nodes)
+    # The clients are written last. Check them now, so that a wrong name leaves no files.
     provisioning.check_clients(directory, client + admin, machines)
     rows = [(f"{directory / name}", f"copy it to {at.host}") for name, at in machines.items()]
     start = "Then run in {} folder: liferaft node --config liferaft.toml"
@@ -75,6 +76,7 @@ def init(
     else:
         if replaces:
             raise ConfigurationError(f"{directory} has no cluster: pass its --directory")
+        # The name is written without quoting into the systemd unit.
         if not re.fullmatch(r"[A-Za-z0-9_.-]*", cluster):
             raise ConfigurationError("--cluster may have only letters, digits, dots, - and _")
         shared: dict[str, Any] = {"cluster": cluster or CLUSTER_NAME_DEFAULT}

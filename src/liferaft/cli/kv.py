@@ -30,6 +30,7 @@ def get(
         Read the key as it was at this revision.
     """
     with Store(connection.client()) as store:
+        # `fsencode` restores the bytes of the argument, even if they are not UTF-8.
         entry = store.entry(os.fsencode(key), revision=revision)
     if entry is None:
         report(json, None, "")

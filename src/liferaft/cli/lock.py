@@ -102,6 +102,7 @@ def elect(
                         status = await runner.run(grant.token, grant)
                 except LockLost:
                     status = guard.LOST
+                # A command that cannot be started would win the election and fail again and again.
                 if runner.is_stopping or status in (guard.NOT_FOUND, guard.CANNOT_EXECUTE):
                     return status
                 reason = "was stopped" if status == guard.LOST else f"ended with status {status}"

@@ -192,6 +192,7 @@ def _add_settings(_app: "App", words: tuple[str, ...], arguments: "ArgumentColle
 
     options = {each.name: each for each in arguments}
     is_for_node = words == ("node",)
+    # This option marks the commands that have `ConnectionOptions`.
     if not is_for_node and "--token-file" not in options:
         return
     from liferaft import settings  # noqa: PLC0415 - slow to import
@@ -217,6 +218,7 @@ def _with_address_option(app: "App", arguments: Sequence[str]) -> list[str]:
     if not any(each.name == "--address" for each in options):
         return list(arguments)
     flags = {name for each in options if each.is_flag() for name in each.names}
+    # Skip the options with their values, which can contain a colon too, as in --listen.
     place = 0
     while place < len(rest) and rest[place].startswith("--"):
         place += 1 if rest[place] in flags or "=" in rest[place] else 2

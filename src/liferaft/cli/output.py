@@ -12,6 +12,7 @@ Json = Annotated[bool, Parameter(help="Print JSON, one value on each line.")]
 def report(is_json: bool, value: object, text: str) -> None:
     """Print a result in one of its two forms. An empty text prints nothing."""
     if is_json or text:
+        # Output to a pipe is buffered, and a script must see the line while `watch` or `up` runs.
         print(msgspec.json.encode(value).decode() if is_json else text, flush=True)
 
 

@@ -93,6 +93,7 @@ def parse_machines(pairs: Sequence[str]) -> dict[str, Address]:
             host if re.search(r"^[^:]*:\d+$|]:\d+$", host) else _with_port(host)
         )
         is_usable = address.kind == "tcp" and address.host not in ("0.0.0.0", "::")
+        # The node also listens at its port plus the offset, which must be a valid port too.
         if not (is_usable and 0 < address.port <= 65535 - HTTP_PORT_OFFSET):
             raise ConfigurationError(f"other machines cannot reach {name} at {host}: correct it")
         check_hosts([address.host])
@@ -125,6 +126,7 @@ def create_cluster(
     authority = directory / AUTHORITY
     for each in (directory, authority):
         each.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # X.509 limits a common name to 64 characters (RFC 5280).
     make_authority(authority, name=f"liferaft cluster {shared['cluster']}"[:64])
     for name, address in machines.items():
         _write_node(directory, name, address, shared, peers)
@@ -320,6 +322,7 @@ def _credential_settings(name: str) -> dict[str, str]:
 def _write_settings(folder: Path, settings: Mapping[str, Any], peers: Mapping[str, str]) -> None:
     # For strings, lists of strings and booleans, JSON is valid TOML.
     lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in settings.items()]
+    # In TOML, all keys after the heading of a table belong to that table, so it comes last.
     lines += ["", "# Add other settings above this table.", "[peers]"]
     lines += [f'"{name}" = "{address}"' for name, address in peers.items()]
     _write(folder / CONFIG_DEFAULT, "\n".join(lines), mode=0o644)

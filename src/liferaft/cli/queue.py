@@ -52,6 +52,7 @@ def put(
     """
     text = sys.stdin.read() if value is None else value
     try:
+        # `Raw` checks the JSON, and keeps its text. Decoding it could round a number.
         job: object = msgspec.json.decode(text, type=msgspec.Raw)
     except ValueError:
         job = text
@@ -83,6 +84,7 @@ def take(
     wait
         Seconds to wait for a job; with 0, do not wait. By default there is no limit.
     """
+    # Print inside the block, so that the job is not completed if the output fails.
     with Jobs(name, cluster=connection.client()) as jobs, jobs.take(timeout=wait) as task:
         report(json, {"id": task.id, "attempt": task.attempt, "value": task.value}, _text(task))
     return ExitStatus.OK

@@ -51,6 +51,7 @@ class RemoteObject:
         """
         method = self.method(name)
         try:
+            # Check the arguments separately, so that only their `TypeError` counts as the user's.
             method.flatten(tuple(positional), named)
         except TypeError as error:
             raise InvalidArgument(str(error)) from error
@@ -173,6 +174,7 @@ def read_json(text: str | bytes, hint: Any, where: str) -> Any:
     Raises `InvalidArgument` if the value does not fit the annotation.
     """
     try:
+        # Decode without the type first, to tell text that is not JSON from JSON of a wrong type.
         msgspec.json.decode(text)
     except msgspec.DecodeError as error:
         try:
@@ -199,6 +201,7 @@ def _items(value: object, hint: Any, where: str) -> AsyncIterator[Any]:
     stream = StreamType.of(hint)
     if stream is None or not isinstance(value, (list, tuple)):
         raise InvalidArgument(f"{where}: pass the items of a stream as a list")
+    # Convert all items now, so that a wrong one is refused before the call has begun.
     items = [read_literal(item, stream.item, where) for item in value]
 
     async def iterate() -> AsyncIterator[Any]:

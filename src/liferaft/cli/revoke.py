@@ -51,6 +51,7 @@ def _check_issued(name: str, config: str) -> None:
     """Refuse a misspelled name. Only the folders of `liferaft init` know all names."""
     authority = Path(find_config(config) or "").absolute().parent.parent / "authority"
     issued = sorted(each.stem for each in authority.glob("*.crt") if each.stem != "authority")
+    # Revoking a misspelled name would succeed, and the client would keep its access.
     if issued and name.partition("#")[0] not in issued:
         raise ConfigurationError(
             f"nothing was revoked: {authority} has issued no certificate to {name}, but to"

@@ -146,6 +146,7 @@ class Session:
     def _parse(self, text: str) -> tuple[RemoteObject, str, list[Any], dict[str, Any]]:
         try:
             tree = ast.parse(text, mode="eval").body
+        # The parser raises the last two for deeply nested text.
         except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
             raise ConfigurationError(f"this is not a call: {error}; try help") from error
         if not isinstance(tree, ast.Call):

@@ -158,6 +158,7 @@ def _fix_hash_seed() -> None:
     """
     is_own_process = sys.argv[1:2] == ["sim"]  # false if another program calls `main.run`
     if is_own_process and sys.flags.hash_randomization:
+        # With -P, the module path is that of the command `liferaft`, without the current directory.
         command = [sys.executable, "-P", "-m", "liferaft", *sys.argv[1:]]
         replace_process(command, os.environ | {"PYTHONHASHSEED": "0"})
 
@@ -280,6 +281,7 @@ def _report_console() -> Console:
 def _print_violation(report: Console, seed: int, violation: str, command: str) -> None:
     """Print the violation and the command that repeats it, without wrapping lines."""
     advice = f"repeat it: {command}" if command else _NOT_REPEATABLE
+    # A wrapped command cannot be pasted, and rich would take brackets in a value for markup.
     report.print(f"seed {seed}: {violation}\n{advice}", soft_wrap=True, markup=False, emoji=False)
 
 

@@ -216,10 +216,12 @@ def _first_members(
             f" each node, for example: --peers {listed}"
         )
     first = Configuration(
+        # Sort, so that the order of the peers in each node's settings makes no difference.
         voters=tuple(sorted(addresses)),
         addresses=tuple(sorted((node, str(parse_address(at))) for node, at in addresses.items())),
         retired=old.retired if is_continued else (),
     )
+    # The certificates stay valid after a restore, also under another name of the cluster.
     return with_revocations(first, old)
 
 

@@ -97,10 +97,13 @@ def up(
     hosted = read_settings(file)
     classes = classes or tuple(hosted.get("object") or ())
     etcd_listen = etcd_listen or hosted.get("etcd_listen") or (ETCD_DEFAULT if etcd else "")
+    # The etcd API stores its keys in the recipe `KeyValue`.
     has_recipes = recipes or bool(etcd_listen) or hosted.get("recipes", False) or not classes
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    # Load the classes here too, so that a mistake is reported once and not by each node.
     names = list(load_objects(classes, CLASSES if has_recipes else {}))
     existing = sorted(each.parent.name for each in data.glob("*/identity"))
+    # The members are stored in the data, so another number of nodes does not change them.
     if existing and existing != list(addresses):
         raise ConfigurationError(
             f"{data} has the data of {len(existing)} nodes: pass --nodes {len(existing)}, or start"
@@ -210,6 +213,7 @@ class _Terminal:
         try:
             while not self._stop.is_set():
                 child = await self._cluster.spawn(node, is_log_piped=True)
+                # Print the log during the wait below: it explains a start that is slow or fails.
                 log = asyncio.create_task(self._print_all(node, child.error_lines()))
                 # A node prints its first line when it listens. Its answer to a call would prove
                 # less, because another cluster may have these addresses.

@@ -85,6 +85,7 @@ def _check(classes: list[str], data: Path, old: Path, *, is_json: bool) -> int:
             " serves the old clients"
         )
     elif not found.command_count:
+        # No result was compared, so a deployment script must not take this for a success.
         status = ExitStatus.UNDECIDED
         text = (
             "the new class can load the state, but the log has no commands to replay: repeat the"

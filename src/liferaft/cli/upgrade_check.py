@@ -99,6 +99,7 @@ class _Recording:
             raise log.error
         paths = {each.head.index: path for path, each in valid_snapshots(disk, str(directory))}
         codes = {at: read_machine_head(read_state(disk, path)).code for at, path in paths.items()}
+        # A replay can begin only at a state from which the log continues without a gap.
         bases = sorted(index for index in (0, *paths) if index >= log.first - 1)
         self.active, changed_at = codes.get(bases[0], ActiveCode()), 0
         has_commands = bases[0] > 0
@@ -114,6 +115,8 @@ class _Recording:
                 self.active = change
             elif command.kind == CommandKind.CALL:
                 has_commands = True
+        # Earlier classes executed the commands before the change, so the active ones could compute
+        # other results for them.
         later = [index for index in bases if index >= changed_at]
         if not self.active.revision or not later:
             raise ConfigurationError(
@@ -273,6 +276,7 @@ def _copy(data: Path, copy: Path) -> _Recording:
     if error is not None:
         raise error
 
+    # `copytree` fails at a Unix socket.
     def sockets(directory: str, names: list[str]) -> list[str]:
         return [name for name in names if Path(directory, name).is_socket()]
 
@@ -320,6 +324,7 @@ def _run_old_code(
     )
     if not ended.returncode:
         return ""
+    # The last line is the message, both of `sys.exit` and of a traceback.
     return ended.stderr.strip().rpartition("\n")[2] or f"exit status {ended.returncode}"
 
 
@@ -379,6 +384,7 @@ def _differ_only_in_form(
         return False
     decode = machine.objects[call.object].interface.methods[call.method].result.decode
     try:
+        # The `==` of a user's type need not return a bool: an array returns an array.
         return (decode(adapter.convert_result(old.result)) == decode(new.result)) is True
     except ENCODING_ERRORS:
         return False

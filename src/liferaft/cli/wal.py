@@ -85,6 +85,7 @@ def verify(directory: Path, /, *, json: Json = False) -> int:
     """
     inspection = _inspect(SystemDisk(is_read_only=True), directory)
     report(json, _facts(inspection), "" if inspection.error else _intact_message(inspection))
+    # Raise only after the report, so that --json also describes a damaged log.
     if inspection.error is not None:
         raise inspection.error
     return ExitStatus.OK
@@ -107,6 +108,7 @@ def repair(directory: Path, /, *, yes: bool = False, json: Json = False) -> int:
         Truncate the log. Without this option the command only prints which entries would be lost.
     """
     disk, path = SystemDisk(), str(directory)
+    # Refuse another kind of directory before the lock creates a file in it.
     read_identity(disk, path)
     unlock = lock_directory(disk, path)
     try:
