@@ -124,6 +124,7 @@ class AsyncAdmin:
         a sentence every two seconds. Also raises `OSError` and `DamagedSnapshot`.
         """
         path, disk = Path(file), SystemDisk(is_read_only=True)
+        # The file may be the previous backup, which a failed or damaged copy must not destroy.
         aside = path.with_name(f"{path.name}.new")
         try:
             with await asyncio.to_thread(create_private, aside) as target:
@@ -133,6 +134,7 @@ class AsyncAdmin:
                 await asyncio.to_thread(sync_all, target.fileno())
             content = await asyncio.to_thread(verify_snapshot, disk, str(aside))
             aside.replace(path)
+            # The new name survives a power failure only after its directory is synced.
             await asyncio.to_thread(disk.sync_directory, str(path.parent))
         finally:
             aside.unlink(missing_ok=True)
@@ -145,6 +147,8 @@ class AsyncAdmin:
         if found.leader is None:
             reasons = (": ".join(filter(None, (str(each), each.cause))) for each in found.problems)
             raise NoLeader(". ".join(reasons))
+        # Use the address at which the leader has answered. The one that the cluster knows may not
+        # be reachable from here.
         stub = await self._client.stub_creator(interface, name).aconnect(monitor.leader_address)
         try:
             yield stub
@@ -198,6 +202,8 @@ async def _take(leader: NodeAdmin, on_progress: Callable[[str], object]) -> Take
     The leader itself gives up if the process that writes the snapshot makes no progress.
     """
     began = time.monotonic()
+    # A large state can take longer than the timeout. The requests for the status keep the timeout,
+    # and so detect a leader that has failed.
     with deadline(math.inf):
         taking = asyncio.ensure_future(leader.take_snapshot())
     try:

@@ -93,6 +93,7 @@ class Client:
 
     def new_name(self) -> str:
         """Return a unique name that shows the host and the process, such as web-1:4711:9f3a1c07."""
+        # Containers can have equal host names and process ids, so the name has a random part.
         return f"{socket.gethostname()[:200]}:{os.getpid()}:{secrets.token_hex(4)}"
 
     def start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:

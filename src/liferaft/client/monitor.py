@@ -109,6 +109,7 @@ class AsyncMonitor:
             answers |= dict(zip(asked, results, strict=True))
             reports = self._learn(answers)
         errors = {at: each for at, each in answers.items() if isinstance(each, LiferaftError)}
+        # If any node has answered, the client's settings work, and an error is that node's problem.
         for error in () if reports else errors.values():
             if isinstance(error, _CLIENT_FAULTS):
                 raise error
@@ -130,6 +131,7 @@ class AsyncMonitor:
         loop = asyncio.get_running_loop()
         until = loop.time() + self._client.timeout
         while True:
+            # Only the last result is returned, so it must also have the events of the earlier ones.
             self._last_events.clear()
             found = await self.status()
             # Right after an election, the leader does not know the states of the members yet.

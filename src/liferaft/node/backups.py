@@ -60,6 +60,7 @@ class Backups:
     def complete(self, status: NodeStatus) -> NodeStatus:
         """Add the time of the newest backup, and the last failure, to the node's status."""
         is_known = self._has_looked or bool(self._problem)
+        # A cluster that still has its initial state gets no backup, so none is missing.
         is_missing = is_known and self._newest_wall is None and not self._node.machine.is_initial
         directory, problems = str(self._directory), status.problems
         figures = BackupFigures(directory, self._policy.interval, self._newest_wall, is_missing)
@@ -136,6 +137,7 @@ class Backups:
     def _publish(self, aside: Path, path: Path, prefix: str) -> None:
         """Give a verified file its name. Delete old backups when the new one is durable."""
         disk = SystemDisk(is_read_only=True)
+        # Verify first: a damaged copy must not count as a backup, and displace an intact one.
         verify_snapshot(disk, str(aside))
         aside.replace(path)
         disk.sync_directory(str(self._directory))

@@ -79,6 +79,7 @@ def issue_certificate(
         found = earlier.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
         units = [(each.oid, str(each.value)) for each in found]
     subject = x509.Name(x509.NameAttribute(*each) for each in (*units, (NameOID.COMMON_NAME, name)))
+    # A node uses one certificate to accept connections and to connect to its peers.
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
     builder = (
@@ -122,6 +123,7 @@ def add_authority(directory: Path) -> None:
     # Each authority needs its own name, because some programs find the issuer only by its name.
     name = f"{_common_name(earlier[0]).partition(' #')[0][:54]} #{secrets.token_hex(4)}"
     make_authority(directory, name=name, force=True)
+    # The new certificate comes first, because `_read_authority` pairs the first one with the key.
     _replace(path, _encoded([*_load(path), *earlier]), mode=0o644)
 
 
@@ -272,6 +274,7 @@ def _write(
 def _replace(path: Path, data: bytes, *, mode: int) -> None:
     """Write a file atomically: readers see the old content or the new one."""
     aside = path.with_name(f".{path.name}.new")
+    # `mode` applies only to a new file, so do not reuse one that a crash has left.
     aside.unlink(missing_ok=True)
     with os.fdopen(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         file.write(data)

@@ -118,6 +118,7 @@ class ChildProcess:
     async def stop(self, timeout: float = TERMINATE_TIMEOUT) -> int:  # noqa: ASYNC109 - then killed
         """End the process with SIGTERM, even if it is paused, and with SIGKILL after `timeout`."""
         self.send_signal(signal.SIGTERM)
+        # A paused process handles SIGTERM only after it continues.
         self.send_signal(signal.SIGCONT)
         try:
             async with asyncio.timeout(timeout):

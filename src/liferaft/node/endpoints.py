@@ -61,6 +61,7 @@ class Endpoints(socketserver.ThreadingTCPServer):
         exposure = Exposure(name="--http-listen", serves_data=False)
         listening = open_listener(parse_address(address), exposure)
         super().__init__(listening.getsockname(), _Handler, bind_and_activate=False)
+        # The base class always makes its own socket. Use the one whose address was checked.
         self.socket.close()
         self.socket = listening
         self.service: ProcessStatus | None = None
@@ -68,6 +69,7 @@ class Endpoints(socketserver.ThreadingTCPServer):
         self._exposition = exposition
         self._recorder = recorder
         self._loop = asyncio.get_running_loop()
+        # The node forks to write a snapshot, and that process must not keep the port.
         self._closed = close_on_fork(self.fileno())
         self._open: dict[socket.socket, None] = {}
         self._collecting = threading.Lock()
@@ -77,6 +79,7 @@ class Endpoints(socketserver.ThreadingTCPServer):
     async def stop(self) -> None:
         """Stop listening."""
         self.service = None
+        # `shutdown` blocks until the server's thread has noticed it.
         await asyncio.to_thread(self.shutdown)
         self.server_close()
         self._closed()
@@ -87,6 +90,8 @@ class Endpoints(socketserver.ThreadingTCPServer):
             return 404, b"this port serves /livez, /readyz and /metrics\n"
         if (blocked := time.monotonic() - self._recorder.ticked_at) > STUCK_AFTER:
             return 503, b"the event loop has been blocked for %d s\n" % blocked
+        # A failed /livez causes a restart, so it must depend neither on the recovery nor on other
+        # nodes.
         if path == "/livez":
             return 200, b"ok\n"
         if (service := self.service) is None:
@@ -136,6 +141,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_HEAD(self) -> bytes:
         status, body = self.server.respond(self.path.partition("?")[0])
         self.send_response(status)
+        # 0.0.4 is the version of Prometheus's text format.
         self.send_header("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -146,4 +152,5 @@ class _Handler(BaseHTTPRequestHandler):
 
     @override
     def log_message(self, format: str, *args: Any) -> None:
+        # The base class would print each probe to stderr. %a escapes the text of the client.
         _log.debug("HTTP request from %s: %a", self.client_address[0], format % args)

@@ -61,6 +61,7 @@ class _StatusCollector(Collector):
         yield counter("leader_changes", "New leaders that the node saw.", status.leader_changes)
         yield counter("election_timeouts", "Election timeouts of the node.", status.elections)
         yield gauge("members", "Voters and learners.", len(members))
+        # A new leader does not know the members' states yet. A count would then be too low.
         spare = self._membership.spare if is_known else None
         yield gauge("spare_voters", "Voters that may still fail; only on the leader.", spare)
         yield gauge(
@@ -163,6 +164,7 @@ class _StatusCollector(Collector):
 
     def _histogram(self, name: str, text: str, times: Histogram) -> Metric:
         family = HistogramMetricFamily(f"liferaft_{name}_seconds", text, labels=list(self._labels))
+        # In Prometheus, each bucket also counts the values of all smaller buckets.
         buckets = zip([*map(str, BUCKETS), "+Inf"], accumulate(times.counts), strict=True)
         family.add_metric(list(self._labels.values()), list(buckets), times.seconds)
         return family

@@ -62,6 +62,7 @@ class ConnectionController:
     async def set_leak(self, leak: Leak) -> None:
         """See `ConnectionControl`."""
         self._network.set(outgoing=leak)
+        # A cut is stored as a leak too, so `set` has just overwritten it.
         for cut in self._cuts:
             self._apply(cut)
 

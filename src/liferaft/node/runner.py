@@ -157,6 +157,7 @@ async def serve_node(
         if endpoints is not None:
             endpoints.service = service
         if options.backups is not None:
+            # Not `config.node_id`, which changes when a node joins again with a new disk.
             backups = Backups(node, options.config.node_id, options.backups)
             node.status_parts.append(backups.complete)
             _run_aside(stack, backups.run())
@@ -168,6 +169,7 @@ async def serve_node(
             f"listens on {config.address}, data in {config.data}"
         )
         await _wait_stopped_or_failed(node, stop)
+        # Set this first, so that /readyz fails while the node hands over its leadership.
         service.is_stopping = True
         await node.prepare_stop()
 
@@ -285,6 +287,7 @@ def check_directory(data: Path) -> None:
 def _user_name() -> str:
     try:
         return getpass.getuser()
+    # In a container, the user id often has no name.
     except (KeyError, OSError):
         return str(os.geteuid())
 
@@ -350,6 +353,7 @@ class NodeThread(threading.Thread):
 
     def _handle_signals(self) -> None:
         """Let no signal end the node silently, and keep the handlers of the application."""
+        # An exception from a handler would end the main thread's loop, while the node continues.
         for number in signal.valid_signals():
             if callable(handler := signal.getsignal(number)):
                 signal.signal(number, partial(self._call_handler, handler))
@@ -406,6 +410,7 @@ class NodeThread(threading.Thread):
         if self._was_signalled or self._watchdog.is_stuck:
             name = signal.Signals(number).name
             with suppress(OSError):  # The terminal may be closed.
+                # Not the log: the handler may have interrupted a write to the same stream.
                 os.write(_STDERR, f"liferaft: {name} ends the node without a clean stop\n".encode())
             os._exit(128 + signal.SIGINT)
         self._was_signalled = True
@@ -430,6 +435,7 @@ class NodeThread(threading.Thread):
 
     def request_stop(self) -> None:
         """Make the node stop gracefully. Any thread may call this."""
+        # Set the flag before reading `_loop`. `_host` does the reverse, so one sees the other.
         self._is_stop_requested = True
         if self._loop is not None and self._must_stop is not None:
             with suppress(RuntimeError):  # the node has stopped, and its event loop is closed

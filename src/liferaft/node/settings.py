@@ -174,6 +174,7 @@ class NodeSettings:
         """Return the checked configuration; raises `ConfigurationError` or `AddressError`."""
         if self.skip_entry < 0:
             raise ConfigurationError(f"--skip-entry is {self.skip_entry}: give a log index")
+        # The name of a backup has its time in whole seconds. The negation also refuses NaN.
         if not (self.backup_interval >= 1 and self.backup_keep >= 1):
             raise ConfigurationError("--backup-interval and --backup-keep must be at least 1")
         if self.replaces and not self.auto_join:

@@ -80,9 +80,11 @@ class Watchdog:
         # paused.
         missed = 0
         while not self._is_over.wait(STUCK_AFTER / _CHECKS):
+            # Postpone the timer, so that it expires only if this thread cannot get the GIL.
             signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_AFTER)
             missed = 0 if self._has_turned.is_set() else missed + 1
             self._has_turned.clear()
+            # Not `>=`: one report is enough for each time that the loop is stuck.
             if missed == _CHECKS:
                 self.is_stuck = True
                 faulthandler.dump_traceback(file=_STDERR)

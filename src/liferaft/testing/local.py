@@ -33,6 +33,8 @@ class RunningCluster:
 
     def __init__(self, local: LocalCluster) -> None:
         self.local: Final = local
+        # One loop serves all calls, because the cluster's stubs and readers belong to it. With a
+        # factory, the runner does not replace the current loop of the test's thread.
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._stubs: list[object] = []
         self._is_closed = False
@@ -129,6 +131,7 @@ class RunningCluster:
             asyncio.get_running_loop()
         except RuntimeError:
             return self._runner.run(work)
+        # Otherwise Python would add a warning that the coroutine was never awaited.
         work.close()
         raise UsageError(
             "this cluster has blocking methods: write the test as a plain def, or use "

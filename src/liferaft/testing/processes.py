@@ -173,6 +173,7 @@ class LocalCluster:
         if not self._scratch.exists():
             self._scratch.mkdir(mode=0o700)
         starting = [node for node in self.nodes if not self.is_running(node)]
+        # Start all processes before the first wait, so that they start in parallel.
         for node in starting:
             await self.spawn(node)
         for node in starting:
@@ -192,10 +193,12 @@ class LocalCluster:
         With `is_log_piped`, the result's `error_lines` yields the log, and no file is written.
         """
         assert not self.is_running(node), f"{node} is already running"
+        # The new process replaces the old one in `_children`, and with it the exit status.
         self._note_crash(node)
         if not is_log_piped:
             self.directory.mkdir(parents=True, exist_ok=True)
         log = PIPE if is_log_piped else self.log_file(node)
+        # The user's LIFERAFT_ variables may describe another cluster.
         self._children[node] = await ChildProcess.start(
             self._command(node), log=log, env=environment_without_settings()
         )
@@ -227,6 +230,7 @@ class LocalCluster:
         as a node that waits to be added.
         """
         assert not self.is_running(old), f"{old} is still running"
+        # A name is never used twice, and `_peers` still has those of the replaced nodes.
         new = f"n{len(self._peers) + 1}"
         if old in self._admins:
             # Close the stub only in `stop`, because a request may still be using it.
@@ -362,6 +366,7 @@ class LocalCluster:
             if problem := ProblemKind.SNAPSHOT_FAILED.among(status.problems):
                 raise InvariantViolated(f"no snapshot could be taken: {problem.text}")
             state = await (await self.admin(status.node_id)).digest()
+            # A follower may be behind, so only states after the same entry must be equal.
             first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))
             if digest != state.digest:
                 raise InvariantViolated(

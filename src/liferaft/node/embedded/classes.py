@@ -88,6 +88,7 @@ def load_class(source: ClassSource) -> type:
     return found
 
 
+# Several classes can come from one script, which must be executed only once.
 @functools.cache
 def _load_module(name: str, file: str) -> ModuleType:
     if _imports_file(name, file):

@@ -176,6 +176,7 @@ class Node:
         The node is killed if this call is interrupted, or after `STOP_TIMEOUT`. Killing the node
         loses no acknowledged write.
         """
+        # The node belongs to the process that started it. A forked worker must not stop it.
         if (process := self._process) is None or process.is_inherited:
             return
         self._is_started = False

@@ -145,6 +145,7 @@ class _Program:
             threading.Thread(target=watch, daemon=True).start()
         level = start.settings.log_level.upper()
         logging.basicConfig(level=level, format="%(message)s", handlers=[self._reporter])
+        # The module of a hosted class may read the application's arguments when it is imported.
         sys.argv = start.argv
         status = 0
         try:
@@ -206,6 +207,7 @@ def _start_guard(start: Start, control: socket.socket) -> None:
         os.close(node_ended)
         return
     try:
+        # The application notices the node's end when this socket closes, so keep no copy of it.
         control.close()
         os.close(node_runs)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -217,6 +219,7 @@ def _start_guard(start: Start, control: socket.socket) -> None:
                 os.kill(start.application_pid, 0)
         if not select.select([node_ended], [], [], ORPHAN_STOP_TIMEOUT)[0]:
             remove_socket(start.socket_path)
+            # If the node has just ended, its process id may already belong to another process.
             if os.getppid() == node:
                 os.kill(node, signal.SIGKILL)
     finally:
@@ -225,6 +228,7 @@ def _start_guard(start: Start, control: socket.socket) -> None:
 
 def _failed(error: Exception) -> Failed:
     kind = type(error).__name__
+    # The application rebuilds the exception from a name in `errors` and one text.
     if getattr(errors, kind, None) is not type(error) or isinstance(error, errors.RemoteError):
         text = f"the node's process raised {kind}: {error}"
         return Failed(NodeExited.__name__, text, "".join(traceback.format_exception(error)))
@@ -239,6 +243,7 @@ def _failed(error: Exception) -> Failed:
 def main() -> None:
     """Read the application's `Start` message, and run a node with those settings."""
     control = socket.socket(fileno=int(sys.argv[1]))
+    # A program that a hosted class starts must not keep the socket open after the node has ended.
     control.set_inheritable(False)
     # Disable buffering, because a buffered read could also consume a following `STOP` message.
     with control.makefile("rb", buffering=0) as lines:

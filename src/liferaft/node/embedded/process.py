@@ -91,6 +91,8 @@ class NodeProcess:
                 end.setblocking(True)  # the application may have called socket.setdefaulttimeout
             Path(start.socket_path).parent.mkdir(mode=0o700)
             on_error.callback(remove_socket, start.socket_path)
+            # The node must find the modules that the application finds, also through directories
+            # that the application has added to `sys.path`.
             search_path = os.pathsep.join(str(Path(each).absolute()) for each in sys.path)
             # Ctrl-C does not reach a `ChildProcess`, so the application can still call the node
             # during its own shutdown.
