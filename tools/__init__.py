@@ -6,6 +6,7 @@ Run them from the root of the repository, for example `python -m tools.chaos`:
 - `tools.chaos`: fault injection on real processes;
 - `tools.exhaustive`: every order of events in a small Raft cluster;
 - `tools.hostile`: malicious clients against a server;
+- `tools.memory_network`: connections inside one process, for the tests and the other tools;
 - `tools.picture`: the picture of the README;
 - `tools.release`: the source distribution and the wheel, and their checks.
 

@@ -19,9 +19,9 @@ from liferaft.recipes import Store
 from liferaft.recipes.todo import Todo
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, verify_snapshot, write_snapshot
-from liferaft.transport.memory import MemoryNetwork
 from tests.cli.harness import TODO
 from tests.cli.provisioned import NODES, Provisioned
+from tools.memory_network import MemoryNetwork
 
 
 @pytest.fixture(autouse=True)

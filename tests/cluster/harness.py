@@ -22,7 +22,7 @@ from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.versions.gate import VersionGate
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 
 class ListMachine:

@@ -11,7 +11,7 @@ from liferaft.errors import DiskFailed, DiskFull, InvariantViolated
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 
 def node_of(disk: Disk) -> ClusterNode:

@@ -24,7 +24,7 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.liveness import Liveness
 from liferaft.rpc.wire.buffers import LARGE_BYTES, LargeFrame
 from liferaft.rpc.wire.frames import Notify
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 
 class Remembering:

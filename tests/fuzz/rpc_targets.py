@@ -23,9 +23,9 @@ from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode
 from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.transport.address import parse_address
 from liferaft.transport.frames import FrameSplitter, encode_frame, joined
-from liferaft.transport.memory import MemoryNetwork
 from tests.fuzz.target import Broken, Target, join, pieces
 from tests.rpc.manual_client import RecordedCalls, deliver
+from tools.memory_network import MemoryNetwork
 
 FRAME_BYTES_MAX = 16 * 1024
 SESSION = b"s" * 16

@@ -21,8 +21,8 @@ import liferaft
 from liferaft.errors import ConfigurationError, InterfaceError, Overloaded
 from liferaft.http.gateway import Gateway
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.schema.test_compatibility import with_type
+from tools.memory_network import MemoryNetwork
 
 
 @dataclasses.dataclass

@@ -11,8 +11,8 @@ from liferaft.interceptors import retry
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.transport.leaky import Leak
-from liferaft.transport.memory import MemoryNetwork
 from tests.http.test_gateway import client_of
+from tools.memory_network import MemoryNetwork
 
 
 async def add(stub: object, key: str, body: str = '{"text": "milk", "by": "ann"}') -> Any:

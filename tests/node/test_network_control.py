@@ -5,7 +5,7 @@ import asyncio
 from liferaft.node.network_control import ConnectionController
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 
 async def leaks_after(controller: ConnectionController, network: LeakyNetwork) -> tuple[Leak, Leak]:

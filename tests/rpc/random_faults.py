@@ -17,7 +17,7 @@ from liferaft.errors import (
 )
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 EXPECTED_ERRORS: Final = (
     ConnectionLost,

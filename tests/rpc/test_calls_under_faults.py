@@ -18,8 +18,8 @@ from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
 from liferaft.rpc.client.router import Balance
 from liferaft.rpc.runtime.interception import Interceptor
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.random_faults import QUIET, leaky, random_faults
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

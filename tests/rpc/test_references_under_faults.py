@@ -20,9 +20,9 @@ from liferaft.errors import DeadlineExceeded, Overloaded, RemoteError, Unreachab
 from liferaft.interceptors.retries import retry
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connection_of
 from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

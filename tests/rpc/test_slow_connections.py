@@ -12,7 +12,7 @@ from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.server.server import Limits
 from liferaft.transport.base import BYTES_PER_SECOND_MIN, Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -21,7 +21,7 @@ from liferaft.rpc.context import call_chain
 from liferaft.rpc.runtime import object_dispatcher, workers
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.wire.custom import CODECS, CustomCodec
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 tenant = contextvars.ContextVar("tenant", default=0)
 

@@ -18,8 +18,8 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import decode_failure, decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
 from liferaft.transport.frames import joined
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.values import Account, Customer, Money, Order, RushOrder, customer
+from tools.memory_network import MemoryNetwork
 
 TEA, RUSH, PRICE = Order(item="tea"), RushOrder(item="ice"), Money(3)
 

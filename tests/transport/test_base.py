@@ -9,9 +9,9 @@ from liferaft.errors import AddressError, ConnectionLost, InvalidArgument, Unrea
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import HIGH_WATER_BYTES, Network, Transport
 from liferaft.transport.leaky import LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from liferaft.transport.system import SystemNetwork
 from tests.transport.recorder import Acceptor, Recorder, end_all, make_pair, pass_turns
+from tools.memory_network import MemoryNetwork
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
 

@@ -10,8 +10,8 @@ from liferaft.transport.address import Address
 from liferaft.transport.base import HIGH_WATER_BYTES, Receiver, Transport
 from liferaft.transport.frames import Gathered, Sendable
 from liferaft.transport.leaky import Leak, LeakCounts, LeakySocket, LeakyStatistics
-from liferaft.transport.memory import MemoryNetwork
 from tests.transport.recorder import Recorder, make_pair, pass_turns
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime
 

@@ -8,8 +8,8 @@ from liferaft.errors import ConnectionLost
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
 from liferaft.transport.leaky import Leak, LeakCounts, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.transport.recorder import Acceptor, Recorder, end_all, make_pair, pass_turns
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime
 

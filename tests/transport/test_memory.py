@@ -7,8 +7,8 @@ import pytest
 from liferaft.errors import AddressError, ConnectionLost, Unreachable
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import HIGH_WATER_BYTES
-from liferaft.transport.memory import MemoryNetwork
 from tests.transport.recorder import Acceptor, Recorder, make_pair, pass_turns
+from tools.memory_network import MemoryNetwork
 
 HERE = Address(kind="memory", host="here")
 

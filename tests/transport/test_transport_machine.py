@@ -21,9 +21,9 @@ from liferaft.errors import ConnectionLost
 from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.transport.address import Address
 from liferaft.transport.leaky import Leak, LeakySocket
-from liferaft.transport.memory import MemoryNetwork
 from tests.profiles import machine_settings
 from tests.transport.recorder import Recorder, make_pair, pass_turns
+from tools.memory_network import MemoryNetwork
 
 CHANCE = st.sampled_from((0.0, 0.0, 0.3, 1.0))
 

@@ -28,7 +28,7 @@ from liferaft.raft.config import RaftConfig
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.storage.disk import Disk, SystemDisk
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 NODE: Final = "n1"
 

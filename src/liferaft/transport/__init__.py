@@ -14,7 +14,6 @@ does not know which transport is in use: a `Network` makes the connections, from
     loan         SocketLoan: the event loop lends an idle socket to a thread
     frames       the length prefix of a frame, and FrameSplitter
     fairness     Turns and Budget: no client may take all time or memory of a server
-    memory       MemoryNetwork: connections inside one process
     leaky        LeakySocket, LeakyNetwork: drop, delay, duplicate and reorder frames on purpose
     descriptors  the limit on open files; closing sockets in forked processes
 """

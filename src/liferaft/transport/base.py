@@ -122,7 +122,7 @@ class Listener(Protocol):
 
 
 class Network(Protocol):
-    """Makes connections; implemented by `SystemNetwork`, `MemoryNetwork` and others."""
+    """Makes connections; implemented by `SystemNetwork`, `LeakyNetwork` and others."""
 
     async def connect(self, address: Address) -> Transport:
         """Connect to the listener at `address`.

@@ -36,8 +36,8 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import DiskSpeed, ResultT
 from liferaft.storage.snapshots.store import SnapshotStore
 from liferaft.storage.wal.log import WriteAheadLog
-from liferaft.transport.memory import MemoryNetwork
 from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster
+from tools.memory_network import MemoryNetwork
 
 DISK_SECONDS = 1.0
 PATIENT = RaftConfig(election_timeout=100.0, heartbeat_interval=10.0)

@@ -26,8 +26,8 @@ from liferaft.raft.types import Configuration, Snapshot
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
 from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snapshot_directory
-from liferaft.transport.memory import MemoryNetwork
 from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

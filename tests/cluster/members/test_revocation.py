@@ -32,10 +32,10 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import Identity
 from liferaft.storage.snapshots.backup import restore_backup
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
-from liferaft.transport.memory import MemoryTransport
 from liferaft.transport.tls import Certificate
 from tests.cluster.harness import NodeCluster
 from tests.rpc.objects import connection_of
+from tools.memory_network import MemoryTransport
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -30,7 +30,6 @@ from liferaft.rpc.server.server import Limits
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Listener, Transport
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork, MemoryTransport
 from tests.rpc.objects import (
     Counter,
     CounterObject,
@@ -40,6 +39,7 @@ from tests.rpc.objects import (
     connection_to,
     serving,
 )
+from tools.memory_network import MemoryNetwork, MemoryTransport
 
 # Skips the idle cycles that looptime runs before each step of time: 10 times faster.
 pytestmark = pytest.mark.looptime(noop_cycles=0)

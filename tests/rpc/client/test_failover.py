@@ -16,8 +16,8 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.leaky import LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork, MemoryTransport
 from tests.rpc.objects import connection_of, connection_to
+from tools.memory_network import MemoryNetwork, MemoryTransport
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

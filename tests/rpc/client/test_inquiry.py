@@ -20,8 +20,8 @@ from liferaft.rpc.server.server import Server
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import Counter, CounterObject, connection_to, serving
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

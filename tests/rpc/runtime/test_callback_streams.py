@@ -18,9 +18,9 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Cancel, Chunk
 from liferaft.transport.base import Network
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connection_of
 from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -14,7 +14,7 @@ from liferaft.errors import ConfigurationError, DeadlineExceeded, Overloaded, St
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

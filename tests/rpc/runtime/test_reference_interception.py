@@ -13,8 +13,8 @@ from liferaft.errors import Overloaded, PermissionDenied, Refused, RemoteError, 
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connection_of
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -36,9 +36,9 @@ from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.base import Network
 from liferaft.transport.frames import joined
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.profiles import PROFILE
 from tests.rpc.objects import connection_of
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -24,8 +24,8 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.protocol.stream_delivery import WINDOW
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connected, serving
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

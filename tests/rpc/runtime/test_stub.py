@@ -13,8 +13,8 @@ import httpx
 import pytest
 
 import liferaft
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import Item, connection_of
+from tools.memory_network import MemoryNetwork
 
 
 class Cell(Protocol):

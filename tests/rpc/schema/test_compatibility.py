@@ -13,10 +13,10 @@ from liferaft.rpc.schema.compatibility import Adapters, encoded_description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.frames import Bound, Welcome
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.manual_client import ONE, ManualClient, RecordedCalls
 from tests.rpc.modules import module_of
 from tests.rpc.objects import connection_of
+from tools.memory_network import MemoryNetwork
 
 Connect = Callable[..., Any]
 

@@ -8,7 +8,7 @@ import pytest
 import liferaft
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema.interface import Interface
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")

@@ -10,8 +10,8 @@ import liferaft
 from liferaft.errors import ConfigurationError, NoSuchObject, OutcomeUnknown
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connection_of
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -25,9 +25,9 @@ from liferaft.rpc.server.access import (
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import PROTOCOL_NAME, PROTOCOL_VERSION, Hello
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork, MemoryTransport
 from liferaft.transport.tls import Certificate
 from tests.rpc.objects import connection_of
+from tools.memory_network import MemoryNetwork, MemoryTransport
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -20,8 +20,8 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.server.server import LEAVING_INTERVAL, RETURN_WITHIN
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import Counter, CounterObject
+from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

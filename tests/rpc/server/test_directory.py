@@ -8,8 +8,8 @@ import liferaft
 from liferaft.errors import InterfaceMismatch, NoSuchObject, ProtocolError
 from liferaft.rpc.server.directory import read_description
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import Counter, CounterObject
+from tools.memory_network import MemoryNetwork
 
 
 async def test_a_stub_made_from_a_description_works_like_one_made_from_the_class() -> None:

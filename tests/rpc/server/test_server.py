@@ -19,8 +19,8 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Transport
-from liferaft.transport.memory import MemoryListener, MemoryNetwork, MemoryTransport
 from tests.rpc.objects import Counter, CounterObject, RestartableServer, serving
+from tools.memory_network import MemoryListener, MemoryNetwork, MemoryTransport
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 SIGNATURES = Interface.of(Counter).signatures

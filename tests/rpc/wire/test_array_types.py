@@ -14,7 +14,7 @@ from liferaft.rpc.schema.description import MethodDescription, Plain
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.values import ValueCodec
-from liferaft.transport.memory import MemoryNetwork
+from tools.memory_network import MemoryNetwork
 
 FloatT = TypeVar("FloatT", bound=np.floating)
 Rows = NewType("Rows", int)

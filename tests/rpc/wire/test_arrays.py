@@ -18,8 +18,8 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.arrays import ALIGNMENT
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.wire.large_array import ARRAY_BYTES
+from tools.memory_network import MemoryNetwork
 
 GROWTH_MAX_BYTES = 48 * 1024 * 1024
 

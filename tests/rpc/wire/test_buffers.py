@@ -30,10 +30,10 @@ from liferaft.rpc.wire.frames import Call, Notify, Reply
 from liferaft.rpc.wire.generics import without_aliases
 from liferaft.transport.frames import Gathered, Sendable, joined
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
 from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tls import Tls
 from tests.rpc.manual_client import RecordedCalls
+from tools.memory_network import MemoryNetwork
 
 COUNT = LARGE_BYTES // 8
 Array = npt.NDArray[np.float64]

@@ -11,8 +11,8 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.values import ValueCodec
-from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.modules import module_of, run_cell
+from tools.memory_network import MemoryNetwork
 
 ALIAS = """
 from typing_extensions import TypeAliasType
