@@ -6,19 +6,19 @@ import inspect
 import itertools
 import reprlib
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 import msgspec
 
+from liferaft.cluster.status.observer import Turn
 from liferaft.errors import ConfigurationError
 from liferaft.playground.actions import Call, ClientName
 from liferaft.playground.story import Story
 from liferaft.playground.traffic import Traffic
 from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import Apply, Effect
-from liferaft.raft.events import Event
+from liferaft.raft.effects import Apply
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import Item, TodoList
 from liferaft.replicated.command import unpack
@@ -78,17 +78,10 @@ class Writes:
 
         hosted.execute = counted  # type: ignore[method-assign] # the engine has no hook for this
 
-    def turn(
-        self,
-        node_id: NodeId,
-        now: float,
-        core: RaftCore,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
-    ) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
         """See `TurnObserver`."""
-        del node_id, now, core, events
-        for effect in effects:
+        del node_id, now
+        for effect in turn.effects:
             if type(effect) is Apply:
                 for entry in effect.entries:
                     self._terms[entry.index] = max(entry.term, self._terms.get(entry.index, 0))

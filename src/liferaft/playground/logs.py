@@ -1,16 +1,16 @@
 """The logs of the nodes, with a short name for each entry."""
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
 import msgspec
 
 from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.status.observer import Turn
 from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import Effect, Persist
-from liferaft.raft.events import Event
+from liferaft.raft.effects import Persist
 from liferaft.raft.log import RaftLog
 from liferaft.raft.types import CONFIGURATION, NOOP, Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
@@ -87,17 +87,10 @@ class Logs:
         del core, now
         self._nodes[node_id] = _Life(self._world.nodes[node_id].driver)
 
-    def turn(
-        self,
-        node_id: NodeId,
-        now: float,
-        core: RaftCore,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
-    ) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
         """See `TurnObserver`."""
-        del now, core, events
-        for effect in effects:
+        del now
+        for effect in turn.effects:
             if type(effect) is Persist and effect.entries:
                 for entry in effect.entries:
                     if (entry.index, entry.term) not in self._labels:

@@ -6,9 +6,10 @@ from typing import Final
 
 import msgspec
 
+from liferaft.cluster.status.observer import Turn
 from liferaft.playground.logs import Logs
 from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import Apply, Effect, Persist, RestoreSnapshot, RoleChanged, Send
+from liferaft.raft.effects import Apply, Persist, RestoreSnapshot, RoleChanged, Send
 from liferaft.raft.election import has_live_leader
 from liferaft.raft.events import Event, Received, SnapshotStored
 from liferaft.raft.messages import RequestVote, RequestVoteReply
@@ -58,24 +59,18 @@ class Story:
         self._before[node_id] = (core.role, core.current_term, core.last_index)
         self._note_role("Restart", node_id, now(), core)
 
-    def turn(
-        self,
-        node_id: NodeId,
-        now: float,
-        core: RaftCore,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
-    ) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
         """See `TurnObserver`."""
+        core = turn.core
         role, term, last_index = self._before.get(node_id, ("follower", 0, 0))
-        for event in events:
+        for event in turn.events:
             if type(event) is SnapshotStored:
                 index = event.snapshot.index
                 self.tell(f"{node_id} saves its state at entry {index} as a snapshot.", "§7")
-        for effect in effects:
+        for effect in turn.effects:
             if type(effect) is Send:
                 if type(effect.message) is RequestVoteReply:
-                    self._tell_vote(core, events, effect.message)
+                    self._tell_vote(core, turn.events, effect.message)
             elif type(effect) is RoleChanged:
                 self._tell_role(node_id, effect, role, term)
             elif type(effect) is Persist and effect.entries:

@@ -17,10 +17,9 @@ from typing import Final
 
 import msgspec
 
+from liferaft.cluster.status.observer import Turn
 from liferaft.errors import InvariantViolated, LiferaftError, Removed
 from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import Effect
-from liferaft.raft.events import Event
 from liferaft.raft.types import NodeId
 from liferaft.sim.checks.coverage import MARKS, Coverage
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
@@ -109,16 +108,9 @@ class TraceDigest:
         del now
         self.add((node_id, core.current_term, core.last_index))
 
-    def turn(
-        self,
-        node_id: NodeId,
-        now: float,
-        core: RaftCore,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
-    ) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
         """Add a batch of events that a node processed, and its effects, to the digest."""
-        self.add((now, node_id, core.state.role.name, events, effects))
+        self.add((now, node_id, turn.core.state.role.name, turn.events, turn.effects))
 
     def add(self, fact: object) -> None:
         """Add a value to the digest. msgspec must be able to encode it."""

@@ -642,7 +642,7 @@ class World:
             if not self.outlives_violations:
                 raise
         for observer in self.observers:
-            observer.turn(node_id, loop.true_time, core, events, effects)
+            observer.turn(node_id, loop.true_time, turn)
         self.triggers.turn(node_id, events, effects)
 
     def _report_writes(self) -> None:

@@ -6,11 +6,12 @@ run reached. This module detects the situations by observing the events, effects
 node, so the code under test needs no instrumentation.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 
 import msgspec
 
+from liferaft.cluster.status.observer import Turn
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import (
     Accepted,
@@ -229,23 +230,17 @@ class Coverage:
         if before.last_term < before.term and before.last_index:
             self.hit("a node starts with entries of an earlier term")
 
-    def turn(
-        self,
-        node_id: NodeId,
-        now: float,
-        core: RaftCore,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
-    ) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
         """Count the coverage marks that a node hit while it processed one batch of events."""
         del now
+        core = turn.core
         before = self._before[node_id]
-        for event in events:
+        for event in turn.events:
             seen = event.message if type(event) is Received else event
             look = _EVENTS.get(type(seen))
             if look is not None:
                 look(self, before, core, seen)
-        for effect in effects:
+        for effect in turn.effects:
             look = _EFFECTS.get(type(effect))
             if look is not None:
                 look(self, before, core, effect)

@@ -17,13 +17,14 @@ if the snapshot could not be fetched.
 The field names follow the trace format of etcd's Raft, so that tools for it can be adapted easily.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final, Protocol
 
 import msgspec
 
+from liferaft.cluster.status.observer import Turn
 from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import Effect, Persist, Send
+from liferaft.raft.effects import Persist, Send
 from liferaft.raft.events import Event, Proposed, ReadAsked, Received, Stored, TimePassed
 from liferaft.raft.messages import (
     AppendEntries,
@@ -49,14 +50,7 @@ class TurnObserver(Protocol):
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Observe the start of a node, before its first event. `now` reads the loop's clock."""
 
-    def turn(
-        self,
-        node_id: NodeId,
-        now: float,
-        core: RaftCore,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
-    ) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
         """Observe one turn of a node, after the safety checks.
 
         `now` is the time in seconds on the event loop's clock, not on the node's clock.
@@ -111,22 +105,15 @@ class TransitionRecorder:
         self._write(name, node_id, core)
         core.on_step = lambda event: self._stepped(node_id, core, event)
 
-    def turn(
-        self,
-        node_id: NodeId,
-        now: float,
-        core: RaftCore,
-        events: Sequence[Event],
-        effects: Sequence[Effect],
-    ) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
         """Record the messages and entries that a node sends or persists after a batch of events."""
-        del now, events
-        for effect in effects:
+        del now
+        for effect in turn.effects:
             if isinstance(effect, Send):
                 message = traced_message(effect.message)
-                self._write(f"Send{message.type}", node_id, core, message)
+                self._write(f"Send{message.type}", node_id, turn.core, message)
             elif isinstance(effect, Persist):
-                self._write("Persist", node_id, core)
+                self._write("Persist", node_id, turn.core)
 
     def _stepped(self, node_id: NodeId, core: RaftCore, event: Event) -> None:
         if isinstance(event, Received):
