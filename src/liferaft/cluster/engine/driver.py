@@ -51,7 +51,8 @@ from liferaft.raft.events import (
     TransferAsked,
 )
 from liferaft.raft.state import Follower
-from liferaft.raft.types import Configuration, Entry, EntryId, HardState, NodeId, Snapshot
+from liferaft.raft.types import Configuration, EntryId, NodeId, Snapshot
+from liferaft.storage.wal.log import WriteAheadLog
 
 SnapshotsMaker = Callable[
     [Callable[[Event], None], Callable[[], Position], Callable[[], Awaitable[None]]], Snapshots
@@ -78,45 +79,6 @@ TIMER_GRACE: Final = 0.005
 """Seconds by which a late Raft timer is postponed, so that received messages can be processed."""
 
 
-class Log(Protocol):
-    """The durable log of entries and hard state; see `storage.wal.log.WriteAheadLog`."""
-
-    def start(
-        self, *, on_stored: Callable[[int], None], on_failure: Callable[[StorageError], None]
-    ) -> None:
-        """Start the task that writes queued entries to disk."""
-
-    def append(
-        self,
-        mark: int,
-        hard_state: HardState | None,
-        entries: Sequence[Entry],
-        *,
-        is_deferred: bool,
-    ) -> None:
-        """Queue a write; never blocks."""
-
-    def flush(self, *, may_block: bool) -> int:
-        """Start the writes that were queued with `is_deferred`.
-
-        If this call also completes them, return the sequence number (mark) of the last write.
-        Otherwise return 0.
-        """
-
-    async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Return the entries from `first` to `last` that fit in `bytes_max`, at least one."""
-
-    def reset(self, base: EntryId) -> None:
-        """Discard all entries and continue after `base`."""
-
-    def compact(self, covered: int) -> None:
-        """Discard the entries up to `covered`, which are in a stored snapshot."""
-
-    @property
-    def written_bytes(self) -> int:
-        """Bytes that were written since the log was opened."""
-
-
 class StateMachine(CommandMachine, SnapshotMachine, Protocol):
     """A state machine that executes commands, and writes and restores snapshots."""
 
@@ -132,7 +94,7 @@ class Driver:
         self,
         *,
         core: RaftCore,
-        log: Log,
+        log: WriteAheadLog,
         machine: StateMachine,
         deliver: Deliver,
         snapshots: SnapshotsMaker,
