@@ -5,7 +5,6 @@ import os
 import random as random_module
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Final
 
 from liferaft.cluster.admin.interface import QueryCounts
@@ -25,7 +24,7 @@ from liferaft.replicated.serving.dispatcher import (
     ReadOnlyDispatcher,
     ReplicatedDispatcher,
 )
-from liferaft.replicated.serving.proposer import Proposer, RunInThread
+from liferaft.replicated.serving.proposer import Proposer
 from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.serving.waiting import CHECK_VARIABLE, WaitingQueries
 from liferaft.rpc.context.reads import ReadMode
@@ -73,87 +72,64 @@ def replicated_node(
         wall_clock=wall_clock,
         supervision=Supervision(guard, work_clock, config.raft.election_timeout),
     )
+    admission = Admission(
+        wait_max=config.wait_max or max(WAIT_MIN, config.raft.election_timeout),
+        queue_bytes_max=config.raft.uncommitted_bytes_max,
+    )
+    checks_changed = checks_changed or os.environ.get(CHECK_VARIABLE) == "1"
+
+    def make_dispatchers(
+        driver: Driver, addresses: Mapping[NodeId, str], counts: QueryCounts
+    ) -> Mapping[str, Dispatcher]:
+        refuse_tasks_of_classes(asyncio.get_running_loop())
+        proposer = Proposer(
+            driver,
+            machine,
+            wall_clock=wall_clock,
+            random=random,
+            pause_max=config.raft.election_timeout,
+            run_in_thread=disk.run_concurrently,
+        )
+        queue = QueryQueue(work_clock)
+        waiting = WaitingQueries(
+            machine,
+            driver,
+            addresses,
+            queue=queue,
+            guard=guard,
+            counts=counts,
+            work_clock=work_clock,
+            checks_changed=checks_changed,
+        )
+        dispatchers: dict[str, Dispatcher] = {}
+        for name in machine.objects:
+            for suffix, reads in (("", ReadKind.QUORUM), (ReadMode.LEASE.value, ReadKind.LEASE)):
+                dispatchers[name + suffix] = ReplicatedDispatcher(
+                    name,
+                    machine=machine,
+                    driver=driver,
+                    addresses=addresses,
+                    proposer=proposer,
+                    admission=admission,
+                    queue=queue,
+                    waiting=waiting,
+                    counts=counts,
+                    command_bytes_max=FRAME_BYTES_MAX - ENVELOPE_BYTES_MAX,
+                    reads=reads,
+                )
+            for mode in READ_ONLY_MODES:
+                dispatchers[name + mode.value] = ReadOnlyDispatcher(
+                    name, mode, machine, driver, queue, waiting, counts
+                )
+        return dispatchers
+
     return ClusterNode(
         config,
         machine,
-        dispatchers=partial(
-            _dispatchers,
-            machine=machine,
-            guard=guard,
-            random=random,
-            wall_clock=wall_clock,
-            admission=Admission(
-                wait_max=config.wait_max or max(WAIT_MIN, config.raft.election_timeout),
-                queue_bytes_max=config.raft.uncommitted_bytes_max,
-            ),
-            pause_max=config.raft.election_timeout,
-            run_in_thread=disk.run_concurrently,
-            command_bytes_max=FRAME_BYTES_MAX - ENVELOPE_BYTES_MAX,
-            work_clock=work_clock,
-            checks_changed=checks_changed or os.environ.get(CHECK_VARIABLE) == "1",
-        ),
+        dispatchers=make_dispatchers,
         network=network,
         disk=disk,
         random=random,
         work_clock=work_clock,
         level=level,
     )
-
-
-def _dispatchers(
-    driver: Driver,
-    addresses: Mapping[NodeId, str],
-    counts: QueryCounts,
-    *,
-    machine: ReplicatedMachine,
-    guard: QueryGuard,
-    random: random_module.Random,
-    wall_clock: Callable[[], float],
-    admission: Admission,
-    pause_max: float,
-    run_in_thread: RunInThread,
-    command_bytes_max: int,
-    work_clock: Callable[[], float],
-    checks_changed: bool,
-) -> Mapping[str, Dispatcher]:
-    refuse_tasks_of_classes(asyncio.get_running_loop())
-    proposer = Proposer(
-        driver,
-        machine,
-        wall_clock=wall_clock,
-        random=random,
-        pause_max=pause_max,
-        run_in_thread=run_in_thread,
-    )
-    queue = QueryQueue(work_clock)
-    waiting = WaitingQueries(
-        machine,
-        driver,
-        addresses,
-        queue=queue,
-        guard=guard,
-        counts=counts,
-        work_clock=work_clock,
-        checks_changed=checks_changed,
-    )
-    dispatchers: dict[str, Dispatcher] = {}
-    for name in machine.objects:
-        for suffix, reads in (("", ReadKind.QUORUM), (ReadMode.LEASE.value, ReadKind.LEASE)):
-            dispatchers[name + suffix] = ReplicatedDispatcher(
-                name,
-                machine=machine,
-                driver=driver,
-                addresses=addresses,
-                proposer=proposer,
-                admission=admission,
-                queue=queue,
-                waiting=waiting,
-                counts=counts,
-                command_bytes_max=command_bytes_max,
-                reads=reads,
-            )
-        for mode in READ_ONLY_MODES:
-            dispatchers[name + mode.value] = ReadOnlyDispatcher(
-                name, mode, machine, driver, queue, waiting, counts
-            )
-    return dispatchers
