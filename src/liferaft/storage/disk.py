@@ -124,7 +124,8 @@ class File(Protocol):
 class Disk(Protocol):
     """The file system operations that the log needs.
 
-    Paths are strings with `/` between the parts.
+    Paths are strings with `/` between the parts. A disk may derive from this class. The methods
+    that have a body here suit a disk that does one thing at a time and starts no process.
     """
 
     def is_fast(self) -> bool:
@@ -132,6 +133,7 @@ class Disk(Protocol):
 
     def timed(self, write: Callable[[], ResultT]) -> ResultT:
         """Call `write`, which writes and syncs a small record, and use its time for `is_fast`."""
+        return write()
 
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work` off the event loop, after all earlier work, and return its result."""
@@ -141,12 +143,14 @@ class Disk(Protocol):
 
         Use this for long reads and writes, which must not delay the log.
         """
+        return await self.run(work)
 
     async def prepare_background_write(self) -> None:
         """Prepare the process so that the next `write_in_background` starts quickly.
 
         May take many seconds.
         """
+        return
 
     def write_in_background(
         self, chunks: Iterable[bytes], write: Callable[[Iterable[bytes]], bytes]
@@ -157,6 +161,7 @@ class Disk(Protocol):
         Awaiting the result raises the `OSError` that `write` raised. Any other exception may arrive
         as a `DiskFailed` with its text.
         """
+        return self.run(partial(write, list(chunks)))
 
     def open(self, path: str, *, create: bool = False) -> File:
         """Open a file for reading and writing. With `create`, a missing file is created empty."""

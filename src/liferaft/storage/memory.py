@@ -5,8 +5,7 @@ import errno
 import os
 import posixpath
 import sys
-from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
+from collections.abc import Callable
 
 from typing_extensions import override
 
@@ -66,28 +65,10 @@ class MemoryDisk(Disk):
         return True
 
     @override
-    def timed(self, write: Callable[[], ResultT]) -> ResultT:
-        return write()
-
-    @override
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
         result = work()
         await asyncio.sleep(0)  # a task that uses the disk in a loop must let other tasks run
         return result
-
-    @override
-    async def run_concurrently(self, work: Callable[[], ResultT]) -> ResultT:
-        return await self.run(work)
-
-    @override
-    async def prepare_background_write(self) -> None:
-        """Do nothing: this disk does not fork."""
-
-    @override
-    def write_in_background(
-        self, chunks: Iterable[bytes], write: Callable[[Iterable[bytes]], bytes]
-    ) -> Awaitable[bytes]:
-        return self.run(partial(write, list(chunks)))
 
     async def close(self) -> None:
         """Discard all files."""

@@ -6,8 +6,7 @@ its faults, is `sim.environment.faulty_disk.FaultyDisk`.
 """
 
 import errno
-from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
+from collections.abc import Callable
 
 from typing_extensions import override
 
@@ -37,20 +36,6 @@ class Mount(Disk):
     @override
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
         return await self._disk.run(self._guarded(work))
-
-    @override
-    async def run_concurrently(self, work: Callable[[], ResultT]) -> ResultT:
-        return await self._disk.run_concurrently(self._guarded(work))
-
-    @override
-    async def prepare_background_write(self) -> None:
-        """Do nothing, as `FaultyDisk` does."""
-
-    @override
-    def write_in_background(
-        self, chunks: Iterable[bytes], write: Callable[[Iterable[bytes]], bytes]
-    ) -> Awaitable[bytes]:
-        return self._disk.run(self._guarded(partial(write, list(chunks))))
 
     def _guarded(self, work: Callable[[], ResultT]) -> Callable[[], ResultT]:
         def guarded() -> ResultT:

@@ -25,7 +25,7 @@ import errno
 import os
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 from typing import Any, Final, Literal
@@ -411,10 +411,6 @@ class FaultyDisk(Disk):
         return not has_fault and not self.volume.is_busy and self.latency() < FAST_LATENCY
 
     @override
-    def timed(self, write: Callable[[], ResultT]) -> ResultT:
-        return write()
-
-    @override
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[ResultT] = loop.create_future()
@@ -451,21 +447,6 @@ class FaultyDisk(Disk):
         end()
         if self._waiting:
             self._waiting.popleft()()
-
-    @override
-    async def run_concurrently(self, work: Callable[[], ResultT]) -> ResultT:
-        """Do the same as `run`: this disk does one thing at a time."""
-        return await self.run(work)
-
-    @override
-    async def prepare_background_write(self) -> None:
-        """Do nothing, because `write_in_background` starts no process."""
-
-    @override
-    def write_in_background(
-        self, chunks: Iterable[bytes], write: Callable[[Iterable[bytes]], bytes]
-    ) -> Awaitable[bytes]:
-        return self.run(partial(write, list(chunks)))
 
     @override
     def open(self, path: str, *, create: bool = False) -> File:
