@@ -28,6 +28,11 @@ pytestmark = pytest.mark.looptime
 FIRST = HardState(1, "n1")
 
 
+def blocked_reason(opened: OpenLog) -> str | None:
+    """Return the text of the `DiskFull` error that blocks the log's writes, if there is one."""
+    return None if opened.log._blocked is None else str(opened.log._blocked)
+
+
 @pytest.fixture
 def disk() -> FaultyDisk:
     return FaultyDisk(Random(1))
@@ -119,7 +124,7 @@ async def test_a_log_can_have_many_segments(disk: FaultyDisk) -> None:
     for index in range(1, 60, 3):
         await opened.store(make_entries(index, index + 2), FIRST)
     before = await opened.read_all()
-    segments = opened.log.statistics().segments
+    segments = opened.log._stored.position.segment
     await opened.log.close()
     recovered, after = await read_log(disk)
 
@@ -134,7 +139,7 @@ async def test_each_segment_contains_the_hard_state(disk: FaultyDisk) -> None:
     await opened.store([], FIRST)
     for index in range(1, 21):
         await opened.store(make_entries(index, index))
-    last = opened.log.statistics().segments
+    last = opened.log._stored.position.segment
     await opened.log.close()
     for number in range(1, last):
         disk.remove(segment_path(DIRECTORY, number))
@@ -213,7 +218,7 @@ async def test_a_failed_sync_ends_the_log_and_is_not_repeated(disk: FaultyDisk) 
     writes, syncs = disk.writes, disk.syncs
     opened.append(make_entries(3, 3))
     await asyncio.sleep(60)
-    queued = opened.log.statistics().queued
+    queued = len(opened.log._queue)
     with pytest.raises(DiskFailed, match="never written"):
         await opened.log.read(2, 2, 100)
     await opened.log.close()
@@ -270,7 +275,7 @@ async def test_writes_wait_while_the_disk_is_full(disk: FaultyDisk) -> None:
     for index in range(4, 40):
         opened.append(make_entries(index, index))
     await asyncio.sleep(60)
-    blocked_by = opened.log.statistics().blocked_by
+    blocked_by = blocked_reason(opened)
     stored_while_full = list(opened.stored)
     disk.capacity_bytes = None
     await opened.wait_stored()
@@ -280,7 +285,7 @@ async def test_writes_wait_while_the_disk_is_full(disk: FaultyDisk) -> None:
     assert blocked_by is not None
     assert [1] == stored_while_full
     assert [] == opened.failures
-    assert opened.log.statistics().blocked_by is None
+    assert blocked_reason(opened) is None
     assert make_entries(1, 39) == entries
 
 
@@ -348,7 +353,7 @@ async def test_blocked_by_tells_how_much_space_the_next_write_needs(
     disk.capacity_bytes = 1000
     opened.append(make_entries(1, 1, data_bytes=5000))
     await asyncio.sleep(60)
-    blocked = opened.log.statistics().blocked_by or ""
+    blocked = blocked_reason(opened) or ""
     disk.capacity_bytes = None
     await opened.wait_stored()
     await opened.log.close()
@@ -363,7 +368,7 @@ async def test_a_log_restarts_on_a_volume_with_space_for_one_segment(
     for _ in range(3):
         opened = await open_log(disk, segment_bytes=1000)
         await asyncio.sleep(1)
-        blocked_by = opened.log.statistics().blocked_by
+        blocked_by = blocked_reason(opened)
         await opened.log.close()
 
         assert blocked_by is None
@@ -377,7 +382,7 @@ async def test_an_existing_log_can_start_on_a_full_disk(disk: FaultyDisk) -> Non
     opened = await open_log(disk)
     opened.append(make_entries(1, 1))
     await asyncio.sleep(60)
-    blocked_by = opened.log.statistics().blocked_by
+    blocked_by = blocked_reason(opened)
     disk.capacity_bytes = None
     await opened.wait_stored()
     await opened.log.close()
@@ -403,13 +408,13 @@ async def test_an_idle_log_seals_its_last_record_once(disk: FaultyDisk) -> None:
     """Trap 37: the seal distinguishes a damaged last entry from an interrupted write."""
     opened = await open_log(disk)
     await opened.store(make_entries(1, 1), FIRST)
-    writes = opened.log.statistics().writes
+    writes = disk.writes
     await asyncio.sleep(SEAL_AFTER * 10)
-    seals = opened.log.statistics().writes - writes
+    seals = disk.writes - writes
     await opened.log.close()
 
     assert 1 == seals
-    assert writes + 1 == opened.log.statistics().writes
+    assert writes + 1 == disk.writes
 
 
 async def test_close_writes_queued_appends(disk: FaultyDisk) -> None:
@@ -503,7 +508,7 @@ async def test_reads_and_writes_wait_while_there_is_no_file_descriptor(
         opened.append(make_entries(2, 2, data_bytes=300))
         reading = asyncio.create_task(opened.log.read(1, 1, 100))
         await asyncio.sleep(60)
-        blocked_by, is_read = opened.log.statistics().blocked_by, reading.done()
+        blocked_by, is_read = blocked_reason(opened), reading.done()
     await opened.wait_stored()
     read = await reading
     await opened.log.close()

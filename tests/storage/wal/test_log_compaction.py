@@ -176,7 +176,7 @@ async def test_reset_refuses_a_higher_term_than_that_of_the_hard_state(disk: Fau
 async def test_a_segment_that_resets_the_log_has_another_version(disk: FaultyDisk) -> None:
     """A program that knows only version 1 then reports the version instead of damage."""
     opened = await filled(disk, last=2)
-    number = opened.log.statistics().segments
+    number = opened.log._stored.position.segment
     opened.log.reset(EntryId(1, 50))
     await opened.store(make_entries(51, 51))
     await opened.log.close()

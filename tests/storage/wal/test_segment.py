@@ -38,7 +38,7 @@ async def test_a_log_on_the_system_disk(disk: SystemDisk, tmp_path: Path) -> Non
     for index in range(1, 100, 3):
         await opened.store(make_entries(index, index + 2), FIRST)
     await opened.store(make_entries(90, 95, term=2), HardState(2))
-    segments = opened.log.statistics().segments
+    segments = opened.log._stored.position.segment
     await opened.log.close()
     recovered, entries = await read_log(disk, path)
     directory.close()

@@ -30,9 +30,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Protocol, Self
 
-import msgspec
-from msgspec.structs import replace
-
 from liferaft.errors import DiskFailed, DiskFull, InvariantViolated, StorageError
 from liferaft.raft.types import Entry, EntryId, HardState
 from liferaft.storage.directory import mark_newest_segment, segment_numbers
@@ -85,25 +82,6 @@ recovery.py). With a much shorter delay, a node under light load would write twi
 """
 
 
-class LogStatistics(msgspec.Struct):
-    """Counts since the log was opened. Sizes are in bytes, times in seconds.
-
-    `batches` counts the records written for appends; `writes` also counts seals and headers of
-    segments. `queued` is the number of appends that wait. `blocked_by` is the text
-    of the `DiskFull` error that currently blocks writes, if any.
-    """
-
-    appends: int = 0
-    entries: int = 0
-    batches: int = 0
-    writes: int = 0
-    syncs: int = 0
-    written_bytes: int = 0
-    segments: int = 0
-    queued: int = 0
-    blocked_by: str | None = None
-
-
 class Batch:
     """Appends that are written as one record. Their entries are consecutive.
 
@@ -114,7 +92,6 @@ class Batch:
     def __init__(self, base: EntryId | None = None) -> None:
         self.base = base
         self.mark = 0
-        self.appends = 0
         self.hard_state: HardState | None = None
         self.entries: list[Entry] = []
         self.data_bytes = 0
@@ -127,7 +104,6 @@ class Batch:
     def add(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         """Add an append. Its entries replace batched entries with the same or higher indexes."""
         self.mark = mark
-        self.appends += 1
         if hard_state is not None:
             self.hard_state = hard_state
         if entries:
@@ -381,15 +357,7 @@ class WriteAheadLog:
     @property
     def written_bytes(self) -> int:
         """The number of bytes written since the log was opened."""
-        return self._stored.statistics.written_bytes
-
-    def statistics(self) -> LogStatistics:
-        """Return the statistics collected since the log was opened."""
-        return replace(
-            self._stored.statistics,
-            queued=sum(batch.appends for batch in self._queue),
-            blocked_by=None if self._blocked is None else str(self._blocked),
-        )
+        return self._stored.written_bytes
 
     async def close(self) -> None:
         """Write everything that is queued, seal the log and stop the writer. Idempotent.
@@ -597,7 +565,7 @@ class StoredLog:
         self.places = recovery.places
         self.position = recovery.position
         self.is_sealed = False
-        self.statistics = LogStatistics()
+        self.written_bytes = 0
         self._disk = disk
         self._directory = directory
         self._segment_bytes = segment_bytes
@@ -688,13 +656,7 @@ class StoredLog:
                 length=record_bytes,
             )
             self.places.append(place)
-        counts = self.statistics
-        counts.appends += batch.appends
-        counts.entries += len(batch.entries)
-        counts.batches += 1 if batch.mark else 0
-        counts.writes += 1
-        counts.syncs += 1
-        counts.written_bytes += record_bytes
+        self.written_bytes += record_bytes
 
     def _is_full_with(self, body_bytes: int) -> bool:
         """Return whether the segment is too full for a record of this size.
@@ -729,11 +691,7 @@ class StoredLog:
             self.places = Places(first=header.first)
             self._last_term = header.prior_term
         self.position = Position(header.number, SEGMENT_HEADER_BYTES, position.crc)
-        counts = self.statistics
-        counts.writes += 1
-        counts.syncs += 1
-        counts.written_bytes += SEGMENT_HEADER_BYTES
-        counts.segments += 1
+        self.written_bytes += SEGMENT_HEADER_BYTES
         if position.segment > 0:
             await self._retry(partial(finish_segment, self._disk, self._directory, position, old))
         await self._retry(partial(mark_newest_segment, self._disk, self._directory, header.number))
