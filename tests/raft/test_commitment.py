@@ -42,10 +42,12 @@ def test_committed_proposals_no_longer_count_as_uncommitted() -> None:
     cluster = Cluster(3)
     cluster.elect("a")
     cluster.propose("a", b"one", b"two")
-    queued_bytes = cluster["a"].statistics().uncommitted_bytes
+    leader = cluster["a"].state.role
+    assert isinstance(leader, Leader)
+    queued_bytes = leader.uncommitted_bytes
     cluster.settle()
 
-    assert queued_bytes > 0 == cluster["a"].statistics().uncommitted_bytes
+    assert queued_bytes > 0 == leader.uncommitted_bytes
 
 
 def test_trap_12_figure_8() -> None:

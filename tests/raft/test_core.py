@@ -144,7 +144,7 @@ def test_invalid_messages_and_those_for_other_nodes_are_ignored_and_counted(
     core.step(Received(message), 0.0)
 
     assert [] == core.take_effects()
-    assert (0, 1) == (core.current_term, core.statistics().invalid_messages)
+    assert (0, 1) == (core.current_term, core.state.invalid_messages)
 
 
 def test_only_the_leader_and_a_granted_vote_restart_the_timer() -> None:
@@ -268,7 +268,7 @@ def test_a_repeated_stored_event_has_no_effect() -> None:
     core.step(Stored(1), 0.0)
     core.step(Stored(1), 0.0)
 
-    assert core.statistics().stable_index == 1
+    assert core.state.log.stable_index == 1
 
 
 def test_the_time_of_the_core_never_decreases() -> None:
@@ -282,17 +282,11 @@ def test_the_time_of_the_core_never_decreases() -> None:
 def test_the_statistics_contain_every_follower() -> None:
     cluster = Cluster(3, learners=["l"])
     cluster.elect("a")
-    statistics = cluster["a"].statistics()
 
-    assert ("a", "leader", 1, "a") == (
-        statistics.node_id,
-        statistics.role,
-        statistics.current_term,
-        statistics.leader,
-    )
+    assert () == cluster["b"].followers()
     assert [("b", "replicate", 1), ("c", "replicate", 1), ("l", "replicate", 1)] == [
         (follower.node_id, follower.state, follower.match_index)
-        for follower in statistics.followers
+        for follower in cluster["a"].followers()
     ]
 
 
@@ -358,7 +352,7 @@ def test_one_message_cannot_exhaust_the_terms(kind: type) -> None:
 
     assert 1 + TERM_STEP_MAX == after
     assert [b"still"] == cluster.nodes["a"].commands
-    assert 1000 == cluster["a"].statistics().invalid_messages
+    assert 1000 == cluster["a"].state.invalid_messages
 
 
 def test_a_term_within_the_limit_is_adopted() -> None:
@@ -367,7 +361,7 @@ def test_a_term_within_the_limit_is_adopted() -> None:
     cluster.step("a", Received(message_of_term(AppendEntries, term=1 + TERM_STEP_MAX)))
 
     assert (1 + TERM_STEP_MAX, "c") == (cluster["a"].current_term, cluster["a"].leader)
-    assert 0 == cluster["a"].statistics().invalid_messages
+    assert 0 == cluster["a"].state.invalid_messages
 
 
 @pytest.mark.parametrize("target", ["a", "b"])
@@ -380,7 +374,7 @@ def test_a_term_above_the_limit_does_not_depose_a_leader(kind: type, target: str
     cluster.step(target, Received(message_of_term(kind, target=target)))
 
     assert (1, "a") == (cluster[target].current_term, cluster[target].leader)
-    assert 1 == cluster[target].statistics().invalid_messages
+    assert 1 == cluster[target].state.invalid_messages
 
 
 def test_the_sender_of_a_term_above_the_limit_is_not_followed() -> None:

@@ -238,7 +238,7 @@ def test_a_node_that_was_never_a_member_receives_no_log() -> None:
     cluster = lead()
     cluster.deliver(RequestVote(2, "x", "a", 0, 0, is_prevote=True))
 
-    assert ["b", "c"] == [each.node_id for each in cluster["a"].statistics().followers]
+    assert ["b", "c"] == [each.node_id for each in cluster["a"].followers()]
 
 
 def test_a_learner_is_promoted_although_the_voter_it_replaces_is_gone() -> None:
@@ -301,7 +301,7 @@ def test_trap_28_a_removed_node_that_was_unreachable_learns_of_its_removal() -> 
     cluster.change("a", Configuration(voters=("a", "b")))
     cluster.settle(cut=["c"])
     beat(cluster, 100, cut=["c"])
-    departing = cluster["a"].statistics().followers
+    departing = cluster["a"].followers()
     for _ in range(20):
         cluster.pass_time(0.05)
         cluster.settle()

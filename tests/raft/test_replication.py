@@ -26,7 +26,7 @@ from tests.raft.harness import Cluster, core_of, entries_of, has_entries, sent
 
 def follower(cluster: Cluster, node_id: str) -> FollowerStatistics:
     """Return the leader's statistics of a follower."""
-    followers = cluster[cluster.leaders[0]].statistics().followers
+    followers = cluster[cluster.leaders[0]].followers()
     (found,) = [follower for follower in followers if follower.node_id == node_id]
     return found
 
@@ -395,7 +395,7 @@ def test_entries_for_a_slow_follower_are_read_from_disk() -> None:
     for number in range(50):
         cluster.propose("a", b"%050d" % number)
         cluster.settle(cut=["c"])
-    assert cluster["a"].statistics().tail_bytes <= 500
+    assert cluster["a"].state.log.tail_bytes <= 500
     cluster.heartbeat("a")
     cluster.settle()
 
@@ -442,7 +442,7 @@ def test_a_follower_that_needs_compacted_entries_is_offered_the_snapshot() -> No
     core.step(TimePassed(), core.deadline)
 
     assert [InstallSnapshot(3, "a", "b", snapshot, 2)] == sent(core.take_effects())
-    assert "snapshot" == core.statistics().followers[0].state
+    assert "snapshot" == core.followers()[0].state
 
 
 def test_trap_10_a_leader_with_a_stalled_disk_is_replaced() -> None:

@@ -27,7 +27,7 @@ def cluster_without_c() -> Cluster:
         cluster.propose("a", b"%d" % number)
         cluster.settle(cut=["c"])
     cluster.take_snapshot("a")
-    assert 5 == cluster["a"].statistics().base_index
+    assert 5 == cluster["a"].state.log.base_index
     return cluster
 
 
@@ -53,7 +53,7 @@ def test_a_follower_that_needs_compacted_entries_installs_the_snapshot() -> None
 
     assert wanted == FetchSnapshot("a", cluster.nodes["a"].snapshots[-1])
     assert [b"0", b"1", b"2", b"3", b"4", b"after"] == cluster.nodes["c"].commands
-    assert "replicate" == cluster["a"].statistics().followers[1].state
+    assert "replicate" == cluster["a"].followers()[1].state
 
 
 def test_a_follower_that_is_slightly_behind_needs_no_snapshot() -> None:
@@ -269,7 +269,7 @@ def test_entries_applied_while_a_snapshot_is_written_are_not_compacted() -> None
     core = cluster["a"]
     core.step(SnapshotStored(Snapshot(2, 1, ABC)), core.state.now)
 
-    assert (1, 4) == (core.statistics().base_index, core.statistics().last_applied)
+    assert (1, 4) == (core.state.log.base_index, core.state.last_applied)
 
 
 def test_a_restarted_node_continues_from_its_snapshot() -> None:
@@ -400,4 +400,4 @@ def test_a_snapshot_without_members_is_ignored() -> None:
     effects = cluster.step("a", SnapshotStored(Snapshot(5, 1, Configuration(voters=()))))
 
     assert [] == effects
-    assert (0, None) == (cluster["a"].statistics().base_index, cluster["a"].state.snapshot)
+    assert (0, None) == (cluster["a"].state.log.base_index, cluster["a"].state.snapshot)

@@ -113,7 +113,7 @@ async def _all_stored(world: World) -> None:
     async with asyncio.timeout(20.0):
         while any(  # noqa: ASYNC110 - virtual time
             core.commit_index != core.last_index
-            or core.statistics().stable_index != world.safety.committed_index
+            or core.state.log.stable_index != world.safety.committed_index
             for core in world.cores().values()
         ):
             await asyncio.sleep(0.05)

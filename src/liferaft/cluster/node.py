@@ -547,7 +547,7 @@ class ClusterNode:
         """Return the node's view of itself and of the cluster."""
         config, core = self.config, self.driver.core
         log_time, pending_timers = self.machine.time_status()
-        statistics, snapshot = core.statistics(), self.store.newest
+        snapshot = self.store.newest
         status = NodeStatus(
             node_id=config.node_id,
             cluster_name=config.cluster_name,
@@ -573,8 +573,8 @@ class ClusterNode:
             compared_index=self.comparison.compared_index,
             snapshot_index=0 if snapshot is None else snapshot.index,
             snapshot_bytes=0 if snapshot is None else snapshot.size_bytes,
-            elections=statistics.elections_started,
-            invalid_messages=statistics.invalid_messages,
+            elections=core.state.elections_started,
+            invalid_messages=core.state.invalid_messages,
             commands_failed=self.query_counts.refused_commands,
             queries=dict(self.query_counts.answered),
             waiting_queries=self.query_counts.waiting,

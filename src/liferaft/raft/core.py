@@ -103,11 +103,11 @@ from liferaft.raft.snapshots import (
 )
 from liferaft.raft.state import (
     Candidate,
-    CoreStatistics,
     Follower,
+    FollowerStatistics,
     Leader,
     RaftState,
-    statistics_of,
+    followers_of,
 )
 from liferaft.raft.transfer import begin_transfer, continue_transfer, prefer_better_leader
 from liferaft.raft.types import Configuration, HardState, NodeId, Snapshot
@@ -251,9 +251,9 @@ class RaftCore:
         """
         return self.state.configurations.at(index)
 
-    def statistics(self) -> CoreStatistics:
-        """Return the counters and indexes for monitoring."""
-        return statistics_of(self.state)
+    def followers(self) -> tuple[FollowerStatistics, ...]:
+        """Return a leader's view of its followers, for monitoring; empty on other nodes."""
+        return followers_of(self.state)
 
     def step(self, event: Event, now: float) -> None:
         """Process one event. Raises `InvariantViolated` when the node must stop."""

@@ -2,7 +2,7 @@
 
 Each role has its own class, and the fields that only matter in one role are in that class. So those
 fields cannot be used after the role has changed. Only election.py changes the role.
-`CoreStatistics` is the part of the state that operators see.
+`FollowerStatistics` is the part of the state that operators see.
 """
 
 from collections import deque
@@ -320,56 +320,19 @@ class FollowerStatistics(msgspec.Struct, frozen=True):
     has_answered: bool = True
 
 
-class CoreStatistics(msgspec.Struct, frozen=True):
-    """Statistics of a core. `elections_started` and `invalid_messages` count from its start."""
-
-    node_id: NodeId
-    role: str
-    current_term: int
-    leader: NodeId | None
-    commit_index: int
-    last_applied: int
-    last_index: int
-    stable_index: int
-    tail_bytes: int
-    uncommitted_bytes: int
-    elections_started: int
-    invalid_messages: int
-    base_index: int
-    snapshot_index: int
-    followers: tuple[FollowerStatistics, ...]
-
-
-def statistics_of(state: RaftState) -> CoreStatistics:
-    """Return the statistics of a core with this state."""
-    leader = state.role if isinstance(state.role, Leader) else None
-    progress = leader.progress if leader is not None else {}
-    return CoreStatistics(
-        node_id=state.node_id,
-        role=state.role.name,
-        current_term=state.current_term,
-        leader=state.leader,
-        commit_index=state.commit_index,
-        last_applied=state.last_applied,
-        last_index=state.log.last_index,
-        stable_index=state.log.stable_index,
-        tail_bytes=state.log.tail_bytes,
-        uncommitted_bytes=leader.uncommitted_bytes if leader is not None else 0,
-        elections_started=state.elections_started,
-        invalid_messages=state.invalid_messages,
-        base_index=state.log.base_index,
-        snapshot_index=0 if state.snapshot is None else state.snapshot.index,
-        followers=tuple(
-            FollowerStatistics(
-                node_id=peer,
-                state=follower.state.value,
-                match_index=follower.match_index,
-                next_index=follower.next_index,
-                inflight_messages=len(follower.inflight),
-                inflight_bytes=follower.inflight_bytes,
-                contact=follower.contact,
-                has_answered=follower.acked_at > -inf,
-            )
-            for peer, follower in progress.items()
-        ),
+def followers_of(state: RaftState) -> tuple[FollowerStatistics, ...]:
+    """Return a leader's view of its followers; empty if the node is not the leader."""
+    progress = state.role.progress if isinstance(state.role, Leader) else {}
+    return tuple(
+        FollowerStatistics(
+            node_id=peer,
+            state=follower.state.value,
+            match_index=follower.match_index,
+            next_index=follower.next_index,
+            inflight_messages=len(follower.inflight),
+            inflight_bytes=follower.inflight_bytes,
+            contact=follower.contact,
+            has_answered=follower.acked_at > -inf,
+        )
+        for peer, follower in progress.items()
     )

@@ -735,12 +735,12 @@ class DiskDamage:
         assert leader_id is not None
         leader = cores[leader_id]
         if self._last_wiped in cores and self._last_wiped != node_id:
-            wiped = cores[self._last_wiped].statistics()
+            wiped = cores[self._last_wiped].state.log
             if wiped.stable_index < leader.commit_index:
                 return False  # the last node that lost its data has not caught up
         is_safe = leader.commit_index == leader.last_index and all(
             (core.leader, core.current_term) == (leader_id, leader.current_term)
-            and core.statistics().stable_index == core.last_index == leader.last_index
+            and core.state.log.stable_index == core.last_index == leader.last_index
             for other, core in cores.items()
             if other != node_id
         )

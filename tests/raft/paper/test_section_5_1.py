@@ -49,7 +49,9 @@ def test_a_request_with_an_older_term_is_rejected_without_any_change(message: Me
 def test_a_reply_with_an_older_term_is_ignored() -> None:
     cluster = Cluster(3, hard_states={name: HardState(5) for name in "abc"})
     cluster.elect("a")
-    before = cluster["a"].statistics()
+    core = cluster["a"]
+    before = (core.role, core.current_term, core.commit_index, core.followers())
     cluster.step("a", Received(AppendEntriesReply(5, "b", "a", True, 99, 0, 0, 0, 1)))
 
-    assert before == cluster["a"].statistics()
+    assert before == (core.role, core.current_term, core.commit_index, core.followers())
+    assert 0 == core.state.invalid_messages

@@ -110,7 +110,7 @@ class PeersOptionCheck:
         if core.leader is None:
             return self._addresses.keys() - {self._node_id}
         since = asyncio.get_running_loop().time() - self._interval
-        silent = {each.node_id for each in core.statistics().followers if each.contact < since}
+        silent = {each.node_id for each in core.followers() if each.contact < since}
         return silent & self._addresses.keys()
 
     async def _diagnose(self, node: NodeId) -> str:

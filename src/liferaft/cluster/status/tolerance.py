@@ -33,7 +33,7 @@ at any moment, or it can make no new connection."""
 
 def listed_members(core: RaftCore, addresses: Mapping[NodeId, str], now: float) -> list[Member]:
     """Return the members; their states are "unknown" except on the leader."""
-    followers = {each.node_id: each for each in core.statistics().followers}
+    followers = {each.node_id: each for each in core.followers()}
     listed = []
     for node_id, state in member_states(core, now).items():
         kind, is_leader = member_kind(core.configuration, node_id), node_id == core.leader
@@ -69,7 +69,7 @@ def member_states(core: RaftCore, now: float) -> dict[NodeId, MemberState]:
     if core.role != "leader":
         return states
     states[core.state.node_id] = "up to date"
-    for follower in core.statistics().followers:
+    for follower in core.followers():
         if follower.node_id in states:
             states[follower.node_id] = _follower_state(core, follower, now)
     return states
