@@ -8,7 +8,6 @@ time passes between two calls of `run`.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
-from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
 from typing_extensions import TypeForm
@@ -90,12 +89,7 @@ class SimulatedCluster:
             raise
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._is_closed:
             return
         self._is_closed = True

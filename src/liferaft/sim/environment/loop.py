@@ -44,11 +44,6 @@ class Clock:
         self._true = 0.0
         self._local = started_at
 
-    @property
-    def rate(self) -> float:
-        """Seconds by which the monotonic clock advances in one true second."""
-        return self._rate
-
     def read(self, true: float) -> float:
         """Return the time of the monotonic clock."""
         return self._local + (true - self._true) * self._rate
