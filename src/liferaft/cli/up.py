@@ -28,11 +28,7 @@ from liferaft.node.loader import load_objects
 from liferaft.node.settings import read_settings
 from liferaft.operating_system import check_can_run_node
 from liferaft.recipes import CLASSES
-from liferaft.settings import (
-    ADDRESS_DEFAULT,
-    find_config,
-    read_client_settings,
-)
+from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
 from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.exposure import Exposure, check_exposure

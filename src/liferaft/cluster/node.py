@@ -42,11 +42,7 @@ from liferaft.cluster.inbox import Inbox
 from liferaft.cluster.members.auto_join import AutoJoin, Contacts, restart_error
 from liferaft.cluster.members.envelope import LEVEL, NodeInfo
 from liferaft.cluster.members.exclusion import exclusion_for, removed_error, store_exclusion
-from liferaft.cluster.members.founding import (
-    IDENTITY_OBJECT,
-    ClusterDiscovery,
-    IdentitySource,
-)
+from liferaft.cluster.members.founding import IDENTITY_OBJECT, ClusterDiscovery, IdentitySource
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.members.peers_option import PeersOptionCheck
 from liferaft.cluster.members.revocation import (
@@ -88,9 +84,7 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens, read_token, token_name
 from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Server
-from liferaft.storage.directory import (
-    DataDirectory,
-)
+from liferaft.storage.directory import DataDirectory
 from liferaft.storage.disk import Disk
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.transport.address import parse_address

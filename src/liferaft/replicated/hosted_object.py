@@ -27,10 +27,7 @@ from liferaft.replicated import object_api
 from liferaft.replicated.event_loops import explained
 from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
-from liferaft.replicated.state.digest import (
-    CUSTOM_STATE_METHODS,
-    encoded_state,
-)
+from liferaft.replicated.state.digest import CUSTOM_STATE_METHODS, encoded_state
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.timers import TimerCall, Timers

@@ -8,18 +8,8 @@ from typing import AnyStr, Generic
 
 import liferaft
 from liferaft.recipes.errors import BadInput, LeaseLost, NoSuchLease
-from liferaft.recipes.helpers.base import (
-    TEMPORARY,
-    AsyncHelper,
-    Cluster,
-    pause_after,
-    persist,
-)
-from liferaft.recipes.helpers.blocking import (
-    Blocking,
-    blocking,
-    blocking_context,
-)
+from liferaft.recipes.helpers.base import TEMPORARY, AsyncHelper, Cluster, pause_after, persist
+from liferaft.recipes.helpers.blocking import Blocking, blocking, blocking_context
 from liferaft.recipes.helpers.grant import Grant, guarded_by
 from liferaft.recipes.kv import (
     KEYS_MAX,

@@ -27,13 +27,7 @@ from liferaft.errors import AddressError, ConnectionLost, LiferaftError, Unreach
 from liferaft.sim.environment.fault_log import Cut, note
 from liferaft.sim.environment.loop import SimulatedMachine, running_loop
 from liferaft.transport.address import Address
-from liferaft.transport.base import (
-    HIGH_WATER_BYTES,
-    Listener,
-    Network,
-    Receiver,
-    Transport,
-)
+from liferaft.transport.base import HIGH_WATER_BYTES, Listener, Network, Receiver, Transport
 from liferaft.transport.frames import Sendable, joined
 from liferaft.transport.tls import Certificate
 
