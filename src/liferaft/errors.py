@@ -134,6 +134,7 @@ class OutcomeUnknown(LiferaftError):
     - The server stopped without answering the call (`rpc.protocol.outgoing`).
     - The call cannot be sent again, for example because its references have expired
       (`rpc.protocol.outgoing`).
+    - The server refused the client's credentials after the call was sent (`rpc.protocol.outgoing`).
     - The server has deleted the client's session. The client raises the subclass `SessionExpired`
       for the calls that it had sent (`rpc.protocol.outgoing`).
     - A load-balancing stub lost its connection after it sent the call, and the next server refused
@@ -157,7 +158,7 @@ class OutcomeUnknown(LiferaftError):
     - The node stopped during a membership change or a leadership transfer
       (`cluster.engine.pending`).
     - The node lost its leadership before a change from `liferaft upgrade` was committed
-      (`cluster.upgrades.coordinator`).
+      (`cluster.engine.pending`).
     """
 
 

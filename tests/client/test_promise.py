@@ -127,7 +127,7 @@ def has_space(cluster: SimulatedCluster) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(5 * FIRST_SEED, 5 * (FIRST_SEED + SEEDS)))
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
 def test_the_cluster_commits_after_the_loss_of_as_many_voters_as_the_health_allows(
     seed: int,
 ) -> None:

@@ -21,7 +21,6 @@ Subpackages:
 - `upgrades`: changes of the hosted classes
 - `status`: what the node reports about itself: its state, problems, events and measurements
 - `admin`: the remote object for operators: status, membership changes, backups
-- `status`: what a node reports about itself
 
 Modules:
 

@@ -58,7 +58,7 @@ from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.startup import recover_node
 from liferaft.cluster.status.events import EventKind, EventLog
 from liferaft.cluster.status.observer import Observer
-from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.problems import ProblemKind, by_severity
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus, Problem
 from liferaft.cluster.status.tolerance import listed_members
 from liferaft.cluster.tasks import cancel_and_wait
@@ -579,10 +579,10 @@ class ClusterNode:
         status = replace(status, problems=tuple(self._problems(status)))
         for complete in self.status_parts:
             status = complete(status)
-        return status
+        return replace(status, problems=by_severity(status.problems))
 
     def _problems(self, status: NodeStatus) -> Iterator[Problem]:
-        """Yield the problems of this node, the most serious first."""
+        """Yield the problems that this node can see without the parts of a real process."""
         own, halt, free_bytes = status.node_id, self.driver.halt, status.disk_free_bytes
         if reason := self._upgrades.problem() if halt is None else str(halt.error):
             yield ProblemKind.STOPPED_APPLYING.of(own, reason=reason)

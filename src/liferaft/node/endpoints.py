@@ -64,7 +64,7 @@ class Endpoints(socketserver.ThreadingTCPServer):
         # The base class always makes its own socket. Use the one whose address was checked.
         self.socket.close()
         self.socket = listening
-        self.service: ProcessStatus | None = None
+        self.process: ProcessStatus | None = None
         """None until the node has read its data directory."""
         self._exposition = exposition
         self._recorder = recorder
@@ -78,7 +78,7 @@ class Endpoints(socketserver.ThreadingTCPServer):
 
     async def stop(self) -> None:
         """Stop listening."""
-        self.service = None
+        self.process = None
         # `shutdown` blocks until the server's thread has noticed it.
         await asyncio.to_thread(self.shutdown)
         self.server_close()
@@ -94,20 +94,20 @@ class Endpoints(socketserver.ThreadingTCPServer):
         # nodes.
         if path == "/livez":
             return 200, b"ok\n"
-        if (service := self.service) is None:
+        if (process := self.process) is None:
             return 503, b"the node is starting or stopping\n"
         try:
             if path == "/metrics":
-                return 200, self._collect(service)
-            reason = self._on_loop(service.report())[0].not_ready
+                return 200, self._collect(process)
+            reason = self._on_loop(process.report())[0].not_ready
         except (TimeoutError, StubClosed, concurrent.futures.CancelledError):
             return 503, b"the node is busy or stopping\n"
         return 503 if reason else 200, f"{reason or 'ok'}\n".encode()
 
-    def _collect(self, service: ProcessStatus) -> bytes:
+    def _collect(self, process: ProcessStatus) -> bytes:
         with self._collecting:
             if time.monotonic() >= self._metrics_until:
-                self._metrics = self._exposition(*self._on_loop(service.report()))
+                self._metrics = self._exposition(*self._on_loop(process.report()))
                 self._metrics_until = time.monotonic() + CACHE_SECONDS
             return self._metrics
 

@@ -1,4 +1,8 @@
-"""`ProcessStatus`: the parts of a node's status that only a real process has, and its readiness."""
+"""`ProcessStatus`: the parts of a node's status that only a real process has, and its readiness.
+
+It also reads the end of the node's certificate, if `liferaft[tls]` is installed, and makes a node
+whose certificate has ended give up its leadership.
+"""
 
 import asyncio
 import importlib.util

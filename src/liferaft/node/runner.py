@@ -151,11 +151,12 @@ async def serve_node(
         await node.start()
         stack.push_async_callback(node.stop)
 
-        service = _serve_status(stack, node, disk, recorder)
+        process = _complete_status(stack, node, disk, recorder)
+        _serve_state(node)
         if system.server_credentials is not None:
             watch_handshakes(system.server_credentials.context, node.event_log.refused)
         if endpoints is not None:
-            endpoints.service = service
+            endpoints.process = process
         if options.backups is not None:
             # Not `config.node_id`, which changes when a node joins again with a new disk.
             backups = Backups(node, options.config.node_id, options.backups)
@@ -170,23 +171,27 @@ async def serve_node(
         )
         await _wait_stopped_or_failed(node, stop)
         # Set this first, so that /readyz fails while the node hands over its leadership.
-        service.is_stopping = True
+        process.is_stopping = True
         await node.prepare_stop()
 
 
-def _serve_status(
+def _complete_status(
     stack: AsyncExitStack, node: ClusterNode, disk: Disk, recorder: Recorder
 ) -> ProcessStatus:
-    """Start the parts that complete the status of a node, and let operators read its state."""
+    """Start the parts that complete the status of a node."""
     links = Links(node.other_members, node.peers.reach_admin, node.note_status)
-    service = ProcessStatus(node, disk, links)
-    node.status_parts.extend([recorder.complete, links.complete, service.complete])
-    _run_aside(stack, service.run())
+    process = ProcessStatus(node, disk, links)
+    node.status_parts.extend([recorder.complete, links.complete, process.complete])
+    _run_aside(stack, process.run())
     _run_aside(stack, links.run())
+    return process
+
+
+def _serve_state(node: ClusterNode) -> None:
+    """Let operators browse the state of the hosted objects."""
     assert isinstance(node.machine, ReplicatedMachine)
     tree = StateTree(node.machine, node.driver)
     node.server.host(STATE_OBJECT, ObjectDispatcher(tree, Interface.of(StateSource), threads=0))
-    return service
 
 
 def _run_aside(stack: AsyncExitStack, work: Coroutine[Any, Any, None]) -> None:

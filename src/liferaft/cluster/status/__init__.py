@@ -13,5 +13,5 @@ a cluster from the statuses of its nodes.
 - `observer`: what an observer of a node receives
 - `tolerance`: the states of the members, and how many voters may fail
 - `recorder`: an observer that counts and times the work of a node, and keeps its recent events
-- `links`: asks each other member for its status once a second
+- `links`: asks each other member for its status once a second, and so spreads revocations
 """

@@ -1,7 +1,8 @@
 """Asks each other member for its status once a second.
 
 Raft's messages cannot replace this: followers do not talk to each other, and one-way messages have
-no round-trip time.
+no round-trip time. The answers also tell a follower how far it lags, for /readyz, and which names
+are revoked, even if it stores no entries (`ClusterNode.note_status`).
 """
 
 import asyncio

@@ -67,13 +67,14 @@ _RENEW: Final = (
 class ProblemKind(Enum):
     """A kind of problem. `Problem.kind` is its name in lower case."""
 
-    # A node reports these about itself.
+    # A node reports these about itself. The more serious ones come first.
 
     STOPPED_APPLYING = _Wording(
         "{reason}", "follow the advice in the log of {node}", _LOGS, "a-node-has-stopped-applying"
     )
     DISK_FULL = _Wording("its disk is full", *_FREE_SPACE)
     DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
+    CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
     DISK_LOW = _Wording(
         "its disk is almost full: {free_bytes:size} are free, and it should have"
         " {needed_bytes:size}",
@@ -99,7 +100,6 @@ class ProblemKind(Enum):
         "the-replicas-differ",
     )
     CERTIFICATE_ENDING = _Wording("its certificate or that of the authority ends on {day}", *_RENEW)
-    CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
     ETCD_API_DOWN = _Wording(
         "it does not serve the etcd API at {url}",
         "fix the cause; {node} tries again by itself, and its other calls work meanwhile",
@@ -155,7 +155,7 @@ class ProblemKind(Enum):
         "a-token-is-wrong",
     )
     BEHIND = _Wording(
-        "{state}",
+        "the leader has not found its log up to date",
         "wait: {node} is catching up, or the leader was elected a moment ago",
         "liferaft status",
         "a-node-is-behind",
@@ -206,6 +206,12 @@ class ProblemKind(Enum):
     def among(self, problems: Iterable[Problem]) -> Problem | None:
         """Return the first of the problems that has this kind."""
         return next((each for each in problems if each.kind == self.name.lower()), None)
+
+
+def by_severity(problems: Iterable[Problem]) -> tuple[Problem, ...]:
+    """Return the problems that a node has made, the most serious first."""
+    order = list(ProblemKind)
+    return tuple(sorted(problems, key=lambda each: order.index(ProblemKind[each.kind.upper()])))
 
 
 def with_remedy(halt: Problem, keepers: list[NodeId], snapshot: Problem | None) -> Problem:
