@@ -89,6 +89,7 @@ def test_a_full_disk_is_named_after_an_election(cluster: SimulatedCluster) -> No
     assert "unreachable" in {each.state for each in found.nodes[successor].members}
     assert ("degraded", 0) == verdict(found)[:2]
     assert {full} == {each.node for each in found.problems}
+    assert {each.kind for each in found.problems} <= {"disk_full", "snapshot_failed"}
     assert ("disk_full", "df -h /data") == (found.problems[0].kind, found.problems[0].command)
 
 

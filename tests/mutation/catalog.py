@@ -12,6 +12,7 @@ from tests.mutation.mutants import (
     recipes,
     replication,
     snapshots,
+    status,
 )
 
 ALL = [
@@ -28,6 +29,7 @@ ALL = [
         calls,
         queries,
         recipes,
+        status,
     )
     for mutant in module.MUTANTS
 ]
