@@ -159,7 +159,9 @@ def section_kinds_in(snapshot: io.BytesIO) -> set[int]:
     assert ["cluster_name", "index", "term", "configuration"] == list(head)
     state = io.BytesIO(zstd.decompress(snapshot.read()[:-4]))
     previous = read("State header", state)
-    assert {(b"LIFESNAP", 1)} == {(each["magic"], each["version"]) for each in (outer, previous)}
+    assert [(b"LIFESNAP", 2), (b"LIFESNAP", 1)] == [
+        (e["magic"], e["version"]) for e in (outer, previous)
+    ]
     kinds: set[int] = set()
     while 0 not in kinds:
         section = read("Section header", state)

@@ -127,7 +127,7 @@ async def test_every_flipped_byte_of_the_identity_is_detected(disk: FaultyDisk) 
     [
         (
             b'{"version":9,"who":"n1"}\n',
-            "has format version 9, and this version of liferaft reads only version 4",
+            "has format version 9, and this version of liferaft reads only version 5",
         ),
         (
             b'{"version":2,"cluster_name":"blue","node_id":"n1","configuration":{"voters":["n1"]}}\n',
@@ -138,9 +138,9 @@ async def test_every_flipped_byte_of_the_identity_is_detected(disk: FaultyDisk) 
             b'{"version":3,"cluster_name":"blue","node_id":"n1","disk_id":"d1"}\n',
             "has format version 3, .* use the version that wrote it",
         ),
-        (b'{"version":4}\n', "cannot be read by this version of liferaft"),
+        (b'{"version":5}\n', "cannot be read by this version of liferaft"),
         (b"[]\n", "cannot be read by this version of liferaft"),
-        (b'{"version":4,"cluster_name":"\xff"}\n', "cannot be read by this version of liferaft"),
+        (b'{"version":5,"cluster_name":"\xff"}\n', "cannot be read by this version of liferaft"),
     ],
 )
 async def test_an_identity_with_unknown_content_is_refused(

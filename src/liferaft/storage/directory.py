@@ -31,7 +31,7 @@ from liferaft.raft.types import Configuration, NodeId
 from liferaft.storage.checksum import checksum
 from liferaft.storage.disk import Disk, read_file, sync, sync_directory
 
-_VERSION: Final = 4
+_VERSION: Final = 5
 """The format of the directory, including that of the commands in its log."""
 
 _IDENTITY: Final = "identity"

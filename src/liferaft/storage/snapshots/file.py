@@ -27,7 +27,7 @@ else:
     from backports import zstd
 
 MAGIC = b"LIFESNAP"
-VERSION = 1
+VERSION = 2
 
 _PRELUDE = struct.Struct("<8sII")
 _CHECKSUM = struct.Struct("<I")
