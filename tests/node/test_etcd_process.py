@@ -1,23 +1,29 @@
 """The process that serves etcd's API for a node."""
 
+import asyncio
 import os
 import re
 import signal
 import socket
 import ssl
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
 
 from liferaft import AddressError, ConfigurationError, Tls
 from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.etcd.messages import pb
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.child import ChildProcess
 from liferaft.node.etcd_process import EtcdProcess, _send
+from liferaft.testing.processes import free_addresses
+from tests.client.reports import leader
 from tests.etcd.harness import EtcdCluster, connected, eventually
 
 
@@ -115,3 +121,29 @@ async def test_both_protocols_need_a_client_certificate(tmp_path: Path) -> None:
                     await http.get(f"{each}/health")
 
     assert [url] == member.clientURLs
+
+
+@pytest.mark.slow
+async def test_the_status_says_why_the_process_cannot_start_until_it_can(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def wait_for(cause: str) -> None:
+        async with asyncio.timeout(60):
+            while cause != "".join(each.cause for each in etcd.complete(leader()).problems):  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
+
+    (tmp_path / "grpclib.py").write_text("raise ImportError('it is broken')")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    revocations = Mock(listeners=[], names=frozenset())
+    with closing(opened(*free_addresses(1))) as etcd:
+        running = asyncio.create_task(etcd.run("text", revocations))
+        try:
+            with monkeypatch.context() as patch:
+                patch.setattr(ChildProcess, "start", Mock(side_effect=OSError("no memory")))
+                await wait_for("its process could not be started: no memory")
+            await wait_for("its process ended with status 1: ImportError: it is broken")
+            (tmp_path / "grpclib.py").unlink()
+            await wait_for("")
+        finally:
+            await cancel_and_wait(running)

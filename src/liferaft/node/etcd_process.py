@@ -108,32 +108,39 @@ class EtcdProcess:
         self._closed()
 
     async def run(self, log_format: str, revocations: Revocations) -> None:
-        """Keep the process running until this is cancelled. Raises `OSError`."""
-        # The process also ends if this one is killed, because its standard input is then closed.
+        """Keep the process running until this is cancelled."""
         while True:
-            process = await ChildProcess.start(
-                [sys.executable, "-P", "-m", "liferaft.cli.etcd_front"],
-                log=subprocess.PIPE,
-                pass_fds=[self._listener.fileno()],
-            )
-            send = partial(_send, process)
-            revocations.listeners.append(send)
             try:
-                send(self._settings(log_format, revocations.names))
-                # From now on, a stuck process must not block the node.
-                assert process.stdin is not None
-                os.set_blocking(process.stdin.fileno(), False)
-                _log.info("the etcd API is at %s, process %d", self.url, process.pid)
-                _, last_line = await asyncio.gather(self._await_start(process), _copy_log(process))
-                await asyncio.wrap_future(process.ended)  # `wait` would close the pipe of `send`.
-            finally:
-                revocations.listeners.remove(send)
-                status = await process.kill()  # It stores nothing.
-            # A traceback ends with the error. After a signal, the last line is an unrelated one.
-            self._failure = f"its process ended with status {status}"
-            self._failure += f": {last_line[:500]}" if status > 0 and last_line else ""
-            _log.error("the process of the etcd API ended with status %d", status)
+                self._failure = await self._run_once(log_format, revocations)
+            except OSError as error:  # A lack of memory or of descriptors may pass.
+                self._failure = f"could not be started: {error}"
+            _log.error("the process of the etcd API %s", self._failure)
             await asyncio.sleep(RESTART_PAUSE)
+
+    async def _run_once(self, log_format: str, revocations: Revocations) -> str:
+        """Start the process, and return how it has ended."""
+        # The process also ends if this one is killed, because its standard input is then closed.
+        process = await ChildProcess.start(
+            [sys.executable, "-P", "-m", "liferaft.cli.etcd_front"],
+            log=subprocess.PIPE,
+            pass_fds=[self._listener.fileno()],
+        )
+        send = partial(_send, process)
+        revocations.listeners.append(send)
+        try:
+            send(self._settings(log_format, revocations.names))
+            # From now on, a stuck process must not block the node.
+            assert process.stdin is not None
+            os.set_blocking(process.stdin.fileno(), False)
+            _log.info("the etcd API is at %s, process %d", self.url, process.pid)
+            _, last_line = await asyncio.gather(self._await_start(process), _copy_log(process))
+            await asyncio.wrap_future(process.ended)  # `wait` would close the pipe of `send`.
+        finally:
+            revocations.listeners.remove(send)
+            status = await process.kill()  # It stores nothing.
+        # A traceback ends with the error. After a signal, the last line is an unrelated one.
+        reason = f": {last_line[:500]}" if status > 0 and last_line else ""
+        return f"ended with status {status}{reason}"
 
     async def _await_start(self, process: ChildProcess) -> None:
         # The process writes one line when it serves. A process that cannot start never does.
@@ -144,8 +151,8 @@ class EtcdProcess:
         """Add the address of the API to the node's status, and why it is not served."""
         problems = status.problems
         if self._failure:
-            down = ProblemKind.ETCD_API_DOWN.of(status.node_id, cause=self._failure, url=self.url)
-            problems += (down,)
+            cause = f"its process {self._failure}"
+            problems += (ProblemKind.ETCD_API_DOWN.of(status.node_id, cause=cause, url=self.url),)
         return msgspec.structs.replace(status, etcd_url=self.url, problems=problems)
 
     def _settings(self, log_format: str, revoked: frozenset[str]) -> FrontSettings:
