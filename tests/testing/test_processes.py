@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+import liferaft
 from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
 from liferaft.testing.processes import LocalCluster, NodeDidNotStart, agreed_leader
@@ -158,3 +159,32 @@ async def test_a_node_that_cannot_start_is_reported_with_its_last_log_line(tmp_p
     with pytest.raises(NodeDidNotStart, match=words):
         async with LocalCluster(1, objects=["no_such_module:Thing"], directory=tmp_path):
             pytest.fail("it must not be entered")
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_a_module_that_prints_starts_and_its_mistake_outlives_a_killed_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "noisy.py").write_text(
+        "print(flush=True)\n"
+        "class Noisy:\n"
+        "    def spoil(self) -> None:\n"
+        "        self.extra = object()\n"
+    )
+    monkeypatch.chdir(tmp_path)
+
+    class Noisy:
+        async def spoil(self) -> None: ...
+
+    async def spoil_and_kill() -> None:
+        async with LocalCluster(1, objects=["noisy:Noisy"], is_checked=True) as cluster:
+            stub = await liferaft.aconnect(Noisy, cluster.address, timeout=60)
+            await stub.spoil()
+            await liferaft.aclose(stub)
+            with pytest.raises(liferaft.LiferaftError):
+                await (await cluster.admin("n1")).take_snapshot()
+            await cluster.kill("n1")
+
+    with pytest.raises(liferaft.InvariantViolated, match="no snapshot could be taken"):
+        await spoil_and_kill()

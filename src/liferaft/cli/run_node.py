@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Annotated
 
@@ -44,12 +45,14 @@ def run(
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     check_directory(Path(settings.data))
     recipes = CLASSES if settings.recipes or not settings.object else {}
-    options = NodeOptions.of(settings, load_objects(settings.object or (), recipes))
+    # A parent process takes the first line of stdout as the sign that the node listens. So a module
+    # that prints while it is imported must not come first.
+    with redirect_stdout(sys.stderr):
+        options = NodeOptions.of(settings, load_objects(settings.object or (), recipes))
 
     def announce(text: str) -> None:
-        if (
-            settings.log_format == "text"
-        ):  # The log has the same facts, and collectors merge the two streams.
+        # The log has the same facts, and collectors of JSON merge the two streams.
+        if settings.log_format == "text":
             print(text, flush=True)
         notify_service_manager("READY=1")
 

@@ -108,7 +108,7 @@ class LocalCluster:
         self._node_options = node_options or {}
         self._has_faults = has_faults
         self._is_checked = is_checked
-        self._crashes: list[str] = []
+        self._mistakes: list[str] = []
         # Unix socket paths have a short length limit, which a path in `directory` may exceed. So
         # the control sockets always go into a temporary directory.
         name = f"liferaft-{random_module.SystemRandom().randbytes(6).hex()}"
@@ -206,6 +206,7 @@ class LocalCluster:
 
     async def kill(self, *nodes: NodeId) -> None:
         """Kill nodes with SIGKILL. All signals are sent before the first process is waited for."""
+        await self._note_problems(nodes)
         for node in nodes:
             self._children[node].send_signal(signal.SIGKILL)
         for node in nodes:
@@ -213,6 +214,7 @@ class LocalCluster:
 
     async def stop_node(self, node: NodeId) -> int:
         """Stop a node with SIGTERM, and return its exit status."""
+        await self._note_problems([node])
         return await self._children[node].stop(STOP_TIMEOUT)
 
     async def wait_ended(self, node: NodeId) -> int:
@@ -235,6 +237,7 @@ class LocalCluster:
         if old in self._admins:
             # Close the stub only in `stop`, because a request may still be using it.
             self._left.append(self._admins.pop(old))
+        self._note_crash(old)
         self._children.pop(old, None)
         self.addresses[new] = self.addresses.pop(old)
         self.nodes = tuple(new if node == old else node for node in self.nodes)
@@ -341,7 +344,17 @@ class LocalCluster:
         """Remember if the node's last process has ended with an unexpected error."""
         child = self._children.get(node)
         if self._is_checked and child is not None and child.returncode == os.EX_SOFTWARE:
-            self._crashes.append(f"node {node} has crashed: {self.last_log_line(node)}")
+            self._mistakes.append(f"node {node} has crashed: {self.last_log_line(node)}")
+
+    async def _note_problems(self, nodes: Sequence[NodeId]) -> None:
+        """Remember the mistakes of a class that these nodes know; they end with their processes."""
+        if not self._is_checked:
+            return
+        for status in filter(None, await asyncio.gather(*map(self.status, nodes))):
+            if problem := ProblemKind.REPLICAS_DIFFER.among(status.problems):
+                self._mistakes.append(f"equal replicas: {problem.text}")
+            if problem := ProblemKind.SNAPSHOT_FAILED.among(status.problems):
+                self._mistakes.append(f"no snapshot could be taken: {problem.text}")
 
     async def _check(self, *, has_failed: bool) -> None:
         """Raise `InvariantViolated` if a node has crashed, or a state differs or cannot be stored.
@@ -351,20 +364,19 @@ class LocalCluster:
         statuses = [] if has_failed else await self.statuses()
         for node in self.nodes:
             self._note_crash(node)
-        if self._crashes:
-            raise InvariantViolated(self._crashes[0])
+        if self._mistakes:
+            raise InvariantViolated(self._mistakes[0])
         if has_failed:
             return
         if leader := agreed_leader(statuses, len(self.nodes)):
             # A short test takes no snapshot. If this one fails, the status below has the reason.
             with suppress(LiferaftError):
                 await (await self.admin(leader.node_id)).take_snapshot()
+        await self._note_problems(self.nodes)
+        if self._mistakes:
+            raise InvariantViolated(self._mistakes[0])
         found: dict[int, tuple[NodeId, str]] = {}
         for status in await self.statuses():
-            if problem := ProblemKind.REPLICAS_DIFFER.among(status.problems):
-                raise InvariantViolated(f"equal replicas: {problem.text}")
-            if problem := ProblemKind.SNAPSHOT_FAILED.among(status.problems):
-                raise InvariantViolated(f"no snapshot could be taken: {problem.text}")
             state = await (await self.admin(status.node_id)).digest()
             # A follower may be behind, so only states after the same entry must be equal.
             first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))
