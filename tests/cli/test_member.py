@@ -142,7 +142,7 @@ def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
     other = next(node for node in ("n1", "n2", "n3") if node != dead)
     cluster.kill(other)
     leaderless = cluster.member("list", "--timeout", "3")
-    while "no majority" not in leaderless.stderr:
+    while "has no leader" not in leaderless.stderr:
         assert time.monotonic() < deadline, leaderless
         leaderless = cluster.member("list", "--timeout", "3")
 
@@ -152,7 +152,7 @@ def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
     assert 2 == table.count("up to date")
     assert table.endswith("voters that may still fail: 0\n")
     assert ExitStatus.UNREACHABLE == leaderless.returncode
-    assert "1 of 3 nodes answers, no majority" in (leaderless.stderr)
+    assert "voters that answer: 1 of 3" in leaderless.stderr
 
 
 @pytest.mark.slow

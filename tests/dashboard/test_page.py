@@ -47,7 +47,7 @@ def test_the_page_follows_the_loss_of_the_leader_and_of_the_majority(
         leader = str(cluster.wait_healthy().leader)
         cluster.kill(leader)
         expect(health).to_contain_text(f"{leader}: unreachable")
-        expect(health).to_contain_text("one more failure would stop it")
+        expect(health).to_contain_text("one more failure could stop it")
         expect(page.get_by_role("columnheader", name=re.compile(f"^{leader} "))).to_contain_text(
             "no answer for"
         )
@@ -59,15 +59,15 @@ def test_the_page_follows_the_loss_of_the_leader_and_of_the_majority(
 
         page.get_by_role("button", name=re.compile("started at")).last.click()
         expect(page.get_by_text("This is the cluster at")).to_be_visible()
-        expect(health).not_to_contain_text("no majority")
+        expect(health).not_to_contain_text("has no leader")
         page.get_by_role("button", name="Back to now").click()
-        expect(health).to_contain_text("no majority")
+        expect(health).to_contain_text("has no leader")
 
         page.get_by_role("link", name="Read the guide").first.click()
         expect(page.locator(":target")).to_have_text("No leader")
         check_view(page)
         page.go_back()
-        expect(health).to_contain_text("no majority")
+        expect(health).to_contain_text("has no leader")
         dashboard.kill()
         expect(health).to_contain_text("No current data")
 

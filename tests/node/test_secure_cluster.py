@@ -104,6 +104,6 @@ async def test_a_cluster_uses_tls_and_tokens(tmp_path: Path) -> None:
             NodeAdmin, first, name=NODE_OBJECT, tls=mine, token=secrets.client
         )
         with pytest.raises(PermissionDenied):
-            await refused.status()
+            await refused.members()
         await liferaft.aclose(allowed)
         await liferaft.aclose(refused)

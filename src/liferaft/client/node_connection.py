@@ -9,6 +9,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Final
 
+from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import ConnectionStatus, StatusSource
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError, Unreachable
@@ -82,7 +83,7 @@ class NodeConnection:
         is_paused = is_tls_failure = False
         try:
             if is_paused := not await probe(self.address):
-                raise Unreachable(f"{self.address} accepts connections but does not answer")
+                raise Unreachable(f"{self.address} {ProblemKind.PAUSED.value.text}")
             self._stub = await self._creator.aconnect_in_background(self.address)
             with deadline(HANDSHAKE_TIMEOUT):
                 await _connection_of(self._stub).wait_bound()

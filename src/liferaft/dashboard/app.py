@@ -27,7 +27,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 import liferaft
-from liferaft.dashboard.history import History
+from liferaft.dashboard.history import History, key_of
 from liferaft.dashboard.objects import Objects
 from liferaft.http import OriginGuard
 from liferaft.recipes import AsyncSession
@@ -178,8 +178,8 @@ class Dashboard:
             sent: set[object] = set()
             while not self._is_closed:
                 updated = self._history.updated
-                events = [each for each in self._history.events if each not in sent]
-                sent = set(self._history.events)
+                events = [each for each in self._history.events if key_of(each) not in sent]
+                sent = set(map(key_of, self._history.events))
                 update = {"moment": msgspec.Raw(self._history.moment()), "events": events}
                 yield msgspec.json.encode(update).decode()
                 await updated.wait()

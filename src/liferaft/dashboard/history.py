@@ -137,8 +137,8 @@ class History:
         self.samples.append(sample)
         self._moments.append(zlib.compress(msgspec.json.encode(moment), 1))
         # A node that is reached at a new address repeats its events.
-        known = {(each.node_id, each.number) for each in self.events}
-        self.events.extend(e for e in status.events if (e.node_id, e.number) not in known)
+        known = set(map(key_of, self.events))
+        self.events.extend(each for each in status.events if key_of(each) not in known)
         updated, self.updated = self.updated, asyncio.Event()
         updated.set()
 
@@ -162,6 +162,11 @@ class History:
             return replace(view, lag=None)
         lag = status.nodes[status.leader].commit_index - view.status.applied_index
         return replace(view, lag=max(0, lag))
+
+
+def key_of(event: liferaft.NodeEvent) -> tuple[str, int]:
+    """Return what identifies an event. The event itself has no hash, because of its facts."""
+    return event.node_id, event.number
 
 
 def _without_methods(view: NodeView) -> NodeView:

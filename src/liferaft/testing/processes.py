@@ -359,24 +359,20 @@ class LocalCluster:
     async def _check(self, *, has_failed: bool) -> None:
         """Raise `InvariantViolated` if a node has crashed, or a state differs or cannot be stored.
 
-        If the block `has_failed`, only a crash is reported, which is the likely cause.
+        If the block `has_failed`, the nodes are not asked. A crash is still reported as the cause.
         """
         statuses = [] if has_failed else await self.statuses()
         for node in self.nodes:
             self._note_crash(node)
-        if self._mistakes:
-            raise InvariantViolated(self._mistakes[0])
-        if has_failed:
-            return
         if leader := agreed_leader(statuses, len(self.nodes)):
-            # A short test takes no snapshot. If this one fails, the status below has the reason.
+            # A short test takes no snapshot. If this one fails, the status has the reason.
             with suppress(LiferaftError):
                 await (await self.admin(leader.node_id)).take_snapshot()
-        await self._note_problems(self.nodes)
+        await self._note_problems([each.node_id for each in statuses])
         if self._mistakes:
             raise InvariantViolated(self._mistakes[0])
         found: dict[int, tuple[NodeId, str]] = {}
-        for status in await self.statuses():
+        for status in statuses:
             state = await (await self.admin(status.node_id)).digest()
             # A follower may be behind, so only states after the same entry must be equal.
             first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))

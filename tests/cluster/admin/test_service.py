@@ -264,7 +264,10 @@ async def test_the_members_are_returned_with_their_states() -> None:
     silences = [each.silence for each in membership.members]
 
     assert ("a", 0, 1) == (membership.leader, membership.spare, membership.commit_index)
-    assert Member("a", ADDRESSES["a"], "voter", True, 1, 0.0, "up to date") == membership.members[0]
+    assert (
+        Member("a", ADDRESSES["a"], "voter", True, 1, 0.0, "up to date", None, True)
+        == membership.members[0]
+    )
     assert ["up to date", "up to date", "unreachable"] == states_of(membership)
     assert silences[2] is not None
     assert silences[2] > 0.3

@@ -22,6 +22,7 @@ import msgspec
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.founding import IdentityReport, Reach, identify
 from liferaft.cluster.members.member_table import MemberTable
+from liferaft.cluster.status.report import StatusSource
 from liferaft.errors import DiskFailed, LiferaftError, NoLeader, Refused, StorageError
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId
@@ -154,16 +155,8 @@ def restart_error(name: NodeId) -> Refused:
     )
 
 
-class _Status(Protocol):
-    @property
-    def role(self) -> str: ...
-
-
-class Admitter(Protocol):
+class Admitter(StatusSource, Protocol):
     """The methods of another node's `NodeAdmin` that a joining node calls."""
-
-    async def status(self) -> _Status:
-        """Return the node's role."""
 
     async def join(self, node_id: NodeId, address: str, *, disk_id: str, replaces: NodeId) -> None:
         """Add a node in place of the members at its address, or else of `replaces`."""

@@ -44,8 +44,8 @@ class _Wording(msgspec.Struct, frozen=True):
 
     text: str
     action: str
-    command: str
     section: str
+    command: str = ""
 
 
 _LOGS: Final = "journalctl -u liferaft -n 50"
@@ -54,13 +54,13 @@ _FREE_SPACE: Final = (
         "on the machine of {node}, free space or stop other users of the disk. Do not delete files"
         " in the data directory"
     ),
-    "df -h {data:quoted}",
     "a-disk-is-full-or-slow",
+    "df -h {data:quoted}",
 )
 _RENEW: Final = (
     "issue a certificate where you have run `liferaft init`, and copy it and its key to {node}",
-    "liferaft certs renew {name} --host {address:host}",
     "a-certificate-is-wrong",
+    "liferaft certs renew {name} --host {address:host}",
 )
 
 
@@ -70,7 +70,7 @@ class ProblemKind(Enum):
     # A node reports these about itself. The more serious ones come first.
 
     STOPPED_APPLYING = _Wording(
-        "{reason}", "follow the advice in the log of {node}", _LOGS, "a-node-has-stopped-applying"
+        "{reason}", "follow the advice in the log of {node}", "a-node-has-stopped-applying", _LOGS
     )
     DISK_FULL = _Wording("its disk is full", *_FREE_SPACE)
     DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
@@ -83,28 +83,28 @@ class ProblemKind(Enum):
     SNAPSHOT_FAILED = _Wording(
         "it cannot store a snapshot: {reason}",
         "fix the cause; {node} tries again by itself, and its log grows meanwhile",
-        _LOGS,
         "a-snapshot-or-backup-fails",
+        _LOGS,
     )
     BACKUP_FAILED = _Wording(
         "its last backup has failed",
         "make the directory writable and free space; {node} tries again by itself",
-        "df -h {directory:quoted}",
         "a-snapshot-or-backup-fails",
+        "df -h {directory:quoted}",
     )
     REPLICAS_DIFFER = _Wording(
         "{difference}",
         "the nodes copy one state, but the class must be corrected (docs/guides/replicated.md,"
         " Deterministic commands)",
-        "liferaft sim module:Class",
         "the-replicas-differ",
+        "liferaft sim module:Class",
     )
     CERTIFICATE_ENDING = _Wording("its certificate or that of the authority ends on {day}", *_RENEW)
     ETCD_API_DOWN = _Wording(
         "it does not serve the etcd API at {url}",
         "fix the cause; {node} tries again by itself, and its other calls work meanwhile",
-        _LOGS,
         "the-etcd-api-is-down",
+        _LOGS,
     )
 
     # A member that does not answer the client.
@@ -115,26 +115,25 @@ class ProblemKind(Enum):
         "unreachable",
         "on the machine of {node}, read the end of the log. If the node cannot rejoin, or its disk"
         " is lost, replace it. If it runs, repair the network. Only otherwise start it again",
-        _LOGS,
         "a-node-is-down",
+        _LOGS,
     )
     NEVER_ANSWERED = _Wording(
         "it was added, and has never answered",
         "check that {node} runs at {address}, or remove it from the cluster",
-        "liferaft member remove {node}",
         "a-node-is-down",
+        "liferaft member remove {node}",
     )
     PAUSED = _Wording(
-        "it accepts connections but does not answer: its process is stuck or paused",
+        "accepts connections but does not answer: its process is stuck or paused",
         "on the machine of {node}, read the log, and continue or restart the process",
-        "ps -eo pid,stat,args | grep 'liferaft node'",
         "a-node-is-paused-or-stuck",
+        "ps -eo pid,stat,args | grep 'liferaft node'",
     )
     NOT_REACHED_BY_CLIENT = _Wording(
         "this client cannot reach it, although it is connected with {peers}",
         "repair the network between this machine and {address}. Until then, its problems are"
         " unknown",
-        "",
         "connections-fail",
     )
 
@@ -143,7 +142,6 @@ class ProblemKind(Enum):
     CONNECTIONS_FAIL = _Wording(
         "it runs, but its connections with {peers} fail",
         "repair the network between these machines: check firewalls, routes and host names",
-        "",
         "connections-fail",
     )
     TLS_FAILS = _Wording("new connections to it fail because of TLS", *_RENEW)
@@ -151,20 +149,20 @@ class ProblemKind(Enum):
         "a token or a certificate is refused on its connections",
         "correct token_file or tokens in the configuration of the nodes, or replace what was"
         " revoked",
-        _LOGS,
         "a-token-is-wrong",
+        _LOGS,
     )
     BEHIND = _Wording(
         "the leader has not found its log up to date",
         "wait: {node} is catching up, or the leader was elected a moment ago",
-        "liferaft status",
         "a-node-is-behind",
+        "liferaft status",
     )
     NO_HEARTBEATS = _Wording(
         "it runs, but does not answer the heartbeats of the leader",
         "if this lasts, read the logs of {node} and of the leader",
-        _LOGS,
         "a-node-is-behind",
+        _LOGS,
     )
 
     # The whole cluster.
@@ -172,27 +170,25 @@ class ProblemKind(Enum):
     NO_NODE_ANSWERS = _Wording(
         "no node answers",
         "check the address and the TLS settings of this client, and that the nodes run",
-        _LOGS,
         "no-node-answers",
+        _LOGS,
     )
     NOT_FOUNDED = _Wording(
         "there is no cluster yet on {nodes}",
         "a new cluster begins when all nodes of --peers run; their logs say which ones are missing."
         " If an earlier cluster has lost its disks, stop the nodes and restore a backup instead",
-        _LOGS,
         "no-leader",
+        _LOGS,
     )
     NO_LEADER = _Wording(
         "the cluster has no leader; voters that answer: {answering} of {voters}",
         "commands fail until a majority of the voters run, can write, and reach each other. If"
         " their disks are lost for good, recover the cluster from a remaining node",
-        "",
         "no-leader",
     )
     LEADER_SILENT = _Wording(
         "no leader answers: the other nodes last followed {leader}",
         "if it has failed, a majority elects another leader within seconds",
-        "",
         "no-leader",
     )
 

@@ -125,7 +125,7 @@ class Member(msgspec.Struct, frozen=True):
     silence: float | None
     state: MemberState = "unknown"
     problem: Problem | None = None
-    has_answered: bool = True
+    has_answered: bool = False
     """Whether the member has answered the current leader. If not, `silence` is a lower bound."""
 
 
@@ -228,7 +228,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     - `cluster_name`: the setting `cluster`. `cluster_id` is unique, and changes when a backup is
       restored; it is empty while the node belongs to no cluster.
-    - `address`: the address of the node for other nodes, and `leader_address` that of the leader.
+    - `address`: the address of the node for other nodes.
     - `members`: the members in the node's log; empty while it waits to be added. Only the leader
       knows their states. `voters_outgoing` is empty except during a change of the voters.
     - `peers`: the connections on which the node sends its Raft messages, by member.
@@ -272,7 +272,6 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     cluster_id: str = ""
     address: str = ""
-    leader_address: str = ""
     members: tuple[Member, ...] = ()
     voters: tuple[NodeId, ...] = ()
     voters_outgoing: tuple[NodeId, ...] = ()
@@ -301,7 +300,6 @@ class NodeStatus(msgspec.Struct, frozen=True):
     uptime: float = 0.0
     leader_changes: int = 0
     elections: int = 0
-    invalid_messages: int = 0
     commands: int = 0
     commands_pending: int = 0
     commands_failed: int = 0

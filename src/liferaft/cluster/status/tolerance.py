@@ -39,7 +39,7 @@ def listed_members(core: RaftCore, addresses: Mapping[NodeId, str], now: float) 
         kind, is_leader = member_kind(core.configuration, node_id), node_id == core.leader
         member = Member(node_id, addresses.get(node_id, ""), kind, is_leader, 0, None, state)
         if node_id == core.state.node_id:
-            member = replace(member, match_index=core.last_index, silence=0.0)
+            member = replace(member, match_index=core.last_index, silence=0.0, has_answered=True)
         elif follower := followers.get(node_id):
             member = replace(
                 member,
@@ -47,8 +47,6 @@ def listed_members(core: RaftCore, addresses: Mapping[NodeId, str], now: float) 
                 silence=now - follower.contact,
                 has_answered=follower.has_answered,
             )
-        else:
-            member = replace(member, has_answered=False)
         listed.append(member)
     return listed
 

@@ -110,7 +110,7 @@ function Health({ moment: { status, sample, nodes } }) {
       : "The node is running.",
     degraded: spare > 0
       ? "The cluster works, but needs attention."
-      : "The cluster works, but one more failure would stop it.",
+      : "The cluster works, but one more failure could stop it.",
     unavailable: answering
       ? "The cluster cannot execute commands."
       : "The cluster is not reachable.",
