@@ -1,0 +1,236 @@
+"""A user's program. Each release keeps a copy, which later versions run on that release's data.
+
+Use only public names here, and never edit a copy: it stands for the programs that users have.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+import liferaft
+from liferaft import recipes
+
+DAY = 86_400.0
+RESERVATION_SECONDS = 1.5
+SOLD_AT = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+CODE = UUID(int=7)
+
+
+class Size(Enum):
+    SMALL = "small"
+    LARGE = "large"
+
+
+@dataclass(frozen=True)
+class Sale:
+    item: str
+    price: Decimal
+    size: Size = Size.SMALL
+    at: datetime = SOLD_AT
+    code: UUID = CODE
+    label: bytes = b"\x00\xff"
+    place: tuple[int, float] = (-1, 0.5)
+    tags: frozenset[str] = frozenset({"größe"})
+    note: str | None = None
+
+
+class SoldOut(Exception):
+    item: str
+
+    def __init__(self, item: str) -> None:
+        super().__init__(f"{item} is sold out")
+        self.item = item
+
+
+# The data directories.
+
+
+class Shop:
+    """A replicated class with records, timers, and values that the log decides."""
+
+    def __init__(self) -> None:
+        self.sales: list[Sale] = []
+        self.receipts: list[tuple[UUID, float, float]] = []
+        self.expired: list[str] = []
+        self.visits = 0
+
+    def visit(self) -> int:
+        self.visits += 1
+        return self.visits
+
+    def sell(self, sale: Sale) -> str:
+        self.sales.append(sale)
+        self.receipts.append((liferaft.uuid4(), liferaft.random(), liferaft.now()))
+        return self.last_receipt()
+
+    def reserve(self, item: str) -> None:
+        liferaft.after(RESERVATION_SECONDS, self.expire, item)
+
+    def expire(self, item: str) -> None:
+        self.expired.append(item)
+
+    @liferaft.query
+    def last_receipt(self) -> str:
+        number, chance, time = self.receipts[-1]
+        return f"{number} {chance} {time}"
+
+    @liferaft.query
+    def all_sales(self) -> list[Sale]:
+        return self.sales
+
+    @liferaft.query
+    def expired_items(self, count: int) -> list[str]:
+        if len(self.expired) < count:
+            raise liferaft.NotYet
+        return self.expired
+
+
+CLASSES: dict[str, type] = {"Shop": Shop, **recipes.CLASSES}
+
+
+def write(node: liferaft.Node, name: str) -> None:
+    """Change each object. The last receipt goes into the key-value store, for `check`."""
+    shop, store = node.stub(Shop), node.stub(recipes.KeyValue)
+    store.put(b"receipt", shop.sell(Sale(name, Decimal("1.10"), Size.LARGE)).encode())
+    store.put(name.encode(), b"old")
+    store.put(name.encode(), b"new", store.grant(DAY))
+    coordination = node.stub(recipes.Coordination)
+    coordination.claim(coordination.open("holder", 3600), 1, name)
+    coordination.claim(coordination.open("waiter", 3600), 1, name)
+    queue = node.stub(recipes.JobQueue)
+    queue.put(name, "taken", key="once")
+    queue.take(name, 3600)
+    queue.put(name, "ready")
+    queue.put(name, "delayed", delay=DAY)
+    schedule = node.stub(recipes.Schedule)
+    schedule.join(name, 1_000)
+    schedule.finish(name, schedule.claim(name, 2_000, "worker").token, "ok")
+    node.stub(recipes.RateLimiter).take(name, 0.001, 5, 3)
+    node.stub(recipes.Counter).add(name, 42)
+    shop.reserve(name)
+
+
+def check(node: liferaft.Node, names: list[str]) -> None:
+    """Check the effects of `write` for each name, and that the objects continue from there."""
+    shop, store = node.stub(Shop), node.stub(recipes.KeyValue)
+    coordination, queue = node.stub(recipes.Coordination), node.stub(recipes.JobQueue)
+    assert [Sale(name, Decimal("1.10"), Size.LARGE) for name in names] == shop.all_sales()
+    assert store.get(b"receipt") == shop.last_receipt().encode()
+    for name in names:
+        (entry,) = store.range(name.encode()).entries
+        (old,) = store.range(name.encode(), revision=entry.create_revision).entries
+        assert (b"old", b"new", 2) == (old.value, entry.value, entry.version)
+        assert [name.encode()] == store.lease(entry.lease).keys
+
+        (holder,) = coordination.holders(name)
+        coordination.close(holder.session)
+        (waiter,) = coordination.holders(name)
+        assert ("holder", "waiter") == (holder.owner, waiter.owner)
+        assert holder.token < waiter.token
+
+        counts, (taken,) = queue.counts(name), queue.jobs(name, "running")
+        assert (1, 1, 1) == (counts.ready, counts.delayed, counts.running)
+        assert taken.id == queue.put(name, "again", key="once")
+        queue.complete(taken.id, taken.token)
+
+        (run,) = node.stub(recipes.Schedule).runs(name)
+        assert (2_000, "worker", "ok") == (run.time_wall, run.worker, run.result)
+        assert 2 == node.stub(recipes.RateLimiter).take(name, 0.001, 5, 5).permits
+        assert 43 == node.stub(recipes.Counter).add(name)
+    assert names == shop.expired_items(len(names))
+
+
+# The conversation.
+
+
+class Till:
+    """A remote object with one method for each kind of call."""
+
+    def __init__(self) -> None:
+        self._rung = asyncio.Event()
+        self._questions: list[object] = []
+
+    async def echo(self, sale: Sale, extra: Any = None) -> tuple[Sale, Any]:
+        return sale, extra
+
+    @liferaft.raises(SoldOut)
+    async def order(self, item: str) -> None:
+        raise SoldOut(item)
+
+    async def divide(self, by: int) -> float:
+        return 1 / by
+
+    @liferaft.oneway
+    async def ring(self) -> None:
+        self._rung.set()
+
+    async def has_rung(self) -> bool:
+        return await self._rung.wait()
+
+    async def doubled(self, numbers: AsyncIterator[int]) -> AsyncIterator[int]:
+        async for number in numbers:
+            yield 2 * number
+
+    async def ask(self, question: Callable[[str], Awaitable[int]]) -> int:
+        # Keep the reference, because the time of its release would vary.
+        self._questions.append(question)
+        return await question("how many?") + 1
+
+
+async def serve(stack: AsyncExitStack) -> str:
+    """Serve a `Till` until the stack is closed, and return its address."""
+    server = await stack.enter_async_context(await liferaft.aserve(Till(), "127.0.0.1:0"))
+    return server.address
+
+
+async def converse(address: str) -> None:
+    """Call each method of a `Till`, and check the results."""
+    till = await liferaft.aconnect(Till, address)
+    try:
+        await _call_each(till)
+    finally:
+        await liferaft.aclose(till)
+
+
+async def _call_each(till: Till) -> None:
+    sale, extra = Sale("milk", Decimal("1.10")), {"set": {1}, "pair": (2, Decimal(3))}
+    assert (sale, extra) == await till.echo(sale, extra)
+
+    declared, other = await _error_of(till.order("tea")), await _error_of(till.divide(0))
+    assert isinstance(declared, SoldOut)
+    assert ("tea", "tea is sold out") == (declared.item, str(declared))
+    assert isinstance(other, liferaft.RemoteError)
+    assert other.remote_type.endswith("ZeroDivisionError")
+
+    await till.ring()
+    assert await till.has_rung()
+
+    # Each number waits for the previous result, so timing does not decide what a chunk contains.
+    results: asyncio.Queue[int] = asyncio.Queue()
+
+    async def numbers() -> AsyncIterator[int]:
+        yield 1
+        yield await results.get() + 1
+        assert 6 == await results.get()
+
+    seen = []
+    async for result in till.doubled(numbers()):
+        seen.append(result)
+        results.put_nowait(result)
+    assert [2, 6] == seen
+
+    async def answer(question: str) -> int:
+        return len(question)
+
+    assert 10 == await till.ask(answer)
+
+
+async def _error_of(call: Awaitable[object]) -> object:
+    (outcome,) = await asyncio.gather(call, return_exceptions=True)
+    return outcome
