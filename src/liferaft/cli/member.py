@@ -163,12 +163,13 @@ def member_table(membership: Membership) -> str:
     rows = [("NODE", "ADDRESS", "ROLE", "LOG INDEX", "STATE")]
     for each in membership.members:
         kind = "leader" if each.is_leader else each.kind
-        state = _state_text(each, membership.commit_index)
-        rows.append((each.node_id, each.address, kind, str(each.match_index), state))
+        # A leader knows nothing about the log of a member that has not answered it.
+        index = str(each.match_index) if each.has_answered else "?"
+        rows.append((each.node_id, each.address, kind, index, _state_text(each, membership)))
     return f"{table(rows)}\n{_spare_text(membership.spare)}"
 
 
-def _state_text(member: Member, commit_index: int) -> str:
+def _state_text(member: Member, membership: Membership) -> str:
     if ProblemKind.PAUSED.among(filter(None, [member.problem])):
         return "connects but does not answer"
     if member.state == "unreachable" and member.silence is not None:
@@ -181,7 +182,7 @@ def _state_text(member: Member, commit_index: int) -> str:
     if member.problem is not None and not ProblemKind.BEHIND.among([member.problem]):
         return f"{member.state}: {printable(member.problem.text)}"
     if member.state == "behind":
-        return f"behind by {commit_index - member.match_index} entries"
+        return f"behind by {membership.commit_index - member.match_index} entries"
     return member.state
 
 

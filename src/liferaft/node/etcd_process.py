@@ -132,7 +132,6 @@ class EtcdProcess:
             # From now on, a stuck process must not block the node.
             assert process.stdin is not None
             os.set_blocking(process.stdin.fileno(), False)
-            _log.info("the etcd API is at %s, process %d", self.url, process.pid)
             _, last_line = await asyncio.gather(self._await_start(process), _copy_log(process))
             await asyncio.wrap_future(process.ended)  # `wait` would close the pipe of `send`.
         finally:
@@ -145,6 +144,7 @@ class EtcdProcess:
     async def _await_start(self, process: ChildProcess) -> None:
         # The process writes one line when it serves. A process that cannot start never does.
         if await process.read_line():
+            _log.info("the etcd API is at %s, process %d", self.url, process.pid)
             self._failure = ""
 
     def complete(self, status: NodeStatus) -> NodeStatus:

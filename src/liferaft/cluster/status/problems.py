@@ -76,8 +76,7 @@ class ProblemKind(Enum):
     DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
     CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
     DISK_LOW = _Wording(
-        "its disk is almost full: {free_bytes:size} are free, and it should have"
-        " {needed_bytes:size}",
+        "its disk lacks space: {free_bytes:size} are free, and it should have {needed_bytes:size}",
         *_FREE_SPACE,
     )
     SNAPSHOT_FAILED = _Wording(
@@ -88,7 +87,7 @@ class ProblemKind(Enum):
     )
     BACKUP_FAILED = _Wording(
         "its last backup has failed",
-        "make the directory writable and free space; {node} tries again by itself",
+        "free space, or make the directory writable; {node} tries again by itself",
         "a-snapshot-or-backup-fails",
         "df -h {directory:quoted}",
     )
