@@ -567,6 +567,7 @@ class ClusterNode:
             snapshot_index=0 if snapshot is None else snapshot.index,
             snapshot_bytes=0 if snapshot is None else snapshot.size_bytes,
             elections=core.state.elections_started,
+            invalid_messages=core.state.invalid_messages,
             commands_failed=self.query_counts.refused_commands,
             queries=dict(self.query_counts.answered),
             waiting_queries=self.query_counts.waiting,

@@ -27,7 +27,12 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         memory_before = resident_bytes(cluster.pid(before.node_id))
         host, _, port = cluster.addresses[before.node_id].rpartition(":")
         target = Target(
-            host, int(port), "KeyValue", "get", cluster=before.cluster, node_ids=(before.node_id,)
+            host,
+            int(port),
+            "KeyValue",
+            "get",
+            cluster=before.cluster_id,
+            node_ids=(before.node_id,),
         )
         attacker = Attacker(target)
         attacking = asyncio.ensure_future(attacker.run("huge-numbers"))

@@ -74,8 +74,7 @@ class Links:
             self.statuses.pop(node_id, None)
 
     async def _ask(self, node_id: NodeId, source: StatusSource) -> None:
-        clock = time.perf_counter  # The clock of uvloop has only milliseconds.
-        began = clock()
+        began = time.perf_counter()  # The clock of uvloop has only milliseconds.
         try:
             with deadline(TIMEOUT):
                 status = await source.status()
@@ -86,7 +85,7 @@ class Links:
             return
         # The first answer after a failure has also waited for the new connection.
         if node_id in self.statuses:
-            self._last[node_id] = clock() - began
+            self._last[node_id] = time.perf_counter() - began
             self._round_trip.observe(self._last[node_id])
         self.statuses[node_id] = status
         self._on_status(status)

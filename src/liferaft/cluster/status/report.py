@@ -300,6 +300,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     uptime: float = 0.0
     leader_changes: int = 0
     elections: int = 0
+    invalid_messages: int = 0
     commands: int = 0
     commands_pending: int = 0
     commands_failed: int = 0
