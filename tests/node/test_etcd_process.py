@@ -73,6 +73,9 @@ async def test_the_process_is_started_again_and_ends_with_a_killed_node() -> Non
                 r"etcd API is at \S+, process (\d+)", cluster.log_file("n1").read_text()
             )
 
+        async def is_announced() -> bool:
+            return bool(pids())
+
         async def is_restarted() -> bool:
             return 2 == len(pids())
 
@@ -85,6 +88,7 @@ async def test_the_process_is_started_again_and_ends_with_a_killed_node() -> Non
 
         async with connected(address) as client:
             assert 2 == await client.put(b"a")
+        await eventually(is_announced)
         os.kill(int(pids()[0]), signal.SIGKILL)
         await eventually(is_restarted)
         async with connected(address) as client:
