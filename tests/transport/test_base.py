@@ -23,8 +23,8 @@ def kind(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(autouse=True)
 def small_frames(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("stream", "memory"):
-        monkeypatch.setattr(f"liferaft.transport.{module}.FRAME_BYTES_MAX", FRAME_BYTES_MAX)
+    for module in ("liferaft.transport.stream", "tools.memory_network"):
+        monkeypatch.setattr(f"{module}.FRAME_BYTES_MAX", FRAME_BYTES_MAX)
 
 
 @pytest.fixture
