@@ -1,4 +1,4 @@
-"""What a program needs to use, observe and change a cluster.
+"""The classes with which a program uses, observes and changes a cluster.
 
 - `client`: `Client`: the address and the credentials, from the configuration
 - `monitor`: `status` and `AsyncMonitor` ask all nodes for their status

@@ -1,4 +1,4 @@
-"""What a node reports about itself: its state, problems, events and measurements.
+"""The report of a node about itself: its state, problems, events and measurements.
 
 Programs read the `kind` and the `facts` of a problem or an event. Its sentences are for people, and
 are made from these by the tables in `problems` and `events`.

@@ -1,4 +1,4 @@
-"""What an observer of a node receives. Add an observer to `ClusterNode.observers`.
+"""The observations of a node. Add an observer to `ClusterNode.observers`.
 
 The node calls its observers on its event loop, so they must be quick. An exception of an observer
 ends the node. The idea of one function for all observations is from hashicorp/raft, observer.go.

@@ -1,8 +1,8 @@
 """The states of the members, and the number of voters that may fail.
 
-That number is a promise: any so many voters can be killed now, and the cluster still commits. So it
-counts only voters that could elect a leader among themselves. tests/client/test_promise.py checks
-the promise in the simulator.
+That number is a promise: if it is N, any N voters can be killed now, and the cluster still commits.
+So it counts only voters that could elect a leader among themselves.
+tests/client/test_promise.py checks the promise in the simulator.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -28,7 +28,7 @@ _UNRELIABLE: Final = (ProblemKind.DISK_LOW, ProblemKind.CERTIFICATE_ENDED)
 at any moment, or it can make no new connection."""
 
 
-# What the leader knows from its heartbeats.
+# The members by the leader's heartbeats.
 
 
 def listed_members(core: RaftCore, addresses: Mapping[NodeId, str], now: float) -> list[Member]:
@@ -88,7 +88,7 @@ def _follower_state(core: RaftCore, follower: FollowerStatistics, now: float) ->
     return "up to date" if behind <= 0 or is_streaming else "behind"
 
 
-# What the statuses of the members add.
+# The members by their own statuses.
 
 
 def judge_members(leader: NodeStatus, statuses: Mapping[NodeId, NodeStatus]) -> Membership:
@@ -123,8 +123,8 @@ def count_spare(
 def _corrected(member: Member, own: NodeStatus | None) -> Member:
     """Prefer the member's own report, because heartbeats do not show why it lags.
 
-    A member with a full disk answers heartbeats in the old term, and falls silent in a new one,
-    which it cannot store.
+    A member with a full disk answers heartbeats in the old term, but none in a new term, which it
+    cannot store.
     """
     if own is None or not own.problems:
         return member
