@@ -68,8 +68,13 @@ export function parseRun(run) {
   const faults = run.faults.map(
     ([number, kind, family, begin, end, notes]) => ({ number, kind, family, begin, end, notes }),
   );
-  const events = run.events.map(([time, kind, node, text, family]) =>
-    ({ time, kind, node, text, family }));
+  const events = run.events.map(([time, kind, node, text, family]) => ({
+    time,
+    kind,
+    node,
+    text,
+    family,
+  }));
 
   return { ...run, end: Math.max(run.end, 0.001), states, messages, conditions, faults, events };
 }
