@@ -13,6 +13,7 @@ The packages, from the highest layer to the lowest:
     demo, playground           the demonstration; Raft in the browser
     testing                    clusters and a clock for your tests
     sim, etcd, dashboard       the cluster simulator; etcd's API; the operator's web page
+    actors                     one instance of a class per key: its stubs and its workers
     recipes                    locks, a key-value store, queues and schedules that are ready to use
     types                      the public names of the types in results and parameters
     node, client               the process of a node; status and administration of a cluster
@@ -33,6 +34,18 @@ from typing import TYPE_CHECKING, Any, Final
 # Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
 # table takes their place. A test compares the two.
 if TYPE_CHECKING:
+    from liferaft.actors.context import call_id as call_id
+    from liferaft.actors.context import delete_actor as delete_actor
+    from liferaft.actors.context import key as key
+    from liferaft.actors.stubs import Actors as Actors
+    from liferaft.actors.stubs import ActorState as ActorState
+    from liferaft.actors.stubs import DeadLetter as DeadLetter
+    from liferaft.actors.stubs import PendingTimer as PendingTimer
+    from liferaft.actors.stubs import asend as asend
+    from liferaft.actors.stubs import asend_once as asend_once
+    from liferaft.actors.stubs import send as send
+    from liferaft.actors.stubs import send_once as send_once
+    from liferaft.actors.worker import Worker as Worker
     from liferaft.api import BackgroundLoop as BackgroundLoop
     from liferaft.api import aclose as aclose
     from liferaft.api import aconnect as aconnect
@@ -66,11 +79,13 @@ if TYPE_CHECKING:
     from liferaft.errors import InterfaceError as InterfaceError
     from liferaft.errors import InterfaceMismatch as InterfaceMismatch
     from liferaft.errors import InvalidArgument as InvalidArgument
+    from liferaft.errors import InvalidState as InvalidState
     from liferaft.errors import InvariantViolated as InvariantViolated
     from liferaft.errors import LiferaftError as LiferaftError
     from liferaft.errors import NodeExited as NodeExited
     from liferaft.errors import NoLeader as NoLeader
     from liferaft.errors import NoSuchObject as NoSuchObject
+    from liferaft.errors import NotStarted as NotStarted
     from liferaft.errors import NotYet as NotYet
     from liferaft.errors import OutcomeUnknown as OutcomeUnknown
     from liferaft.errors import OutdatedDirectory as OutdatedDirectory
@@ -130,6 +145,9 @@ if TYPE_CHECKING:
     from liferaft.transport.tls import Tls as Tls
 else:
     _NAMES: Final = {
+        "actors.context": "call_id delete_actor key",
+        "actors.stubs": "ActorState Actors DeadLetter PendingTimer asend asend_once send send_once",
+        "actors.worker": "Worker",
         "api": "BackgroundLoop aclose aconnect adescribe aserve close connect describe serve",
         "client.admin": "Admin AsyncAdmin",
         "client.client": "Client",
@@ -139,10 +157,10 @@ else:
         "errors": """
             AddressError ChangeRefused ClusterReplaced ConfigurationError ConnectionLost DamagedLog
             DamagedSnapshot DataDirectoryError DeadlineExceeded DiskFailed DiskFull InterfaceError
-            InterfaceMismatch InvalidArgument InvariantViolated LiferaftError NoLeader NoSuchObject
-            NodeExited NotYet OutcomeUnknown OutdatedDirectory Overloaded PermissionDenied
-            ProtocolError ReadOnly Refused RemoteError Removed SessionExpired StorageError
-            StubClosed TlsFailed Unauthenticated Unreachable UsageError
+            InterfaceMismatch InvalidArgument InvalidState InvariantViolated LiferaftError NoLeader
+            NoSuchObject NodeExited NotStarted NotYet OutcomeUnknown OutdatedDirectory Overloaded
+            PermissionDenied ProtocolError ReadOnly Refused RemoteError Removed SessionExpired
+            StorageError StubClosed TlsFailed Unauthenticated Unreachable UsageError
         """,
         "node.embedded.handle": "Node",
         "replicated.object_api": """

@@ -21,12 +21,14 @@ library has a class with the same meaning, the exception derives from that class
     |   `-- SessionExpired               the server deleted the session with its stored replies
     |-- Refused                          the server rejected the call; nothing executed
     |   |-- NoSuchObject (LookupError)   the server has no such object or method
+    |   |-- NotStarted (DeadlineExceeded)       an actor's call did not begin by its deadline
     |   |-- NoLeader                     the cluster has no leader at present
     |   |-- ChangeRefused                the change of members or leader was rejected
     |   |-- ReadOnly                     a command was called on a stub that can only read
     |   |-- Unauthenticated (PermissionError)   the credentials are missing, unknown or revoked
     |   |-- PermissionDenied (PermissionError)  the client's roles do not allow the call
     |   `-- Overloaded                   a limit of the server is reached; try again later
+    |-- InvalidState                     an actor's state cannot be stored or read; it is unchanged
     |-- CannotApply                      this node cannot apply an entry of the log
     |-- NodeExited                       the process of a `liferaft.Node` ended unexpectedly
     |-- Removed                          this node was removed from its cluster
@@ -159,6 +161,11 @@ class OutcomeUnknown(LiferaftError):
       (`cluster.engine.pending`).
     - The node lost its leadership before a change from `liferaft upgrade` was committed
       (`cluster.engine.pending`).
+
+    For an actor, whose method can also have run more than once without being committed:
+
+    - A worker had the call at its deadline, or the client lost its lease (`actors.session`).
+    - The actor was deleted during the call, or its workers died (`recipes.actors`).
     """
 
 
@@ -175,6 +182,17 @@ class Refused(LiferaftError):
 
 class NoSuchObject(Refused, LookupError):
     """The server has no object with this name, or the object has no method with this name."""
+
+
+class NotStarted(Refused, DeadlineExceeded):
+    """The call of an actor has not begun by its deadline, and never will. Nothing was executed.
+
+    The message says whether the class has no worker, or the actor or its workers are busy.
+    """
+
+
+class InvalidState(LiferaftError):
+    """The state of an actor cannot be stored, or no worker can read it. The actor is unchanged."""
 
 
 class NoLeader(Refused):

@@ -8,7 +8,7 @@ import secrets
 import socket
 import time
 import traceback
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable
 from contextlib import AbstractContextManager
 from dataclasses import asdict
 from itertools import dropwhile
@@ -64,6 +64,7 @@ class Client:
             "token": token or chosen.token(),
             "is_insecure": chosen.insecure,
         }
+        self._settings = repr(chosen), self._options["token"]
 
     def connect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
         """Return a blocking stub, as `liferaft.connect` does."""
@@ -135,6 +136,11 @@ class Client:
     def exit(self, status: int) -> NoReturn:
         """End this process and its descendants at once, without `finally` blocks or `atexit`."""
         exit_with_descendants(status)
+
+
+def identity_of(client: Client) -> Hashable:
+    """Return a value that is equal for two clients if they can share a connection."""
+    return client._settings if type(client) is Client else client  # noqa: SLF001 - has the token
 
 
 def local_client(address: str, timeout: float = ClientSettings.timeout) -> Client:

@@ -6,6 +6,7 @@ with each change of its state, or of the effect or the result of a command.
 
 from typing import Final
 
+from liferaft.recipes.actors import ActorStore
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.counter import Counter
 from liferaft.recipes.kv import KeyValue
@@ -15,6 +16,6 @@ from liferaft.recipes.schedule import Schedule
 
 CLASSES: Final[dict[str, type]] = {
     each.__name__: each
-    for each in (Coordination, KeyValue, JobQueue, Schedule, RateLimiter, Counter)
+    for each in (Coordination, KeyValue, JobQueue, Schedule, RateLimiter, Counter, ActorStore)
 }
 """The replicated classes by object name, as `liferaft.Node` and `SimulatedCluster` take them."""

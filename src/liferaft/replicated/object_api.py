@@ -8,7 +8,8 @@ without a cluster. Only `after` and `cancel_timer` need a cluster. `depends_on` 
 waiting queries.
 
 The functions find the running command or query in `running.context`. A state machine has one
-`CommandContext` and one `QueryContext`, and uses them for all calls.
+`CommandContext` and one `QueryContext`, and uses them for all calls. The methods of actors await,
+so their context is in the variable `actor_context`.
 
 Clients import this module together with a replicated class, so it does not import the node.
 """
@@ -18,7 +19,8 @@ import time
 import uuid
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import msgspec
 
@@ -103,6 +105,25 @@ class CommandContext:
         return self._generator
 
 
+class ActorContext(Protocol):
+    """The context of a running method of an actor; see `actors.context`."""
+
+    @property
+    def generator(self) -> random_module.Random:
+        """The source of `random` and `uuid4`."""
+
+    def now(self) -> float:
+        """Return the wall time."""
+
+    def arm(self, seconds: object, method: object, arguments: tuple[Any, ...]) -> None:
+        """Set or move a timer."""
+
+    def cancel(self, method: object, arguments: tuple[Any, ...]) -> bool:
+        """Remove a timer; return whether it was pending."""
+
+
+actor_context: Final = ContextVar[ActorContext | None]("liferaft_actor", default=None)
+
 running: Final[replica.Running[CommandContext | QueryContext]] = replica.running
 
 
@@ -124,11 +145,11 @@ def now() -> float:
     arrive together get the same value.
 
     A query reads the clock of the node that answers it. That node is the leader, unless the client
-    has chosen to read from followers.
+    has chosen to read from followers. An actor reads the clock of its worker.
     """
     context = running.context
     if context is None:
-        return time.time()
+        return actor.now() if (actor := actor_context.get()) else time.time()
     return context.wall_now if isinstance(context, CommandContext) else context.wall_clock()
 
 
@@ -140,10 +161,15 @@ def monotonic() -> float:
     `time.monotonic()`.
 
     Raises `UsageError` in a query: log time does not advance without commands, so an expired lease
-    could look valid for hours.
+    could look valid for hours. Raises it in an actor too.
     """
     context = running.context
     if context is None:
+        if actor_context.get():
+            raise UsageError(
+                "liferaft.monotonic() was called in an actor, whose next method may run on a"
+                " machine with another clock: use liferaft.after for an expiry, or liferaft.now()"
+            )
         return time.monotonic()
     if not isinstance(context, CommandContext):
         raise UsageError(
@@ -164,8 +190,17 @@ def generation() -> int:
     A restore sets it to the wall clock of the first leader in microseconds, and at least to the
     previous number plus one. So it also rises if one backup is restored twice. That happens before
     the first command; a query may still get the old number for a moment.
+
+    Raises `UsageError` in an actor.
     """
-    return 0 if running.context is None else running.context.generation
+    if (context := running.context) is not None:
+        return context.generation
+    if actor_context.get():
+        raise UsageError(
+            "liferaft.generation() was called in an actor: use liferaft.call_id() for an id that"
+            " stays unique after a restore"
+        )
+    return 0
 
 
 def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> None:
@@ -175,12 +210,16 @@ def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *
     private. The method and the arguments identify the timer: another call with the same method and
     arguments replaces its due time. The arguments are copied. The timer runs before any later
     command whose log time has reached the due time. The timer runs even if no client sends a
-    command.
+    command. In an actor, the timer belongs to that actor, runs in a worker, and its delay counts
+    from the commit of the command.
 
     Raises `InvalidArgument` if `seconds` is negative, infinite or NaN, or if the arguments do not
     match the method; `Overloaded` if the cluster has too many timers; and `UsageError` outside of a
     command or timer.
     """
+    if running.context is None and (actor := actor_context.get()):
+        actor.arm(seconds, method, arguments)
+        return
     context = _timer_context("after")
     context.timers.arm(context.log_time.now, seconds, method, arguments)
 
@@ -190,6 +229,8 @@ def cancel_timer(method: Callable[[*ArgumentsT], object], *arguments: *Arguments
 
     Raises `InvalidArgument` and `UsageError` as `after` does.
     """
+    if running.context is None and (actor := actor_context.get()):
+        return actor.cancel(method, arguments)
     return _timer_context("cancel_timer").timers.cancel(method, arguments)
 
 
@@ -205,7 +246,8 @@ def _timer_context(function: str) -> CommandContext:
     raise UsageError(
         f"liferaft.{function}() was called outside of a command of a replicated object. No timer"
         " was changed. Call it in a command or a timer, not in __init__, and host the object with"
-        " `liferaft node` or liferaft.Node. In a unit test, use liferaft.testing.clock.ManualClock"
+        " `liferaft node` or liferaft.Node, or as an actor with `liferaft worker`. In a unit test,"
+        " use liferaft.testing.clock.ManualClock"
     )
 
 
@@ -261,4 +303,6 @@ def uuid4() -> uuid.UUID:
 
 def _generator() -> random_module.Random:
     context = running.context
-    return context.generator if isinstance(context, CommandContext) else _outside_generator
+    if isinstance(context, CommandContext):
+        return context.generator
+    return actor.generator if (actor := actor_context.get()) else _outside_generator

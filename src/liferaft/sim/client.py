@@ -2,15 +2,18 @@
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from random import Random
 from typing import Any, Final
 
 from typing_extensions import TypeForm, override
 
+from liferaft.actors.threads import Threads, threads_for
 from liferaft.client.client import Client
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.loop import Clock, SimulatedMachine, running_loop
+from liferaft.sim.threads import SimulatedThreads
 from liferaft.sim.world import World
 
 
@@ -29,6 +32,7 @@ class SimulatedClient(Client):
         self._world = world
         self.timeout = timeout
         self._count = 0
+        self._threads = SimulatedThreads(Random(f"{world.seed} {name}"))
 
     @override
     async def aconnect(self, interface: TypeForm[Any], name: str = "") -> Any:
@@ -71,3 +75,8 @@ class SimulatedClient(Client):
     @override
     def catching_sigterm(self, callback: Callable[[int], object]) -> AbstractContextManager[None]:
         return nullcontext()
+
+
+@threads_for.register
+def _simulated_threads(client: SimulatedClient) -> Threads:
+    return client._threads  # noqa: SLF001 - the class of this module

@@ -1,4 +1,4 @@
-"""Runs the handlers of `Jobs.work` and `Cron.run`: their time limit, and the end of the worker.
+"""Runs the handlers of jobs, schedules and actors: their time limit, and the end of the worker.
 
 A `Pool` has tasks that each wait for work, and pass it to the handler. It ends in three ways:
 
@@ -16,7 +16,7 @@ import signal
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from typing_extensions import override
 
@@ -49,6 +49,15 @@ _pools: Final[dict["Pool", int]] = {}
 """The running pools of all threads, each with the id of its process, because a fork copies this."""
 
 
+class _Handler(NamedTuple):
+    """A running handler, its time limit, and the error for that limit."""
+
+    give_up: GiveUp
+    is_blocking: bool
+    limit: asyncio.Timeout
+    too_long: Exception
+
+
 class Pool:
     """The tasks of one call of `work` or `run`. `time_limit` is in seconds."""
 
@@ -59,9 +68,10 @@ class Pool:
         self._loop = asyncio.get_running_loop()
         self._time_limit = time_limit
         self._is_blocking = calling_thread.get() is not None
-        self._tasks: list[asyncio.Task[Any]] = []
+        self.is_interrupted = False
+        self._tasks: dict[asyncio.Task[Any], None] = {}
         self._busy: set[asyncio.Task[Any]] = set()
-        self._running: dict[asyncio.Task[Any], GiveUp] = {}
+        self._running: dict[asyncio.Task[Any], _Handler] = {}
         self._stuck: dict[asyncio.Task[Any], Exception | None] = {}
         self._changed = asyncio.Event()
         self._is_stopping = False
@@ -71,7 +81,7 @@ class Pool:
         """Run `count` copies of an endless loop until the pool ends. Raises what one raises."""
         call_soon = self._loop.call_soon_threadsafe
         with self._client.catching_sigterm(lambda count: call_soon(self._terminate, count)):
-            self._tasks = [asyncio.create_task(loop()) for _ in range(count)]
+            self._tasks = {asyncio.create_task(loop()): None for _ in range(count)}
             for task in self._tasks:
                 task.add_done_callback(lambda _: self.stop())
             _pools[self] = os.getpid()
@@ -84,6 +94,21 @@ class Pool:
         for failure in (cancellation, *errors, self._stop_error):
             if failure is not None:
                 raise failure
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Add a task that is busy until it ends. Its end stops the pool only if it has raised."""
+        task = self._loop.create_task(work)
+        self._tasks[task] = None
+        self._busy.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        self._busy.discard(task)
+        if task.cancelled() or task.exception() is None:
+            del self._tasks[task]
+        if self._is_stopping or task in self._tasks:
+            self.stop()
 
     def stop(self) -> None:
         """End the idle tasks now, and the busy ones at `end_work`."""
@@ -110,13 +135,18 @@ class Pool:
         value: ValueT,
         subject: str,
         give_up: GiveUp,
+        *,
+        is_blocking: bool = False,
     ) -> None:
-        """Await `handler(value)`. Raises an `Exception` for each failure, also for `sys.exit`."""
+        """Await `handler(value)`. Raises an `Exception` for each failure, also for `sys.exit`.
+
+        `is_blocking` says that the handler waits for a thread, as all of a blocking helper do.
+        """
         task, seconds = _current_task(), self._time_limit
         too_long = TimeLimitExceeded(f"{subject} has reached its time limit of {seconds or 0:g} s")
         enforcing = seconds and asyncio.create_task(self._enforce(task, seconds, too_long))
-        self._running[task] = give_up
         limit = asyncio.timeout(seconds)
+        self._running[task] = _Handler(give_up, is_blocking or self._is_blocking, limit, too_long)
         try:
             async with limit:
                 await handler(value)
@@ -134,10 +164,16 @@ class Pool:
         if limit.expired():
             raise too_long
 
+    def exceeded_limit(self) -> Exception | None:
+        """Return the error for the current task's handler if it has reached its time limit."""
+        handler = self._running[_current_task()]
+        return handler.too_long if handler.limit.expired() else None
+
     async def _enforce(self, task: asyncio.Task[Any], seconds: float, error: Exception) -> None:
         """End a handler that continues after the cancellation at its time limit."""
-        await asyncio.sleep(seconds + (GRACE if self._is_blocking else CLEANUP))
-        if self._is_blocking:
+        is_blocking = self._running[task].is_blocking
+        await asyncio.sleep(seconds + (GRACE if is_blocking else CLEANUP))
+        if is_blocking:
             self._mark_stuck(task, error)
             return
         log.warning("%s, and has not ended: cancelling it again", error)
@@ -171,10 +207,12 @@ class Pool:
             self.stop()
             return
         self._interrupt()
-        for task in self._running if self._is_blocking else ():
-            self._loop.call_later(GRACE, self._mark_stuck, task, None)
+        for task, handler in self._running.items():
+            if handler.is_blocking:
+                self._loop.call_later(GRACE, self._mark_stuck, task, None)
 
     def _interrupt(self) -> None:
+        self.is_interrupted = True
         self.stop()
         # Cancel each task only once, or its cleanup would be cancelled too.
         busy, self._busy = self._busy, set()
@@ -196,14 +234,14 @@ class Pool:
     @property
     def _is_settled(self) -> bool:
         """Whether each task has ended or is stuck. Any thread may read it."""
-        return all(task.done() or self._is_stuck(task) for task in self._tasks)
+        return all(task.done() or self._is_stuck(task) for task in self._tasks.copy())
 
     def _other_pools(self) -> list["Pool"]:
         return [each for each, pid in _pools.copy().items() if pid == os.getpid() and each != self]
 
     def _stuck_pools(self) -> list["Pool"]:
         pools = (self, *self._other_pools())
-        return [each for each in pools if any(map(each._is_stuck, each._tasks))]  # noqa: SLF001
+        return [each for each in pools if any(map(each._is_stuck, each._stuck.copy()))]  # noqa: SLF001
 
     def _stop_other_pools(self) -> bool:
         """Stop the other pools of the process, and return whether all have settled."""
@@ -219,7 +257,9 @@ class Pool:
     async def _exit(self) -> None:
         errors = {task: self._stuck[task] for task in filter(self._is_stuck, self._tasks)}
         try:
-            reports = [asyncio.create_task(self._running[task](errors[task])) for task in errors]
+            reports = [
+                asyncio.create_task(self._running[task].give_up(errors[task])) for task in errors
+            ]
             await asyncio.wait(reports, timeout=RELEASE_WAIT)
             if self._stuck_pools() != [self]:
                 await asyncio.sleep(RELEASE_WAIT)  # The others report their jobs now.

@@ -71,20 +71,20 @@ class PlainState:
         self.class_name: Final = type(instance).__qualname__
         _check_no_hidden_state(instance)
         self._hints: Final = declared_types(type(instance))
-        self._codecs: Final[dict[str, ValueCodec]] = {}
+        self.codecs: Final[dict[str, ValueCodec]] = {}
         for name, value in vars(instance).items():
             self._add_type(name, value)
-        for name in self._hints.keys() - self._codecs.keys():
+        for name in self._hints.keys() - self.codecs.keys():
             # The attribute is declared but not assigned yet. A later snapshot may need its codec.
-            self._codecs[name] = self._codec(name)
-        self.shapes: Final = {name: _shape(self._hints[name]) for name in self._codecs}
+            self.codecs[name] = self._codec(name)
+        self.shapes: Final = {name: _shape(self._hints[name]) for name in self.codecs}
         """Maps each attribute name to a short hash of its type."""
         self.hints: Final[Mapping[str, object]] = self._hints
         self.old_layout: OldLayout | None = None
         """Set while this node's class imitates the cluster's active class. It keeps this node's
         snapshots readable for nodes that run the active class."""
         self.first: Final = _encode_initial_state(self)
-        self.defaults: Final = _defaults(self.first, self._codecs.values())
+        self.defaults: Final = _defaults(self.first, self.codecs.values())
         """The digests of the initial values of the attributes, and of the defaults of fields."""
 
     def names(self, items_max: int = PIECE_ITEMS) -> tuple[str, ...]:
@@ -133,7 +133,7 @@ class PlainState:
 
     def absent(self) -> tuple[str, ...]:
         """Return the names of the declared attributes that do not exist at present."""
-        return tuple(sorted(self._codecs.keys() - vars(self._instance).keys()))
+        return tuple(sorted(self.codecs.keys() - vars(self._instance).keys()))
 
     def pieces(
         self, encoding_check: EncodingCheck, items_max: int = PIECE_ITEMS
@@ -145,7 +145,7 @@ class PlainState:
         encoding_check.note(self._instance, self.class_name)
         for name in dict.fromkeys(self.names()):
             value, where = vars(self._instance)[name], f"{self.class_name}.{name}"
-            codec = self._codecs.get(name)
+            codec = self.codecs.get(name)
             if codec is None:
                 raise ConfigurationError(
                     f"{where} was added after the object was made, and has no declared type: "
@@ -153,7 +153,7 @@ class PlainState:
                 )
             is_split = self._is_split(name, items_max)
             for part, at in _parts(value, where, encoding_check) if is_split else [(value, where)]:
-                body = _encode_checked(part, codec, at, encoding_check)
+                body = encode_checked(part, codec, at, encoding_check)
                 yield _in_old_layout(self.old_layout, body, part, codec, at)
                 del body  # Free this piece before the next one is encoded.
 
@@ -162,7 +162,7 @@ class PlainState:
 
         `defaults` are those of the class that encoded the piece.
         """
-        codec = self._codecs.get(name)
+        codec = self.codecs.get(name)
         if codec is None:
             raise ConfigurationError(
                 f"the snapshot has {self.class_name}.{name}, and the class has no such attribute "
@@ -185,7 +185,7 @@ class PlainState:
                 f"{self.class_name}.{name} could not be restored from a snapshot, because it is a "
                 f"{type(value).__qualname__} without annotation: {RESTORE_ADVICE}"
             )
-        self._codecs[name] = self._codec(name)
+        self.codecs[name] = self._codec(name)
 
     def _codec(self, name: str) -> ValueCodec:
         return _codec_for(f"{self.class_name}.{name}", self._hints[name])
@@ -200,6 +200,7 @@ class CustomState:
         self._where: Final = f"{self.class_name}.{CUSTOM_STATE}"
         restored = _restored_type(type(instance))
         self._codec: Final = _codec_for(self._where, restored)
+        self.codecs: Final = {CUSTOM_STATE: self._codec}
         self.shapes: Final = {CUSTOM_STATE: _shape(restored)}
         self.hints: Final[Mapping[str, object]] = {CUSTOM_STATE: restored}
         self.old_layout: OldLayout | None = None
@@ -231,7 +232,7 @@ class CustomState:
         except Exception as error:
             raise ConfigurationError(f"{self._where} failed: {error!r}") from error
         # Parts of this state may share values: `restore` must recreate the sharing.
-        body = _encode_checked(state, self._codec, self._where, EncodingCheck(may_share=True))
+        body = encode_checked(state, self._codec, self._where, EncodingCheck(may_share=True))
         yield _in_old_layout(self.old_layout, body, state, self._codec, self._where)
 
     def decode(self, name: str, body: bytes, defaults: Collection[bytes] = ()) -> object:
@@ -339,7 +340,7 @@ def _shape(hint: object) -> str:
     return f"{zlib.crc32(text.encode()):08x}"
 
 
-def _encode_checked(
+def encode_checked(
     value: object, codec: ValueCodec, where: str, encoding_check: EncodingCheck
 ) -> bytes:
     """Return the encoded value, after checking that decoding gives an equal value."""

@@ -19,7 +19,6 @@ import msgspec
 from msgspec import UNSET, Raw
 
 from liferaft.rpc.wire.converters import Compiler, encode, make_decoder
-from liferaft.rpc.wire.frames import NOTHING
 from liferaft.rpc.wire.records import Field, Layout
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 
@@ -69,14 +68,21 @@ def _encoded_defaults(owner: type, field: Field) -> list[bytes]:
 class FieldCheck:
     """Checks encoded values of one type, from a snapshot or from the arguments of a command.
 
-    The default factories in `deterministic` are allowed in addition to the constant ones.
+    The default factories in `deterministic` are allowed in addition to the constant ones. With
+    `may_drop_empty`, an unknown field may be None or empty, even if that is not its default.
     """
 
     def __init__(
-        self, hint: Any, *, is_snapshot: bool, deterministic: Collection[object] = ()
+        self,
+        hint: Any,
+        *,
+        is_snapshot: bool,
+        deterministic: Collection[object] = (),
+        may_drop_empty: bool = True,
     ) -> None:
         self._hint = hint
         self._is_snapshot = is_snapshot
+        self._empty = _EMPTY if may_drop_empty else frozenset()
         self._allowed = (None, *_CONSTANT_FACTORIES, *deterministic)
         self.is_needed = False
         """Whether the checked type contains a record class that can fail the check."""
@@ -133,11 +139,12 @@ class FieldCheck:
         def check(record: object) -> None:
             for slot, key in dropped.items():
                 value = bytes(getattr(record, slot))
-                if value not in _EMPTY and default_digest(f"{name}.{key}", value) not in defaults:
+                is_empty = not value or value in self._empty
+                if not is_empty and default_digest(f"{name}.{key}", value) not in defaults:
                     raise ValueError(
                         f"{name}.{key} has data, and the class has no such field here: add the"
                         " field to this class, or first let a command set all its values to their"
-                        " default or to None"
+                        f" default{' or to None' if self._empty else ''}"
                     )
             for slot, key in needed.items():
                 if getattr(record, slot) is UNSET:
@@ -148,7 +155,7 @@ class FieldCheck:
 
         # All fields are optional here, so that a renamed field is reported with its old name.
         fields: list[Any] = [(slot, Any, UNSET) for slot in slots]
-        fields += [(s, Raw, msgspec.field(default=NOTHING, name=key)) for s, key in dropped.items()]
+        fields += [(s, Raw, msgspec.field(default=Raw(), name=key)) for s, key in dropped.items()]
         return msgspec.defstruct(
             name,
             fields,

@@ -241,6 +241,12 @@ class Bridge(LoopRunner):
             return bridge
 
     @classmethod
+    def is_running_here(cls) -> bool:
+        """Return whether the current thread is that of the bridge."""
+        bridge = cls._shared
+        return bridge is not None and bridge.is_own_thread
+
+    @classmethod
     def after_fork(cls) -> None:
         """Mark all existing loops as unusable in a forked child; they belong to the parent."""
         LoopRunner._fork_count += 1  # noqa: SLF001 - the base class

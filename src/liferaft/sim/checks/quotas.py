@@ -24,6 +24,8 @@ def _item_sizes(instance: object, state: Mapping[str, Any]) -> Iterator[int]:
         case recipes.JobQueue():
             yield from map(queue.job_bytes, chain(*state["_jobs"]))
             yield from (queue.bytes_of_key(key.queue, key.name) for key in chain(*state["_keys"]))
+        case recipes.ActorStore():
+            yield from instance._item_sizes()  # noqa: SLF001 - clients must not call it
         case recipes.KeyValue():
             yield from map(kv.entry_bytes, chain(*state["_entries"]))
         case recipes.Counter():

@@ -1,0 +1,14 @@
+"""Actors: one instance of a plain class per key, whose methods run in worker processes.
+
+The cluster stores only bytes, in the recipe `ActorStore` (`recipes.actors`). This package has the
+two kinds of its clients. A call takes this path:
+
+    stubs     `Actors(Cart)["ann"].add(...)` and `send` encode the arguments
+    session   submits the mails of a process in batches, and waits for their answers
+    worker    `Worker` takes turns, keeps its lease, and commits the reports in batches
+    turn      loads the actor, runs its methods, and undoes those that fail
+
+`context` has the functions that a method calls, such as `key`, and collects its timers and
+messages. `classes` checks a class, and encodes its arguments and its state. `threads` decides where
+code runs; the simulator replaces it.
+"""

@@ -1,0 +1,261 @@
+"""A class of actors: the checks that it must pass, and the encoding of its arguments and state.
+
+Mail and states outlive the code that wrote them. So both are stored by name, and a worker refuses
+what it cannot decode without a loss. Only whole attributes that it does not know pass through it,
+as bytes.
+"""
+
+import functools
+import hashlib
+import inspect
+import re
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw
+
+from liferaft.errors import (
+    ConfigurationError,
+    InterfaceError,
+    InterfaceMismatch,
+    InvalidArgument,
+    InvalidState,
+)
+from liferaft.recipes.mail import ActorCode, MailKind
+from liferaft.replicated.state.digest import CUSTOM_STATE_METHODS
+from liferaft.replicated.state.encoding import CUSTOM_STATE, encode_checked, state_of
+from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
+from liferaft.replicated.state.field_check import FieldCheck, field_defaults
+from liferaft.replicated.versions.declared import declared_version
+from liferaft.rpc.schema.interface import Interface, MethodSignature, describe
+from liferaft.rpc.schema.members import method_of
+from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
+from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.exceptions import text_of
+
+NAME_ATTRIBUTE: Final = "liferaft_name"
+
+_NAME: Final = re.compile(r"[\w.-]{1,100}")
+_GLOBALS_ADVICE: Final = (
+    "Keep things that are not state, such as an HTTP client or a model, in a global variable of the"
+    " module"
+)
+
+
+class _Arguments(msgspec.Struct, frozen=True, array_like=True):
+    """Arguments by name. A worker that lacks a parameter may ignore it only among `defaults`."""
+
+    given: dict[str, Raw]
+    defaults: dict[str, Raw]
+
+
+class _State(msgspec.Struct, frozen=True, array_like=True):
+    """Encoded attributes, of which a deleted one is empty; and the digests of `FieldCheck`."""
+
+    attributes: dict[str, bytes] = {}
+    defaults: tuple[bytes, ...] = ()
+
+
+_decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
+_decode_arguments: Final = msgspec.msgpack.Decoder(_Arguments).decode
+_decode_state: Final = msgspec.msgpack.Decoder(_State).decode
+
+
+def name_of(cls: type, name: str = "") -> str:
+    """Return the name under which the actors of a class are stored; raises `InterfaceError`."""
+    # A subclass does not inherit the name, or it would share the actors of its base class.
+    found: object = name or vars(cls).get(NAME_ATTRIBUTE, cls.__name__)
+    if not (isinstance(found, str) and _NAME.fullmatch(found)):
+        raise InterfaceError(
+            f"{found!r} cannot name a class of actors: use 1 to 100 letters, digits, and . _ -"
+        )
+    return found
+
+
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def interface_of(declared: Interface) -> Interface:
+    """Return the methods that clients may call; raises `InterfaceError`."""
+    # A client that could call `restore` could replace the whole state.
+    methods = {n: each for n, each in declared.methods.items() if n not in CUSTOM_STATE_METHODS}
+    for method in methods.values():
+        _check_method(declared.name, method)
+    return Interface(declared.name, declared.cls, methods)
+
+
+def _check_method(class_name: str, method: MethodSignature) -> None:
+    if method.has_streams or method.has_references:
+        problem = "has a stream or a reference: pass values, and follow changes with liferaft.watch"
+    elif method.is_oneway:
+        problem = "is one-way: remove the decorator, and call it with liferaft.send"
+    elif method.roles:
+        problem = "needs a role, but a worker does not know the caller: check it before the call"
+    else:
+        return
+    raise InterfaceError(f"{class_name}.{method.name} cannot run in an actor, because it {problem}")
+
+
+def encode_arguments(method: MethodSignature, values: tuple[Any, ...]) -> bytes:
+    """Encode the values of all parameters by name; raises `InvalidArgument`."""
+    arguments, encoded = _Arguments({}, {}), _decode_array(method.arguments.encode(values))
+    for each, value, data in zip(
+        method.signature.parameters.values(), values, encoded, strict=True
+    ):
+        (arguments.defaults if value is each.default else arguments.given)[each.name] = data
+    return encode(arguments)
+
+
+def decode_arguments(method: MethodSignature, data: bytes) -> tuple[Any, ...]:
+    """Return the values of all parameters; raises `InvalidArgument` if one would be lost."""
+    codec = method.arguments
+    try:
+        arguments = _decode_arguments(data)
+    except (ValueError, RecursionError) as error:
+        raise InvalidArgument(f"{method.name}: {error}") from error
+    known = {name: each for name, each in arguments.defaults.items() if name in codec.names}
+    return codec.decode(codec.in_order(encode(arguments.given | known)))
+
+
+def timer_identity(method: MethodSignature, data: bytes) -> bytes:
+    """Return equal bytes for equal arguments, whichever version of the class has encoded them."""
+    codec = method.arguments
+    given = codec.in_order(encode(_decode_arguments(data).given), may_drop=True)
+    return bytes(codec.encode(codec.decode(given)))
+
+
+def plain_arguments(data: bytes) -> dict[str, Any]:
+    """Decode arguments without their class, for people to read."""
+    try:
+        arguments = _decode_arguments(data)
+    except (ValueError, RecursionError):
+        return {"": data}
+    return {name: _plain(each) for name, each in (arguments.given | arguments.defaults).items()}
+
+
+def plain_attributes(state: bytes) -> dict[str, Any]:
+    """Decode a state without its class, for people to read."""
+    attributes = _decode_state(state).attributes if state else {}
+    return {name: _plain(_decode_array(body)[0]) for name, body in attributes.items() if body}
+
+
+def _plain(data: Raw) -> Any:
+    try:
+        return msgspec.msgpack.decode(data, ext_hook=lambda _, body: bytes(body))
+    except (TypeError, ValueError, RecursionError):
+        return bytes(data)  # For example, a record is the key of a dict.
+
+
+class Loaded(msgspec.Struct, frozen=True):
+    """An actor in memory, and the parts of its stored state that are not in its attributes."""
+
+    instance: Any
+    initial_names: tuple[str, ...]
+    unknown: _State
+
+
+class ActorClass:
+    """A class that a worker runs, made from a new instance of it.
+
+    Raises `InterfaceError` or `ConfigurationError` if it cannot be an actor.
+    """
+
+    def __init__(self, instance: object) -> None:
+        cls: type = type(instance)
+        self.cls: Final = cls
+        self.name: Final = name_of(cls)
+        self.version: Final = declared_version(instance)
+        self._interface = interface_of(Interface.of(cls))
+        self.description: Final = encode(describe(self.name, self._interface))
+        try:
+            self._state = state_of(instance)
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{error}. {_GLOBALS_ADVICE}") from error
+        codecs = self._state.codecs
+        self._is_custom = CUSTOM_STATE in codecs
+        # Old and new code take turns with one state. If old code dropped an empty value of a new
+        # field, the new code would find the default in its place.
+        self._checks = {
+            name: FieldCheck(codec.hint, is_snapshot=True, may_drop_empty=False)
+            for name, codec in codecs.items()
+        }
+        self._defaults = frozenset().union(*(field_defaults(each.hint) for each in codecs.values()))
+        self._timer_methods = _private_methods(cls) | self._interface.methods
+        self._method_names = {id(inspect.getattr_static(cls, n, None)): n for n in dir(cls)}
+        methods = sorted((each.text, each.is_query) for each in self._timer_methods.values())
+        outline = encode((self.version, methods, sorted(self._state.shapes.items())))
+        self.code: Final = ActorCode(self.version, hashlib.sha256(outline).hexdigest()[:12])
+
+    def method(self, name: str, kind: MailKind) -> MethodSignature:
+        """Return the method of a mail; raises `InterfaceMismatch`."""
+        found = (self._timer_methods if kind == "timer" else self._interface.methods).get(name)
+        if found is None or (kind == "query" and not found.is_query):
+            wanted = "query" if kind == "query" else "method"
+            raise InterfaceMismatch(f"{self.name} has no {wanted} {name}")
+        return found
+
+    def timer_method(self, instance: object, method: object) -> MethodSignature:
+        """Return the signature of `instance`'s bound method; raises `InterfaceError`."""
+        is_own = inspect.ismethod(method) and method.__self__ is instance
+        name = self._method_names.get(id(getattr(method, "__func__", None))) if is_own else None
+        if name is not None and name not in self._timer_methods:
+            # This raises the reason, such as a missing annotation.
+            _check_method(self.name, MethodSignature(self.cls, name, method_of(self.cls, name)))
+        if name is None or name not in self._timer_methods:
+            raise InterfaceError(
+                f"{getattr(method, '__qualname__', method)!r:.80} is not a method of this actor:"
+                " pass `self.method` without calling it, and then its arguments"
+            )
+        return self._timer_methods[name]
+
+    def load(self, instance: Any, state: bytes) -> Loaded:
+        """Put a stored state into a new instance; raises `InvalidState`."""
+        stored = _decode_state(state) if state else _State()
+        attributes = {} if self._is_custom else vars(instance)
+        initial_names, unknown = tuple(attributes), {}
+        if state and (CUSTOM_STATE in stored.attributes) != self._is_custom:
+            raise InvalidState("snapshot() was added to the class or removed from it")
+        for name, body in stored.attributes.items():
+            if name not in self._checks:
+                unknown[name] = body
+            elif not body:
+                attributes.pop(name, None)
+            else:
+                try:
+                    self._checks[name].check(body, stored.defaults)
+                    attributes[name] = restore_ints(*self._state.codecs[name].decode(body))
+                except Exception as error:  # the constructor of a user's class may raise anything
+                    raise InvalidState(f"{name}: {text_of(error)}") from error
+        if self._is_custom and state:
+            instance.restore(attributes[CUSTOM_STATE])
+        return Loaded(instance, initial_names, _State(unknown, stored.defaults if unknown else ()))
+
+    def dump(self, actor: Loaded) -> bytes:
+        """Encode the state; raises `InvalidState` unless it would be equal after `load`."""
+        instance, check = actor.instance, EncodingCheck(may_share=self._is_custom)
+        values = {CUSTOM_STATE: instance.snapshot()} if self._is_custom else vars(instance)
+        # `__init__` runs at each load, and would bring a deleted attribute back.
+        attributes = dict.fromkeys(actor.initial_names, b"") | actor.unknown.attributes
+        for name, value in values.items():
+            where, codec = f"{self.name}.{name}", self._state.codecs.get(name)
+            if codec is None:
+                raise InvalidState(
+                    f"{where} has no type: set and annotate it in __init__. {_GLOBALS_ADVICE}"
+                )
+            try:
+                attributes[name] = encode_checked(value, codec, where, check)
+            except ConfigurationError as error:
+                raise InvalidState(f"{error}. {_GLOBALS_ADVICE}") from error
+        defaults = tuple(sorted(self._defaults.union(actor.unknown.defaults)))
+        return encode(_State(attributes, defaults))
+
+
+def _private_methods(cls: type) -> dict[str, MethodSignature]:
+    """Return the private methods that a timer can call. Others need no annotations."""
+    found = {}
+    for name in dir(cls):
+        if name.startswith("_") and not name.endswith("__"):
+            with suppress(InterfaceError):
+                method = MethodSignature(cls, name, method_of(cls, name))
+                _check_method(cls.__name__, method)
+                found[name] = method
+    return found

@@ -1,0 +1,185 @@
+"""The functions that an actor's method calls, and the `Attempt` that collects their effects.
+
+Timers, messages and a deletion take effect only with the commit of their command. Until then they
+are in the `Attempt`, which is dropped if the command fails.
+"""
+
+import hashlib
+import time
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, suppress
+from random import Random
+from typing import Any, Literal, Protocol
+
+from liferaft.actors.classes import ActorClass, encode_arguments, timer_identity
+from liferaft.client.client import Client
+from liferaft.errors import InvalidArgument, UsageError
+from liferaft.recipes.errors import SECONDS_MAX
+from liferaft.recipes.mail import MailEffects, SentMail, TurnMail, key_of
+from liferaft.replicated.object_api import actor_context, running
+from liferaft.rpc.wire.codec import encode, mark_as_call_error
+
+
+class Owner(Protocol):
+    """The turn to which an attempt belongs."""
+
+    actor: str
+    code: ActorClass
+    client: Client
+    generator: Random
+
+    @property
+    def timers(self) -> Mapping[str, TurnMail | SentMail]:
+        """The pending timers before this attempt, by their call ids."""
+
+    def waiting(self) -> AbstractContextManager[None]:
+        """Free the turn's slot during a block."""
+
+
+class Attempt:
+    """One run of one mail. `owner` is None while a worker checks a class before it starts."""
+
+    def __init__(self, owner: Owner | None, call_id: str) -> None:
+        self.owner = owner
+        self.call_id = call_id
+        self.instance: object = None
+        self.phase: Literal["__init__", "a query", "a command", "ended"] = "__init__"
+        self._messages: list[SentMail] = []
+        self._timers: dict[str, SentMail] = {}
+        self._cancelled: dict[str, None] = {}
+        self._timer_ids: dict[str, dict[bytes, str]] = {}
+        self._count = 0
+        self._is_deleted = False
+
+    @property
+    def effects(self) -> MailEffects | None:
+        """The effects so far, or None if there are none."""
+        if not (self._messages or self._timers or self._cancelled or self._is_deleted):
+            return None
+        timers = tuple(self._timers.values())
+        return MailEffects(tuple(self._messages), timers, tuple(self._cancelled), self._is_deleted)
+
+    @property
+    def generator(self) -> Random:
+        """The source of `liferaft.random`."""
+        return self.owner.generator if self.owner else Random()
+
+    def now(self) -> float:
+        """Return the worker's wall time."""
+        return self.owner.client.now() if self.owner else time.time()
+
+    def send(self, actor: str, method: str, arguments: bytes) -> None:
+        """Add a message."""
+        self._command("send")
+        self._messages.append(self._new_mail(actor, method, arguments))
+
+    def delete(self) -> None:
+        """Delete the actor with the commit."""
+        self._command("delete_actor")
+        self._is_deleted = True
+
+    def arm(self, seconds: object, method: object, arguments: tuple[Any, ...]) -> None:
+        """Set or move a timer; see `liferaft.after`."""
+        owner = self._command("after")
+        if not (isinstance(seconds, int | float) and 0 <= seconds <= SECONDS_MAX):
+            raise _invalid_timer(f"the delay must be 0 to {SECONDS_MAX:,} seconds, not {seconds!r}")
+        name, encoded, identity = self._timer_call(owner, method, arguments)
+        self._remove_timer(name, identity)
+        timer = self._new_mail(owner.actor, name, encoded, float(seconds))
+        self._timers[timer.call_id] = timer
+        self._timer_ids[name][identity] = timer.call_id
+
+    def cancel(self, method: object, arguments: tuple[Any, ...]) -> bool:
+        """Remove a timer; see `liferaft.cancel_timer`."""
+        name, _, identity = self._timer_call(self._command("cancel_timer"), method, arguments)
+        return self._remove_timer(name, identity)
+
+    def _timer_call(
+        self, owner: Owner, method: object, arguments: tuple[Any, ...]
+    ) -> tuple[str, bytes, bytes]:
+        """Return a timer's method, arguments and identity, and index the timers of that method."""
+        try:
+            signature = owner.code.timer_method(self.instance, method)
+            encoded = encode_arguments(signature, signature.flatten(arguments, {}))
+            identity = timer_identity(signature, encoded)
+        except TypeError as error:  # includes `InterfaceError` and `InvalidArgument`
+            raise _invalid_timer(str(error)) from error
+        if signature.name not in self._timer_ids:
+            ids = self._timer_ids[signature.name] = {}
+            for timer in owner.timers.values():
+                if timer.method == signature.name:
+                    # Arguments that this class cannot decode differ from all that it can pass.
+                    with suppress(InvalidArgument):
+                        ids[timer_identity(signature, timer.arguments)] = timer.call_id
+        return signature.name, encoded, identity
+
+    def _remove_timer(self, method: str, identity: bytes) -> bool:
+        found = self._timer_ids[method].pop(identity, None)
+        if found is not None and self._timers.pop(found, None) is None:
+            self._cancelled[found] = None
+        return found is not None
+
+    def _new_mail(self, actor: str, method: str, arguments: bytes, delay: float = 0.0) -> SentMail:
+        # The id is derived, so a command that runs again after a restore sends the same ids.
+        self._count += 1
+        origin = encode((self.call_id, self._count, actor, method, arguments))
+        new_id = hashlib.blake2b(origin, digest_size=12).hexdigest()
+        return SentMail(new_id, actor, method, arguments, delay)
+
+    def _command(self, function: str) -> Owner:
+        if self.phase != "a command" or self.owner is None:
+            where = "after its method had ended" if self.phase == "ended" else f"in {self.phase}"
+            raise UsageError(
+                f"an actor called liferaft.{function}() {where}, where it cannot be committed. It"
+                " had no effect. Call it in a command or a timer"
+            )
+        return self.owner
+
+
+def _invalid_timer(reason: str) -> InvalidArgument:
+    # Without the mark, the caller would conclude that its own call was not executed.
+    return mark_as_call_error(InvalidArgument(f"invalid timer: {reason}. No timer was changed"))
+
+
+def current_attempt() -> Attempt | None:
+    """Return the attempt whose method has started the running code, or None outside of actors."""
+    found = actor_context.get()
+    return found if isinstance(found, Attempt) and running.context is None else None
+
+
+def _attempt_for(function: str, replacement: str) -> Attempt:
+    attempt = current_attempt()
+    if attempt is None:
+        raise UsageError(
+            f"liferaft.{function}() was called outside of an actor. In a served or replicated"
+            f" object, {replacement}. In a test, use the fixture `local_actors`"
+        )
+    return attempt
+
+
+def key() -> str:
+    """Return the key of the actor whose method or `__init__` is running.
+
+    It is "" in the instance with which a starting worker checks the class. Raises `UsageError`
+    outside of an actor.
+    """
+    owner = _attempt_for("key", "pass the key as an argument").owner
+    return key_of(owner.actor) if owner else ""
+
+
+def call_id() -> str:
+    """Return an id of the running call, message or timer that is the same in each attempt.
+
+    A method can run again, for example after a crash of its worker. Pass this id to other services
+    as an idempotency key. Raises `UsageError` outside of an actor.
+    """
+    return _attempt_for("call_id", "use liferaft.uuid4(), because a call runs only once").call_id
+
+
+def delete_actor() -> None:
+    """Delete the running actor with its timers and its waiting mail, when its command commits.
+
+    The reply and the messages of this command are delivered. A later call finds a new actor. Raises
+    `UsageError` in a query, and outside of an actor.
+    """
+    _attempt_for("delete_actor", "reset the attributes").delete()

@@ -1,0 +1,560 @@
+"""`Actors`: the stubs of one class by key, the management of its actors, and `send`.
+
+A stub is an ordinary one of the RPC library. Its `_ActorConnection` passes each call to the session
+of the running event loop, so a stub holds no resources, and works on any thread and loop.
+"""
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import nullcontext
+from functools import cached_property
+from typing import Any, Final, Generic, NoReturn, ParamSpec, TypeVar
+
+import msgspec
+from typing_extensions import TypeForm, override
+
+from liferaft.actors import classes
+from liferaft.actors.context import current_attempt
+from liferaft.actors.session import client_of, close_if_idle, default_clients, session_for
+from liferaft.actors.threads import threads_for
+from liferaft.client.client import Client
+from liferaft.errors import (
+    DeadlineExceeded,
+    InvalidState,
+    LiferaftError,
+    NoSuchObject,
+    NotStarted,
+    OutcomeUnknown,
+    Overloaded,
+    ProtocolError,
+    Refused,
+    UsageError,
+)
+from liferaft.recipes.actors import ActorStore, check_request
+from liferaft.recipes.errors import BadInput, LimitReached, QuotaExceeded, check_name
+from liferaft.recipes.mail import ActorsStatus, Mail, MailAnswer, MailRequest, key_of
+from liferaft.rpc.context import deadline, replica
+from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
+from liferaft.rpc.runtime.bridge import LoopRunner
+from liferaft.rpc.runtime.connection import CallRequest, Connection
+from liferaft.rpc.runtime.stub import StubCore, core_of, is_stub, new_stub
+from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.rpc.schema.description import Description
+from liferaft.rpc.schema.generation import interface_class
+from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.wire.codec import decode_failure, mark_as_call_error
+from liferaft.rpc.wire.frames import Failure
+
+ActorT = TypeVar("ActorT")
+ResultT = TypeVar("ResultT")
+Params = ParamSpec("Params")
+
+_ERRORS: Final[dict[str, Callable[[str], LiferaftError]]] = {
+    "not_started": NotStarted,
+    "unknown": OutcomeUnknown,
+    "deleted": Refused,
+    "overloaded": lambda text: Overloaded(text, retry_after=1.0),
+    "quota": QuotaExceeded,
+    "limit": LimitReached,
+    "state": InvalidState,
+}
+
+
+class PendingTimer(msgspec.Struct, frozen=True):
+    """A timer of an actor. `due_wall` is an estimate, and `error` that of its last attempt."""
+
+    method: str
+    arguments: dict[str, Any]
+    due_wall: float
+    error: str
+
+
+class ActorState(msgspec.Struct, frozen=True):
+    """The committed state of an actor, decoded without its class: a record is a dict.
+
+    `version` is the `liferaft_version` that wrote it, and `mails` counts those that wait or run.
+    """
+
+    attributes: dict[str, Any]
+    version: int
+    timers: list[PendingTimer]
+    mails: int
+
+
+class DeadLetter(msgspec.Struct, frozen=True):
+    """A message or timer that has failed in each attempt, or a mail that has killed its workers."""
+
+    id: int
+    key: str
+    method: str
+    arguments: dict[str, Any]
+    call_id: str
+    failed_wall: float
+    error: str
+    traceback: str
+
+
+class Actors(Generic[ActorT]):
+    """The actors of one class: `Actors(Cart)["ann"]` is a stub for the cart with that key.
+
+    A `def` method of a stub blocks, and an `async def` method is awaited; `liferaft.acall` awaits
+    both. An actor exists from its first command. This object connects at its first call, and can be
+    a global variable that threads, event loops and forked processes share.
+
+    A call raises `NotStarted` if it has not begun by its deadline, and `OutcomeUnknown` if it may
+    have. The methods of this class itself need no worker, and those with an `a` are for asyncio.
+
+    Args:
+        cls: the class, or an interface with some of its methods. Raises `InterfaceError`.
+        cluster: the addresses of the nodes, or a `liferaft.Client`. The default is the configured
+            cluster, and inside an actor that of its worker.
+        name: the name of the stored class; by default `cls.liferaft_name`, or else `cls.__name__`.
+    """
+
+    def __init__(
+        self, cls: TypeForm[ActorT], *, cluster: str | Client = "", name: str = ""
+    ) -> None:
+        self._interface = classes.interface_of(Interface.of(cls))
+        self.name: Final = classes.name_of(self._interface.cls, name)
+        self._runner = _Runner(cluster)
+
+    @staticmethod
+    def named(name: str, *, cluster: str | Client = "") -> "Actors[Any]":
+        """Return the actors of a class that this process lacks, as its newest worker describes it.
+
+        Raises `NoSuchObject` if no worker has ever run the class.
+        """
+        return _Runner(cluster).run(Actors.anamed(name, cluster=cluster))
+
+    @staticmethod
+    async def anamed(name: str, *, cluster: str | Client = "") -> "Actors[Any]":
+        """See `named`."""
+        encoded = await _Runner(cluster).use(lambda store: acall(store.description, name))
+        if not encoded:
+            raise NoSuchObject(
+                f"no worker runs {name}, and none has described it. Nothing was executed. Check the"
+                f" name with `liferaft actors status`, or run `liferaft worker MODULE:{name}`"
+            )
+        described = interface_class(msgspec.msgpack.decode(encoded, type=Description))
+        return Actors(described, cluster=cluster, name=name)
+
+    def __repr__(self) -> str:
+        return f"<Actors {self.name}>"
+
+    def __getitem__(self, key: str) -> ActorT:
+        """Return the stub for a key of 1 to 256 characters; raises `BadInput`. It makes no call."""
+        connection = _ActorConnection(self._interface, self._actor(key), self._runner)
+        stub: ActorT = new_stub(_ActorCore(connection, self._runner), is_async=None)
+        return stub
+
+    def __iter__(self) -> Iterator[str]:
+        return self.keys()
+
+    def keys(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
+        """Yield the keys that begin with `prefix` and follow `after`, in order, page by page."""
+        while page := self._runner.run(self._keys(prefix, after)):
+            yield from page
+            after = page[-1]
+
+    async def akeys(self, prefix: str = "", *, after: str = "") -> AsyncIterator[str]:
+        """See `keys`."""
+        while page := await self._keys(prefix, after):
+            for key in page:
+                yield key
+            after = page[-1]
+
+    def state(self, key: str) -> ActorState | None:
+        """Return the state of an actor, or None if it has neither a state nor waiting mail."""
+        return self._runner.run(self.astate(key))
+
+    async def astate(self, key: str) -> ActorState | None:
+        """See `state`."""
+        actor = self._actor(key)
+        found = await self._runner.use(lambda store: acall(store.actor, actor))
+        if found is None:
+            return None
+        timers = [
+            PendingTimer(t.method, classes.plain_arguments(t.arguments), t.ready_wall, t.error)
+            for t in found.timers
+        ]
+        return ActorState(classes.plain_attributes(found.state), found.version, timers, found.mails)
+
+    def delete(self, key: str) -> bool:
+        """Delete an actor with its timers, mail and dead letters; return whether it had any.
+
+        A running method is not committed. Raises `UsageError` inside an actor.
+        """
+        return self._runner.run(self.adelete(key))
+
+    async def adelete(self, key: str) -> bool:
+        """See `delete`."""
+        actor = self._actor(key)
+        _refuse_in_actor("delete an actor", "Send it a message that calls liferaft.delete_actor()")
+        return await self._runner.use(lambda store: acall(store.delete, actor))
+
+    def status(self) -> ActorsStatus:
+        """Return the figures of this class, its workers, and the methods that have run longest."""
+        return self._runner.run(self.astatus())
+
+    async def astatus(self) -> ActorsStatus:
+        """See `status`."""
+        return await self._runner.use(lambda store: acall(store.status, self.name))
+
+    def dead_letters(self) -> Iterator[DeadLetter]:
+        """Yield the dead letters of this class, the oldest first."""
+        after = 0
+        while page := self._runner.run(self._dead_letters(after)):
+            yield from page
+            after = page[-1].id
+
+    async def adead_letters(self) -> AsyncIterator[DeadLetter]:
+        """See `dead_letters`."""
+        after = 0
+        while page := await self._dead_letters(after):
+            for letter in page:
+                yield letter
+            after = page[-1].id
+
+    def retry_dead(self, letter_id: int | None = None) -> int:
+        """Give one dead letter, or all, their attempts again; return their number."""
+        return self._runner.run(self.aretry_dead(letter_id))
+
+    async def aretry_dead(self, letter_id: int | None = None) -> int:
+        """See `retry_dead`."""
+        return await self._remove_dead(letter_id, is_retried=True)
+
+    def drop_dead(self, letter_id: int | None = None) -> int:
+        """Delete one dead letter, or all; return their number."""
+        return self._runner.run(self.adrop_dead(letter_id))
+
+    async def adrop_dead(self, letter_id: int | None = None) -> int:
+        """See `drop_dead`."""
+        return await self._remove_dead(letter_id, is_retried=False)
+
+    def close(self) -> None:
+        """Close the connection of blocking calls now, unless a call uses it.
+
+        That is optional: an idle connection closes by itself, and a later call opens a new one.
+        """
+        self._runner.run(self.aclose())
+
+    async def aclose(self) -> None:
+        """Do the same as `close` for the calls of the running event loop."""
+        await close_if_idle(self._runner.client)
+
+    def _actor(self, key: str) -> str:
+        return f"{self.name}/{_checked_text('the key of an actor', key)}"
+
+    async def _keys(self, prefix: str, after: str) -> list[str]:
+        return await self._runner.use(lambda store: acall(store.keys, self.name, prefix, after))
+
+    async def _dead_letters(self, after: int) -> list[DeadLetter]:
+        mails = await self._runner.use(lambda store: acall(store.dead_letters, self.name, after))
+        return list(map(_dead_letter, mails))
+
+    async def _remove_dead(self, letter_id: int | None, *, is_retried: bool) -> int:
+        async def remove(store: ActorStore) -> int:
+            total, first, last = 0, letter_id or 0, letter_id
+            while True:
+                count, last = await acall(store.remove_dead, self.name, first, last, is_retried)
+                if not count:
+                    return total
+                total += count
+
+        return await self._runner.use(remove)
+
+
+def _dead_letter(mail: Mail) -> DeadLetter:
+    call = key_of(mail.actor), mail.method, classes.plain_arguments(mail.arguments), mail.call_id
+    return DeadLetter(mail.id, *call, mail.ready_wall, mail.error, mail.traceback)
+
+
+def _checked_text(subject: str, text: object) -> str:
+    """Return a key as a plain `str`. One that cannot be encoded would fail its whole batch."""
+    if not isinstance(text, str):
+        raise BadInput(f"{subject} must be a str, not {type(text).__name__}. Nothing was sent")
+    check_name(subject, text)
+    try:
+        return text.encode().decode()
+    except UnicodeEncodeError:
+        raise BadInput(f"{subject} is not valid Unicode: {text!r}. Nothing was sent") from None
+
+
+def _refuse_in_actor(action: str, advice: str) -> None:
+    if current_attempt() is not None:
+        raise UsageError(
+            f"an actor cannot {action}: if its method failed or ran again, that would not be"
+            f" undone. Nothing was sent. {advice}"
+        )
+
+
+class _Runner(LoopRunner):
+    """Runs awaited calls on their caller's loop, and blocking ones on the background loop."""
+
+    def __init__(self, cluster: str | Client) -> None:
+        # The base class would belong to one loop and one process.
+        self._cluster = cluster
+
+    @property
+    def client(self) -> Client:
+        if self._cluster == "":
+            if (attempt := current_attempt()) and attempt.owner:
+                return attempt.owner.client
+            if default_clients:
+                return default_clients[-1]
+        return self._configured
+
+    @cached_property
+    def _configured(self) -> Client:
+        return client_of(self._cluster)
+
+    @override
+    def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+        try:
+            threads = threads_for(self.client)
+        except BaseException:
+            work.close()
+            raise
+        return threads.wait(work)
+
+    @override
+    async def arun(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+        return await work
+
+    async def use(self, call: Callable[[ActorStore], Awaitable[ResultT]]) -> ResultT:
+        return await session_for(self.client).use(call)
+
+
+class _ActorCore(StubCore):
+    """The state of a stub that belongs to no event loop, and has nothing to close."""
+
+    @override
+    def on_running_loop(self, method: MethodSignature) -> Connection:
+        replica.check_outside()
+        return self.connection
+
+    @override
+    def runner_for(self, method: MethodSignature) -> LoopRunner:
+        replica.check_outside()
+        return self.runner
+
+    @override
+    def close(self) -> None:
+        pass
+
+    @override
+    async def aclose(self) -> None:
+        pass
+
+
+class _ActorConnection(Connection):
+    """The calls of one actor."""
+
+    takes_values = True
+    timeout = None
+    is_closed = is_in_use = False
+
+    def __init__(self, interface: Interface, actor: str, runner: _Runner) -> None:
+        self.interface, self.actor, self.runner = interface, actor, runner
+        # The last result of a watch: its query, its digest, and the revision of its state.
+        self._watched: tuple[MailRequest, str, int] | None = None
+
+    @property
+    @override
+    def address_text(self) -> str:
+        return self.actor
+
+    @override
+    async def call(self, request: CallRequest) -> Any:
+        method, name = request.method, request.method.name.removesuffix(WATCH_MARK)
+        is_watch = name != method.name
+        if is_watch and not method.is_query:
+            raise UsageError(f"cannot watch {self._subject(name)}: it is not a @liferaft.query")
+        if not method.is_query:
+            advice = "Use liferaft.send(stub.method, ...), which is committed with the method"
+            _refuse_in_actor(f"call the command {self._subject(name)}", advice)
+        assert isinstance(request.arguments, tuple)
+        arguments = classes.encode_arguments(method, request.arguments)
+        mail = MailRequest(0, "query" if method.is_query else "call", self.actor, name, arguments)
+        check_request(mail)
+        # A watch of a node asks again after a while. Here each change wakes it, so it need not.
+        end = self.end(math.inf) if is_watch else self.end(request.time_left)
+        attempt = current_attempt()
+        with attempt.owner.waiting() if attempt and attempt.owner else nullcontext():
+            if is_watch:
+                answer = await self._next_result(mail, (request.metadata or {}).get(SEEN_KEY), end)
+            else:
+                while (answer := await self.ask(mail, end)).kind == "not_yet":
+                    await self._wait_for_change(mail, answer.revision, end)
+        if answer.kind == "raised":
+            raise decode_failure(msgspec.msgpack.decode(answer.body, type=Failure), method.declared)
+        if request.on_reply is not None:
+            request.on_reply(msgspec.Raw(answer.body))
+        try:
+            return method.result.decode(answer.body)
+        except Exception as error:  # the constructor of a user's class may raise anything
+            raise ProtocolError(
+                f"{self._subject(name)} was executed, but its result does not fit this client's"
+                f" version of the class: {error}"
+            ) from error
+
+    def end(self, seconds: float | None = None) -> float:
+        """Return the loop time of the deadline: the earlier of `seconds` and the ambient one."""
+        limits = [each for each in (seconds, deadline.time_left()) if each is not None]
+        return asyncio.get_running_loop().time() + min(limits or [self.runner.client.timeout])
+
+    async def ask(self, mail: MailRequest, end: float, method: str = "") -> MailAnswer:
+        """Return the answer to a request, or raise the error that it stands for."""
+        try:
+            answer = await session_for(self.runner.client).ask(mail, end)
+        except TimeoutError as error:
+            if isinstance(error, LiferaftError):
+                raise
+            raise mark_as_call_error(self._timeout_of(mail, method or mail.method)) from None
+        if make := _ERRORS.get(answer.kind):
+            text = f"{self._subject(method or mail.method)}: {answer.body.decode()}"
+            raise mark_as_call_error(make(text))
+        return answer
+
+    def _timeout_of(self, mail: MailRequest, method: str) -> LiferaftError:
+        subject = self._subject(method)
+        if mail.kind == "message":
+            return OutcomeUnknown(
+                f"{subject}: the cluster did not answer in time, and may have stored the message."
+                " liferaft.send_once can be repeated safely"
+            )
+        if mail.kind == "call":
+            return OutcomeUnknown(
+                f"{subject} has not answered by its deadline. If it has begun, it runs to its end"
+                " and is committed. Allow more time with liferaft.deadline, or use liferaft.send"
+            )
+        return DeadlineExceeded(f"{subject} had no new result by its deadline. Nothing was changed")
+
+    async def _next_result(self, mail: MailRequest, seen: str | None, end: float) -> MailAnswer:
+        if self._watched is not None and self._watched[:2] == (mail, seen):
+            await self._wait_for_change(mail, self._watched[2], end)
+        while (answer := await self.ask(mail, end)).kind != "raised":
+            if answer.kind == "result" and (digest := result_digest(answer.body)) != seen:
+                self._watched = mail, digest, answer.revision
+                break
+            await self._wait_for_change(mail, answer.revision, end)
+        return answer
+
+    async def _wait_for_change(self, mail: MailRequest, revision: int, end: float) -> None:
+        await self.ask(MailRequest(0, "wait", self.actor, revision=revision), end, mail.method)
+
+    def _subject(self, method: str) -> str:
+        name, _, key = self.actor.partition("/")
+        return f"{name}[{key!r}].{method}"
+
+    @override
+    def start_streaming(self, request: CallRequest) -> NoReturn:
+        raise AssertionError("`interface_of` refuses streams")
+
+    @override
+    def notify(self, request: CallRequest) -> NoReturn:
+        raise AssertionError("`interface_of` refuses one-way methods")
+
+    @override
+    def close(self) -> None:
+        pass
+
+
+class _Message:
+    """A checked and encoded message; raises the errors of `send` that need no cluster."""
+
+    def __init__(
+        self, method: Callable[..., object], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        replica.check_outside("liferaft.send")
+        stub = getattr(method, "__self__", None)
+        connection = core_of(stub).connection if is_stub(stub) else None
+        if not isinstance(connection, _ActorConnection):
+            raise UsageError(
+                "liferaft.send needs a method of an actor's stub and then its arguments, as in"
+                ' send(carts["ann"].add, "tea"). Nothing was sent. For an actor\'s own method, use'
+                " liferaft.after(0, self.method); for a served object, @liferaft.oneway"
+            )
+        signature = connection.interface.methods[method.__name__]
+        if signature.is_query:
+            raise UsageError(f"{signature.name} is a query, so call it instead. Nothing was sent")
+        arguments = classes.encode_arguments(signature, signature.flatten(args, kwargs))
+        self.runner: Final = connection.runner
+        self._connection = connection
+        self._mail = MailRequest(0, "message", connection.actor, signature.name, arguments)
+        check_request(self._mail)
+
+    def add_to_command(self) -> bool:
+        """Give the message to the running command of an actor; return False outside of actors."""
+        attempt = current_attempt()
+        if attempt is None:
+            return False
+        if attempt.owner is not None:
+            own, other = attempt.owner.client.address, self.runner.client.address
+            if set(own.split(",")).isdisjoint(other.split(",")):
+                raise UsageError(
+                    f"an actor at {own} cannot send a message to the cluster at {other}. Nothing"
+                    " was sent. If both are the same cluster, make `Actors` without `cluster=`"
+                )
+        attempt.send(self._mail.actor, self._mail.method, self._mail.arguments)
+        return True
+
+    async def store(self, idempotency_key: str = "") -> bool:
+        mail = msgspec.structs.replace(self._mail, idempotency_key=idempotency_key)
+        return (await self._connection.ask(mail, self._connection.end())).kind == "done"
+
+    async def store_once(self, idempotency_key: str) -> bool:
+        _refuse_in_actor("use send_once", "Use liferaft.send, which sends exactly once")
+        return await self.store(_checked_text("the idempotency key", idempotency_key))
+
+
+def send(method: Callable[Params, object], /, *args: Params.args, **kwargs: Params.kwargs) -> None:
+    """Let an actor run a method in the background: `send(carts["ann"].add, "tea", 1)`.
+
+    This returns when the message is stored, even if no worker runs. Inside an actor it does not
+    block, and the message is committed with the running command. A message that fails is repeated,
+    and then kept as a dead letter.
+
+    Raises `UsageError` unless `method` is a command of an actor's stub. Raises `Overloaded` for a
+    full mailbox, `LimitReached` for a full quota, and `OutcomeUnknown` if the message may have been
+    stored; none of these three inside an actor.
+    """
+    message = _Message(method, args, kwargs)
+    if not message.add_to_command():
+        message.runner.run(message.store())
+
+
+async def asend(
+    method: Callable[Params, object], /, *args: Params.args, **kwargs: Params.kwargs
+) -> None:
+    """Do the same as `send`, without blocking the event loop."""
+    message = _Message(method, args, kwargs)
+    if not message.add_to_command():
+        await message.store()
+
+
+def send_once(
+    idempotency_key: str,
+    method: Callable[Params, object],
+    /,
+    *args: Params.args,
+    **kwargs: Params.kwargs,
+) -> bool:
+    """Send a message unless this actor got one with the same key in the last 24 hours.
+
+    Return whether it was added. Raises the errors of `send`, and `UsageError` inside an actor.
+    """
+    message = _Message(method, args, kwargs)
+    return message.runner.run(message.store_once(idempotency_key))
+
+
+async def asend_once(
+    idempotency_key: str,
+    method: Callable[Params, object],
+    /,
+    *args: Params.args,
+    **kwargs: Params.kwargs,
+) -> bool:
+    """Do the same as `send_once`, without blocking the event loop."""
+    return await _Message(method, args, kwargs).store_once(idempotency_key)

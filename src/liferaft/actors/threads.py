@@ -1,0 +1,94 @@
+"""`Threads`: where the code of actors and of their callers runs.
+
+A worker talks to the store on liferaft's background loop, which runs no method of an actor. So a
+method that blocks cannot cost the worker its lease. `def` methods run on threads, and `async def`
+methods on the event loop of the application.
+"""
+
+import asyncio
+import contextvars
+import functools
+import random
+import sys
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, TypeVar
+
+from liferaft.client.client import Client
+from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.threads import ThreadPool
+
+ResultT = TypeVar("ResultT")
+
+
+class Threads:
+    """The threads of a real process. The simulator's subclass runs them in a repeatable order."""
+
+    generator: random.Random = random.SystemRandom()
+    """The source of `liferaft.random` and `liferaft.uuid4` in actors."""
+
+    def __init__(self) -> None:
+        # The worker's slots limit the number of threads.
+        self._pool = ThreadPool(sys.maxsize, "liferaft-actor")
+
+    @contextmanager
+    def background_loop(self) -> Iterator[asyncio.AbstractEventLoop]:
+        """Keep the background loop running during a block."""
+        bridge = Bridge.acquire()
+        try:
+            yield bridge.loop
+        finally:
+            bridge.release()
+
+    def wait(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+        """Run a coroutine on the background loop for blocking code, and return its result."""
+        try:
+            bridge = Bridge.acquire()
+        except BaseException:
+            work.close()
+            raise
+        try:
+            return bridge.run(work)
+        finally:
+            bridge.release()
+
+    def start(self, function: Callable[[], None]) -> None:
+        """Call a function, which must not raise, on a thread with a copy of this context."""
+        self._pool.submit(functools.partial(contextvars.copy_context().run, function))
+
+    def close(self) -> None:
+        """End the threads once their functions have returned."""
+        self._pool.close()
+
+
+@functools.singledispatch
+def threads_for(_client: Client) -> Threads:
+    """Return new threads for a user of this client. The simulator registers its own class."""
+    return Threads()
+
+
+class Inbox:
+    """Passes calls from any thread to an event loop, in order, with one wake-up for many."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._context = contextvars.copy_context()
+        self._calls: deque[tuple[Callable[..., object], tuple[object, ...]]] = deque()
+        self._is_scheduled = False
+
+    def post(self, function: Callable[..., object], *arguments: object) -> None:
+        """Let the loop call a function, unless the loop is closed."""
+        self._calls.append((function, arguments))
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self.flush, context=self._context)
+
+    def flush(self) -> None:
+        """Make the posted calls now; only the loop may do that."""
+        # Reset this first: a call that is added during the loop then schedules another run.
+        self._is_scheduled = False
+        for _ in range(len(self._calls)):
+            function, arguments = self._calls.popleft()
+            function(*arguments)

@@ -1,0 +1,349 @@
+"""`RunningTurn`: runs the mails of one turn in order, and reports the outcome of each.
+
+The state is encoded after each command. If a command fails, its instance is dropped, and the next
+mail loads the last encoded state. That undoes the command, and keeps the earlier ones.
+
+One thread or task at a time runs the methods. The worker's loop may meanwhile call `drop_late`, and
+set `is_stopping` or `interruption`.
+"""
+
+import inspect
+import logging
+import math
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from random import Random
+from typing import Any, Final, Literal
+
+from msgspec.structs import replace
+
+from liferaft.actors.classes import ActorClass, Loaded, decode_arguments
+from liferaft.actors.context import Attempt
+from liferaft.client.client import Client
+from liferaft.errors import InterfaceMismatch, InvalidArgument, InvalidState, NotYet, UsageError
+from liferaft.recipes.helpers.base import describe
+from liferaft.recipes.helpers.outcome import as_failure
+from liferaft.recipes.mail import (
+    MESSAGES_MAX,
+    TIMERS_MAX,
+    VALUE_BYTES_MAX,
+    AnswerKind,
+    MailEffects,
+    MailReport,
+    SentMail,
+    Turn,
+    TurnMail,
+    key_of,
+)
+from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
+from liferaft.replicated.object_api import actor_context
+from liferaft.rpc.context import cancellation, deadline
+from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.rpc.schema.members import UPGRADE_METHOD
+from liferaft.rpc.wire.codec import encode, encode_failure, encode_raised
+from liferaft.rpc.wire.exceptions import declared_codec, failure_of, make_printable
+from liferaft.rpc.wire.values import ENCODING_ERRORS
+
+log: Final = logging.getLogger("liferaft.actors")
+log.addFilter(make_printable)
+
+_UNDONE: Final = "The method has run, but the actor is unchanged, and no message was sent"
+
+
+class _Rejected(Exception):
+    """The worker, and not the method, lets a mail fail. `kind` selects the caller's error."""
+
+    def __init__(self, outcome: Literal["failed", "unfit"], kind: AnswerKind, text: str) -> None:
+        super().__init__(text)
+        self.outcome: Final = outcome
+        self.kind: Final = kind
+
+
+class RunningTurn:
+    """A turn in its worker. `on_report` and `on_waiting` are called from the methods' threads."""
+
+    def __init__(
+        self,
+        turn: Turn,
+        code: ActorClass,
+        client: Client,
+        generator: Random,
+        on_report: Callable[["RunningTurn", MailReport], None],
+        on_waiting: Callable[["RunningTurn", int], None],
+    ) -> None:
+        self.number, self.actor = turn.number, turn.actor
+        self.code, self.client, self.generator = code, client, generator
+        self.is_query: Final = bool(turn.mails) and turn.mails[0].kind == "query"
+        self.is_stopping = False
+        """Whether no further mail may begin."""
+        self.interruption: BaseException | None = None
+        """Set if the running method should end; `liferaft.cancelled` reads it."""
+        self._on_report, self._on_waiting = on_report, on_waiting
+        self._received = client.monotonic()
+        self._mails, self._position = turn.mails, 0
+        # Two threads remove mails. `pop` is atomic, so a mail either begins or is dropped as late.
+        self._unbegun = {mail.call_id: mail for mail in turn.mails}
+        self.timers: dict[str, TurnMail | SentMail] = {
+            each.call_id: each for each in turn.timers if each.call_id not in self._unbegun
+        }
+        self._first_timer_due = self._end_of(turn.timers[0]) if turn.timers else math.inf
+        self._state, self._version = turn.state, turn.version
+        self._loaded: Loaded | None = None
+
+    def subject(self, mail: TurnMail) -> str:
+        """Return the name of a mail for messages, such as `Cart['ann'].add`."""
+        return f"{self.code.name}[{key_of(self.actor)!r}].{mail.method}"
+
+    @property
+    def needs_return(self) -> bool:
+        """Whether the reports so far do not end the turn in the store."""
+        return bool(self._unbegun) or not self._mails
+
+    def next_mail(self) -> TurnMail | None:
+        """Return the mail to run next, or None if the turn must end."""
+        if self.is_stopping or self._position == len(self._mails):
+            return None
+        # An overdue timer runs before the next mail. Only the store can tell whether it is due.
+        if self._position and self.client.monotonic() >= self._first_timer_due:
+            return None
+        return self._mails[self._position]
+
+    def is_async(self, mail: TurnMail) -> bool:
+        """Return whether the mail needs `arun`."""
+        try:
+            return self.code.method(mail.method, mail.kind).is_async
+        except InterfaceMismatch:
+            return False  # `run` reports it.
+
+    def drop_late(self) -> float:
+        """Report the calls that can no longer begin, and return the seconds until the next one."""
+        now, first = self.client.monotonic(), math.inf
+        for mail in self._unbegun.copy().values():
+            if mail.kind == "call":
+                if self._end_of(mail) > now:
+                    first = min(first, self._end_of(mail))
+                elif self._unbegun.pop(mail.call_id, None):
+                    self._on_report(self, MailReport(self.number, mail.call_id, "late"))
+        return first - now
+
+    @contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Free the turn's slot during a block, because the awaited query may need it."""
+        self._on_waiting(self, 1)
+        try:
+            yield
+        finally:
+            self._on_waiting(self, -1)
+
+    def run(self, mail: TurnMail) -> None:
+        """Run the next mail, in a context of its own, and report it."""
+        if attempt := self._begin(mail):
+            with self._reporting_failure(mail, attempt):
+                method, call = self._prepare(mail, attempt)
+                try:
+                    result = call()
+                except Exception as error:  # noqa: BLE001 - raised again unless it is declared
+                    self._finish(mail, attempt, method, *self._raised(mail, method, error))
+                else:
+                    self._finish(mail, attempt, method, *self._returned(mail, method, result))
+
+    async def arun(self, mail: TurnMail) -> None:
+        """Do the same as `run` for an `async def` method."""
+        if attempt := self._begin(mail):
+            with self._reporting_failure(mail, attempt):
+                method, call = self._prepare(mail, attempt)
+                try:
+                    result = await call()
+                except Exception as error:  # noqa: BLE001 - raised again unless it is declared
+                    self._finish(mail, attempt, method, *self._raised(mail, method, error))
+                else:
+                    self._finish(mail, attempt, method, *self._returned(mail, method, result))
+
+    def _end_of(self, mail: TurnMail) -> float:
+        return math.inf if mail.seconds is None else self._received + mail.seconds
+
+    def _begin(self, mail: TurnMail) -> Attempt | None:
+        if self.is_stopping:
+            return None
+        self._position += 1
+        if self._unbegun.pop(mail.call_id, None) is None:
+            return None
+        seconds = self._end_of(mail) - self.client.monotonic()
+        if mail.kind != "timer" and seconds <= 0:
+            self._on_report(self, MailReport(self.number, mail.call_id, "late"))
+            return None
+        if self.is_query and mail.seconds is not None:
+            deadline.set_time_left(seconds)  # A command has none, because it runs to its end.
+        attempt = Attempt(self, mail.call_id)
+        actor_context.set(attempt)
+        cancellation.executing(self)
+        return attempt
+
+    def _prepare(self, mail: TurnMail, attempt: Attempt) -> tuple[MethodSignature, Any]:
+        try:
+            method = self.code.method(mail.method, mail.kind)
+            arguments = decode_arguments(method, mail.arguments)
+        except InvalidArgument as error:
+            text = f"{error}. Nothing was executed: start a worker whose class fits this call"
+            raise _Rejected("unfit", "raised", text) from error
+        self._loaded = self._loaded or self._load(attempt)
+        attempt.instance = instance = self._loaded.instance
+        attempt.phase = "a query" if method.is_query else "a command"
+        return method, method.prepare(method.implementation_in(instance), arguments)
+
+    def _load(self, attempt: Attempt) -> Loaded:
+        code = self.code
+        if self._version > code.version:
+            raise _unreadable(f"version {self._version} has written it")
+        instance = code.cls()
+        try:
+            loaded = code.load(instance, self._state)
+        except InvalidState as error:
+            raise _unreadable(str(error)) from error
+        # The migration and its effects are committed with the first command that succeeds.
+        attempt.instance, attempt.phase = instance, "a command"
+        if self._state and (upgrade := getattr(instance, UPGRADE_METHOD, None)):
+            for version in range(self._version + 1, code.version + 1):
+                _refuse_coroutine(upgrade(version), f"{UPGRADE_METHOD} must be a plain `def`")
+        return loaded
+
+    def _returned(
+        self, mail: TurnMail, method: MethodSignature, result: object
+    ) -> tuple[AnswerKind, bytes]:
+        _refuse_coroutine(result, f"{method.name} has returned a coroutine: await it")
+        if mail.kind in ("message", "timer"):
+            return "result", b""
+        try:
+            return "result", encode(method.result.pack(result))
+        except ENCODING_ERRORS as error:
+            raise method.result.error(error) from error
+
+    def _raised(
+        self, mail: TurnMail, method: MethodSignature, error: Exception
+    ) -> tuple[AnswerKind, bytes]:
+        if isinstance(error, NotYet):
+            if method.is_query:
+                return "not_yet", b""
+            raise UsageError(
+                f"the command {method.name} raised NotYet: wait in a method with @liferaft.query"
+            ) from error
+        if declared_codec(error, method.declared) is None:
+            raise error
+        if mail.kind in ("message", "timer"):
+            log.warning("the %s %s raised %s", mail.kind, self.subject(mail), describe(error))
+            return "raised", b""
+        return "raised", encode_raised(0, error, method.declared, has_traceback=False)
+
+    def _finish(
+        self,
+        mail: TurnMail,
+        attempt: Attempt,
+        method: MethodSignature,
+        kind: AnswerKind,
+        body: bytes,
+    ) -> None:
+        attempt.phase = "ended"
+        if self.interruption is not None:
+            raise self.interruption  # The method may have returned in the middle of its work.
+        _check_limit("the bytes of the reply", len(body), VALUE_BYTES_MAX)
+        state, effects = b"", None
+        if method.is_query:
+            self._loaded = None  # The next command must not store what a query has changed.
+        else:
+            effects = attempt.effects
+            state = self._keep(effects)
+        report = MailReport(self.number, mail.call_id, "done", kind, body, state, effects)
+        self._on_report(self, report)
+
+    def _keep(self, effects: MailEffects | None) -> bytes:
+        """Accept the changes of a command. Return the new state, or `b""` if it is unchanged."""
+        timers = self.timers
+        if effects is not None:
+            count = len(effects.messages) + len(effects.timers)
+            _check_limit("the messages and new timers of the command", count, MESSAGES_MAX)
+            size_bytes = sum(len(each.arguments) for each in effects.messages)
+            _check_limit("the bytes of the messages", size_bytes, VALUE_BYTES_MAX)
+            if effects.is_deleted:
+                self.is_stopping = True
+                return b""
+            timers = timers | {each.call_id: each for each in effects.timers}
+            for call_id in effects.cancelled:
+                del timers[call_id]
+            _check_limit("the timers of the actor", len(timers), TIMERS_MAX)
+        assert self._loaded is not None
+        try:
+            state = self.code.dump(self._loaded)
+        except InvalidState as error:
+            text = f"the state cannot be stored. {_UNDONE}. {error}"
+            raise _Rejected("failed", "state", text) from error
+        size_bytes = len(state) + sum(len(each.arguments) for each in timers.values())
+        _check_limit("the bytes of the state", size_bytes, VALUE_BYTES_MAX)
+        if effects is not None and effects.timers:
+            due = self.client.monotonic() + min(each.delay for each in effects.timers)
+            self._first_timer_due = min(self._first_timer_due, due)
+        is_changed = state != self._state or self._version != self.code.version
+        self._state, self._version, self.timers = state, self.code.version, timers
+        return state if is_changed else b""
+
+    @contextmanager
+    def _reporting_failure(self, mail: TurnMail, attempt: Attempt) -> Iterator[None]:
+        try:
+            yield
+        except GeneratorExit:
+            raise  # The loop has ended, and the task is being collected.
+        except BaseException as error:  # noqa: BLE001 - user code ends its mail, never the worker
+            attempt.phase, self._loaded = "ended", None
+            self._on_report(self, self._report_of(mail, error))
+
+    def _report_of(self, mail: TurnMail, error: BaseException) -> MailReport:
+        if isinstance(self.interruption, Exception):
+            if error is not self.interruption:
+                self.interruption.__cause__ = error  # It shows where the method was waiting.
+            return self.failure(mail, self.interruption, "failed")
+        if self.interruption is not None:
+            return MailReport(self.number, mail.call_id, "interrupted")
+        if not isinstance(error, _Rejected):
+            return self.failure(mail, as_failure(error), "failed")
+        text = str(error)[:TRACEBACK_CHARACTERS_MAX].encode(errors="replace").decode()
+        if error.outcome == "unfit":
+            self.is_stopping = True
+            log.warning("handing back %s: %s", self.subject(mail), text)
+        else:
+            log.error("%s failed: %s", self.subject(mail), text)
+        is_frame = error.kind == "raised"
+        body = encode_failure(0, InterfaceMismatch(text)) if is_frame else text.encode()
+        return MailReport(self.number, mail.call_id, error.outcome, error.kind, body, error=text)
+
+    def failure(
+        self, mail: TurnMail, error: Exception, outcome: Literal["failed", "stuck"]
+    ) -> MailReport:
+        """Log an exception that undoes a mail, and return its report."""
+        log.error("the %s %s failed, and is undone", mail.kind, self.subject(mail), exc_info=error)
+        summary = describe(error)
+        traceback = self.client.format_traceback(error)[-TRACEBACK_CHARACTERS_MAX:]
+        report = MailReport(self.number, mail.call_id, outcome, "raised")
+        if mail.kind in ("message", "timer"):
+            return replace(report, error=summary, traceback=traceback)
+        failure = failure_of(0, error, (), has_traceback=False)
+        message = failure.message[:TRACEBACK_CHARACTERS_MAX]
+        return replace(report, body=encode(replace(failure, message=message, traceback=traceback)))
+
+
+def _unreadable(reason: str) -> _Rejected:
+    text = (
+        f"the stored state does not fit the worker's class ({reason}). Nothing was executed, and"
+        " the state is kept. Start a worker whose class can read it, or delete the actor"
+    )
+    return _Rejected("unfit", "state", text)
+
+
+def _check_limit(subject: str, count: int, most: int) -> None:
+    if count > most:
+        text = f"{subject} are {count:,}, and the limit is {most:,}. {_UNDONE}"
+        raise _Rejected("failed", "limit", f"{text}. Spread the data over more actors or calls")
+
+
+def _refuse_coroutine(result: object, advice: str) -> None:
+    if inspect.iscoroutine(result):
+        result.close()
+        raise UsageError(advice)

@@ -1,0 +1,485 @@
+"""`Worker`: runs the methods of actors, as an ordinary client of the cluster.
+
+`_WorkerSession` does the work, on the background loop. It has one waiting query for new turns, and
+one `commit` in flight with all reports since the last one. Each turn is a task of a `Pool`, which
+also serves jobs: it enforces the time limit, and handles SIGTERM.
+
+A worker never concludes by its own clock that its lease has ended. In an outage it keeps its
+reports until the store accepts or refuses them, so that no method runs twice.
+"""
+
+import asyncio
+import contextvars
+import math
+import threading
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Final, Self
+
+from msgspec.structs import replace
+
+from liferaft.actors.classes import ActorClass
+from liferaft.actors.context import Attempt
+from liferaft.actors.session import LOST, RETRIES, client_of, poll, run_together
+from liferaft.actors.threads import Inbox, Threads, threads_for
+from liferaft.actors.turn import RunningTurn, log
+from liferaft.client.client import Client
+from liferaft.errors import ConfigurationError, PermissionDenied, UsageError
+from liferaft.operating_system import new_event_loop
+from liferaft.recipes.actors import ActorStore
+from liferaft.recipes.errors import TimeLimitExceeded, check_range, check_seconds
+from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, persist
+from liferaft.recipes.helpers.worker import Pool
+from liferaft.recipes.mail import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    MailReport,
+    Turn,
+    TurnMail,
+    class_of,
+)
+from liferaft.replicated.object_api import actor_context
+from liferaft.rpc.context import deadline
+from liferaft.rpc.runtime.threads import complete
+from liferaft.rpc.runtime.typed_calls import acall
+
+CONCURRENCY: Final = 64
+CONCURRENCY_MAX: Final = 1000
+"""The limit for `concurrency`, and for the further slots of methods that wait for a query."""
+
+RENEWAL_INTERVAL: Final = 1.0
+
+
+class Worker:
+    """Runs actors of these classes: `liferaft.Worker([Cart, Mailer]).run()`.
+
+    In an application, `with` or `async with` runs the worker during a block. `def` methods run on
+    threads. `async def` methods run on the event loop of `arun` or `async with`, or else on a loop
+    of their own. The worker waits for the cluster, and survives its outages.
+
+    Raises `InterfaceError` or `ConfigurationError` for a class that cannot be an actor.
+
+    Args:
+        classes: classes that can be made without arguments.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+        concurrency: the number of actors that run a command at a time. As many queries can run.
+        time_limit: seconds after which a method has failed. An `async def` method is cancelled. If
+            a `def` method has not ended a second later, the other methods are finished, and **the
+            process exits** with status 1.
+    """
+
+    def __init__(
+        self,
+        classes: Iterable[type],
+        *,
+        cluster: str | Client = "",
+        concurrency: int = CONCURRENCY,
+        time_limit: float | None = None,
+    ) -> None:
+        check_range("concurrency", concurrency, 1, CONCURRENCY_MAX)
+        if time_limit is not None:
+            check_seconds("time_limit", time_limit, 0.001)
+        self._classes: dict[str, ActorClass] = {}
+        for cls in [classes] if isinstance(classes, type) else classes:
+            found = contextvars.copy_context().run(_checked, cls)
+            if self._classes.setdefault(found.name, found).cls is not cls:
+                raise ConfigurationError(
+                    f"two classes are called {found.name}: give one another `liferaft_name`"
+                )
+        if not self._classes:
+            raise ConfigurationError("the worker has no class: pass one, as in Worker([Cart])")
+        self._cluster, self._concurrency, self._time_limit = cluster, concurrency, time_limit
+        self._session: _WorkerSession | None = None
+        self._is_stopped = False
+
+    def run(self) -> None:
+        """Work until `stop`, SIGTERM or Ctrl-C, and then finish and commit the running methods.
+
+        A second signal interrupts them. Raises `PermissionDenied` without the role `worker`.
+        """
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            runner.run(self.arun())
+
+    async def arun(self) -> None:
+        """Do the same as `run` on this event loop. A cancellation counts like a signal."""
+        client = client_of(self._cluster)
+        # The pool runs on the background thread, which cannot set the handler of a signal.
+        with client.catching_sigterm(lambda _: None):
+            await self._work(client)
+
+    def stop(self) -> None:
+        """Begin no more methods, from any thread. `run` returns when the others are committed."""
+        self._is_stopped = True
+        if session := self._session:
+            session.inbox.post(session.stop)
+
+    def __enter__(self) -> Self:
+        self._is_stopped, self._ended = False, Future[None]()
+        self._ended.add_done_callback(_log_failure)
+        self._thread = threading.Thread(
+            target=complete, args=(self.run, self._ended), name="liferaft-worker", daemon=True
+        )
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+        self._thread.join()
+        self._ended.result()
+
+    async def __aenter__(self) -> Self:
+        # Signals are left to the application, which ends the block.
+        self._is_stopped = False
+        self._task = asyncio.create_task(self._work(client_of(self._cluster)))
+        self._task.add_done_callback(_log_failure)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.stop()
+        await self._task
+
+    async def _work(self, client: Client) -> None:
+        if self._session is not None:
+            raise UsageError("this worker is running already: make another Worker")
+        threads = threads_for(client)
+        with threads.background_loop() as loop:
+            session = self._session = _WorkerSession(
+                client, threads, loop, self._classes, self._concurrency, self._time_limit
+            )
+            try:
+                if not self._is_stopped:
+                    await session.run()
+            finally:
+                self._session = None
+                threads.close()
+
+
+def _checked(cls: type) -> ActorClass:
+    actor_context.set(Attempt(None, ""))
+    try:
+        instance = cls()
+    except Exception as error:
+        raise ConfigurationError(
+            f"{getattr(cls, '__name__', cls)}() raised {type(error).__name__}: {error}. An actor is"
+            ' made without arguments, and once with the key "" when its worker starts'
+        ) from error
+    return ActorClass(instance)
+
+
+def _log_failure(ended: Future[None] | asyncio.Task[None]) -> None:
+    # The block raises the error only at its end, which may be weeks later.
+    if not ended.cancelled() and (error := ended.exception()):
+        log.error("the worker has stopped: %s", error)
+
+
+class _WorkerSession(AsyncHelper[ActorStore]):
+    """One run of a worker. It is made on the application's loop, where only `run` is called."""
+
+    _pool: Pool
+    _main: asyncio.Task[None]
+
+    def __init__(
+        self,
+        client: Client,
+        threads: Threads,
+        loop: asyncio.AbstractEventLoop,
+        classes: dict[str, ActorClass],
+        concurrency: int,
+        time_limit: float | None,
+    ) -> None:
+        super().__init__(ActorStore, client)
+        context = contextvars.copy_context()
+        context.run(deadline.clear)
+        self.inbox: Final = context.run(Inbox, loop)
+        self._application = context.run(Inbox, asyncio.get_running_loop())
+        self._threads, self._classes = threads, classes
+        self._concurrency, self._time_limit = concurrency, time_limit
+        self._id = 0
+        self._turns: dict[RunningTurn, asyncio.Task[None]] = {}
+        # The number of queries for which each turn waits.
+        self._waiting = Counter[RunningTurn]()
+        # The turns that were running at the stop; None before it.
+        self._last_turns: list[RunningTurn] | None = None
+        self._outbox: deque[tuple[RunningTurn, MailReport]] = deque()
+        self._offered = 0, 0
+        self._is_stop_requested = asyncio.Event()
+        self._needs_commit = asyncio.Event()
+        self._is_committed = asyncio.Event()
+        self._is_committed.set()
+
+    # Starting and stopping.
+
+    async def run(self) -> None:
+        """Start the work on the background loop, and wait for its end."""
+        ended = asyncio.Future[None]()
+        cancellations: list[asyncio.CancelledError] = []
+
+        def start() -> None:
+            self._main = asyncio.create_task(self._work())
+            self._main.add_done_callback(lambda _: self._application.post(ended.set_result, None))
+
+        self.inbox.post(start)
+        while not ended.done():
+            try:
+                await asyncio.shield(ended)
+            except asyncio.CancelledError as error:
+                self.inbox.post(self._interrupt if cancellations else self.stop)
+                cancellations.append(error)
+        if cancellations:
+            raise cancellations[0]
+        self._main.result()
+
+    def stop(self) -> None:
+        """Stop in order."""
+        self._is_stop_requested.set()
+
+    def _interrupt(self) -> None:
+        self._main.cancel()
+
+    async def _work(self) -> None:
+        self._pool = Pool(self._client, self._time_limit)
+        exchange = asyncio.create_task(self._exchange())
+        exchange.add_done_callback(lambda _: self.stop())
+        try:
+            await self._pool.run(self._wait_for_stop, 1)
+        finally:
+            self._last_turns = []
+            try:
+                await self._leave(exchange)
+            finally:
+                exchange.cancel()
+                await asyncio.wait([exchange])
+                await self.close()
+        if not exchange.cancelled():
+            exchange.result()
+
+    async def _wait_for_stop(self) -> None:
+        try:
+            await self._is_stop_requested.wait()
+        finally:  # The pool cancels this at SIGTERM.
+            self._last_turns = list(self._turns)
+            for turn in self._turns:
+                turn.is_stopping = True
+            self._needs_commit.set()
+
+    async def _leave(self, exchange: asyncio.Task[None]) -> None:
+        """Commit the last reports, and give back the turns that have not begun."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._is_committed.wait(), RELEASE_WAIT)
+        if not self._is_committed.is_set():
+            if self._main.cancelling() or self._pool.is_interrupted:
+                return
+            log.warning("waiting for the cluster to commit finished methods; a signal ends this")
+            with self._client.catching_sigterm(self._abandon_reports):
+                await self._is_committed.wait()
+        if worker_id := self._id:
+            exchange.cancel()
+            await self._deliver(partial(acall, (await self._connected()).remove_worker, worker_id))
+
+    def _abandon_reports(self, signals: int) -> None:
+        if signals > 1:
+            self.inbox.post(self._forget_turns)
+
+    # The exchange with the store.
+
+    async def _exchange(self) -> None:
+        store, name = await self._connected(None), self._client.new_name()
+        codes = {each.name: each.code for each in self._classes.values()}
+        descriptions = {each.name: each.description for each in self._classes.values()}
+        while True:
+            try:
+                self._id = await persist(
+                    partial(acall, store.add_worker, name, codes, descriptions)
+                )
+                log.info("worker %s runs %s", name, ", ".join(codes))
+                await run_together(self._take_turns(store), self._commit(store))
+            except LOST as error:
+                log.warning("this worker has lost its turns, and registers again: %s", error)
+            except PermissionDenied as error:
+                advice = "Use the credentials from `liferaft init --worker NAME`"
+                raise PermissionDenied(f"{error}. {advice}") from None
+            finally:
+                self._forget_turns()
+
+    def _forget_turns(self) -> None:
+        for turn, task in self._turns.items():
+            turn.is_stopping = True
+            task.cancel()
+        self._id = 0
+        self._turns.clear()
+        self._outbox.clear()
+        self._is_committed.set()
+
+    async def _take_turns(self, store: ActorStore) -> None:
+        last = 0
+        while True:
+            for turn in await poll(store.turns, self._id, last):
+                last = turn.number
+                self._begin(turn)
+
+    async def _commit(self, store: ActorStore) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            self._needs_commit.clear()
+            renewal = loop.call_later(RENEWAL_INTERVAL, self._needs_commit.set)
+            self._offered = self._slots()
+            call = partial(acall, store.commit, self._id, self._offered, self._next_reports())
+            if void := await RETRIES.arepeat(call):
+                for turn, task in self._turns.items():
+                    if turn.number in void and turn.interruption is None:
+                        task.cancel()
+            if not self._outbox:
+                self._is_committed.set()
+                await self._needs_commit.wait()
+            renewal.cancel()
+
+    def _next_reports(self) -> list[MailReport]:
+        reports: list[MailReport] = []
+        last_states: dict[int, int] = {}
+        items = size_bytes = 0
+        while self._outbox and size_bytes < BATCH_BYTES_MAX:
+            turn, report = self._outbox[0]
+            sent = (*report.effects.messages, *report.effects.timers) if report.effects else ()
+            # The store's work for a report grows with its messages, and with the actor's timers.
+            items += 1 + len(sent) + len(turn.timers) // 8 + 2 * bool(turn.timers or report.error)
+            if reports and items > BATCH_ITEMS_MAX:
+                break
+            self._outbox.popleft()
+            size_bytes += len(report.state) + len(report.body) + len(report.traceback)
+            size_bytes += sum(len(each.arguments) for each in sent)
+            if report.state:
+                # A commit is atomic, so it needs only the last state of each actor.
+                if (place := last_states.get(report.turn)) is not None:
+                    size_bytes -= len(reports[place].state)
+                    reports[place] = replace(reports[place], state=b"")
+                last_states[report.turn] = len(reports)
+            reports.append(report)
+        return reports
+
+    def _slots(self) -> tuple[int, int]:
+        """Return how many turns the worker can hold for commands, and for queries."""
+        queries = sum(turn.is_query for turn in self._waiting)
+        for_commands = self._concurrency + min(len(self._waiting) - queries, CONCURRENCY_MAX)
+        for_queries = self._concurrency + min(queries, CONCURRENCY_MAX)
+        if self._last_turns is None:
+            return for_commands, for_queries
+        # A method that has to finish may wait for a query that no other worker can run.
+        return 0, for_queries if any(turn in self._waiting for turn in self._last_turns) else 0
+
+    def _note_waiting(self, turn: RunningTurn, change: int) -> None:
+        self._waiting[turn] += change
+        if not self._waiting[turn]:
+            del self._waiting[turn]
+        elif len(self._turns) >= min(self._offered):
+            self._needs_commit.set()
+
+    def _note_report(self, turn: RunningTurn, report: MailReport) -> None:
+        if turn in self._turns:  # Otherwise it belongs to a lease that has ended.
+            self._add_report(turn, report)
+
+    def _add_report(self, turn: RunningTurn, report: MailReport) -> None:
+        self._outbox.append((turn, report))
+        self._is_committed.clear()
+        self._needs_commit.set()
+
+    # Running turns.
+
+    def _begin(self, given: Turn) -> None:
+        turn = RunningTurn(
+            given,
+            self._classes[class_of(given.actor)],
+            self._client,
+            self._threads.generator,
+            partial(self.inbox.post, self._note_report),
+            partial(self.inbox.post, self._note_waiting),
+        )
+        if self._last_turns is not None and not self._slots()[turn.is_query]:
+            self._add_report(turn, MailReport(turn.number, "", "returned"))
+            return
+        task = self._turns[turn] = self._pool.start(self._run_turn(turn, len(given.mails)))
+        task.add_done_callback(lambda _: self._end(turn))
+
+    def _end(self, turn: RunningTurn) -> None:
+        if turn.needs_return:
+            self._note_report(turn, MailReport(turn.number, "", "returned"))
+        self._turns.pop(turn, None)
+
+    async def _run_turn(self, turn: RunningTurn, count: int) -> None:
+        dropping = asyncio.create_task(_drop_late_calls(turn)) if count > 1 else None
+        try:
+            while mail := turn.next_mail():
+                is_async = turn.is_async(mail)
+                run = partial(self._run_async if is_async else self._run_blocking, turn)
+                give_up = partial(self._give_up, turn, mail)
+                with suppress(TimeLimitExceeded):  # The turn has reported it.
+                    await self._pool.call(
+                        run, mail, turn.subject(mail), give_up, is_blocking=not is_async
+                    )
+        finally:
+            if dropping is not None:
+                dropping.cancel()
+                # Its last reports may still be in the inbox.
+                self.inbox.flush()
+
+    def _following(self, turn: RunningTurn, *, is_async: bool) -> TurnMail | None:
+        """Return the next mail if it can run in the same place, which saves two thread switches."""
+        if self._time_limit is None and (mail := turn.next_mail()):
+            return mail if turn.is_async(mail) == is_async else None
+        return None
+
+    def _run_blocking(self, turn: RunningTurn, first: TurnMail) -> Awaitable[None]:
+        ended = asyncio.Event()
+
+        def run() -> None:
+            mail: TurnMail | None = first
+            try:
+                while mail is not None:
+                    contextvars.copy_context().run(turn.run, mail)
+                    mail = self._following(turn, is_async=False)
+            finally:
+                self.inbox.post(ended.set)
+
+        self._threads.start(run)
+        return self._wait_for_method(turn, ended, lambda: None)
+
+    def _run_async(self, turn: RunningTurn, first: TurnMail) -> Awaitable[None]:
+        ended = asyncio.Event()
+        tasks: list[asyncio.Task[None]] = []
+
+        def start(mail: TurnMail | None) -> None:
+            if mail is None:
+                self.inbox.post(ended.set)
+            else:
+                tasks[:] = [asyncio.create_task(turn.arun(mail))]
+                tasks[0].add_done_callback(lambda _: start(self._following(turn, is_async=True)))
+
+        self._application.post(start, first)
+        cancel = partial(self._application.post, lambda: tasks[0].cancel())  # noqa: PLW0108
+        return self._wait_for_method(turn, ended, cancel)
+
+    async def _wait_for_method(
+        self, turn: RunningTurn, ended: asyncio.Event, cancel: Callable[[], None]
+    ) -> None:
+        """Pass cancellations on, but keep the turn until its method has really ended."""
+        while not ended.is_set():
+            try:
+                await ended.wait()
+            except asyncio.CancelledError as error:
+                turn.is_stopping = True
+                turn.interruption = self._pool.exceeded_limit() or error
+                cancel()
+
+    async def _give_up(self, turn: RunningTurn, mail: TurnMail, error: Exception | None) -> None:
+        """Report a stuck method. Its turn moves when the lease ends, after the process has."""
+        if error is not None:
+            self._note_report(turn, turn.failure(mail, error, "stuck"))
+        await self._is_committed.wait()
+
+
+async def _drop_late_calls(turn: RunningTurn) -> None:
+    """Tell the callers behind a slow method in time that their calls will not run."""
+    while (seconds := turn.drop_late()) < math.inf:  # noqa: ASYNC110 - it waits for a deadline
+        await asyncio.sleep(max(seconds, 0.001))
