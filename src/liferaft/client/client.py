@@ -133,6 +133,10 @@ class Client:
         """
         return catching_sigterm(callback)
 
+    def process_id(self) -> int:
+        """Return the id of the process that `exit` ends."""
+        return os.getpid()
+
     def exit(self, status: int) -> NoReturn:
         """End this process and its descendants at once, without `finally` blocks or `atexit`."""
         exit_with_descendants(status)

@@ -3,16 +3,17 @@
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from typing_extensions import TypeForm, override
 
 from liferaft.actors.threads import Threads, threads_for
 from liferaft.client.client import Client
+from liferaft.errors import LiferaftError
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.environment.loop import Clock, SimulatedMachine, running_loop
+from liferaft.sim.environment.loop import Clock, SimulatedMachine, VirtualLoop, running_loop
 from liferaft.sim.threads import SimulatedThreads
 from liferaft.sim.world import World
 
@@ -75,6 +76,29 @@ class SimulatedClient(Client):
     @override
     def catching_sigterm(self, callback: Callable[[int], object]) -> AbstractContextManager[None]:
         return nullcontext()
+
+    @override
+    def process_id(self) -> int:
+        return id(self.machine)
+
+    @override
+    def exit(self, status: int) -> NoReturn:
+        kill_machine(self, running_loop())
+        raise LiferaftError(f"the process of {self.machine.name} has exited with status {status}")
+
+
+def kill_machine(client: SimulatedClient, loop: VirtualLoop) -> None:
+    """End the process of a client. Its connections vanish, and none of its code runs again."""
+    if not client.machine.is_killed:
+        loop.kill(client.machine)
+        for host in hosts_of(client):
+            client._world.network.crash(host)  # noqa: SLF001 - the class of this module
+
+
+def hosts_of(client: SimulatedClient) -> list[str]:
+    """Return the names that the network has for a client, one for each of its connections."""
+    hosts = client._world.client_hosts  # noqa: SLF001 - the class of this module
+    return [each for each in hosts if each.startswith(f"{client.machine.name}:")]
 
 
 @threads_for.register

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from liferaft.sim.client import SimulatedClient
+    from liferaft.sim.worker import SimulatedWorker
     from liferaft.testing.clock import ManualClock
     from liferaft.testing.fixtures import local_cluster as local_cluster
     from liferaft.testing.fixtures import simulated_cluster as simulated_cluster
@@ -33,6 +34,7 @@ __all__ = [
     "SimulatedClient",
     "SimulatedCluster",
     "SimulatedClusterFactory",
+    "SimulatedWorker",
 ]
 
 _FIXTURES: Final = ("local_cluster", "simulated_cluster") if find_spec("pytest") else ()
@@ -43,7 +45,8 @@ _MODULES: Final = {
     **dict.fromkeys(("LocalClusterFactory", "RunningCluster"), "local"),
     "LocalCluster": "processes",
     **dict.fromkeys(
-        ("SimulatedClient", "SimulatedCluster", "SimulatedClusterFactory"), "simulated"
+        ("SimulatedClient", "SimulatedCluster", "SimulatedClusterFactory", "SimulatedWorker"),
+        "simulated",
     ),
     **dict.fromkeys(_FIXTURES, "fixtures"),
 }

@@ -12,6 +12,8 @@ from typing import Any, Final, Self, TypeVar
 
 from typing_extensions import TypeForm
 
+from liferaft.actors.session import default_clients
+from liferaft.actors.worker import CONCURRENCY
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
@@ -23,6 +25,7 @@ from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.sim.run import behind
+from liferaft.sim.worker import SimulatedWorker
 from liferaft.sim.world import Settings, World
 
 InterfaceT = TypeVar("InterfaceT")
@@ -69,6 +72,7 @@ class SimulatedCluster:
         self._names: Final = tuple(factories)
         self._connections: list[ClientConnection] = []
         self._clients: list[SimulatedClient] = []
+        self._workers: list[SimulatedWorker] = []
         self._runner = asyncio.Runner(loop_factory=VirtualLoop)
         self._is_closed = False
         self.world: Final = World(
@@ -96,6 +100,7 @@ class SimulatedCluster:
         try:
             self.run(self._stop_all)
         finally:
+            default_clients[:] = [each for each in default_clients if each not in self._clients]
             self._runner.close()
 
     # Running coroutines and advancing virtual time.
@@ -183,6 +188,30 @@ class SimulatedCluster:
         """Return a new client for the async helpers of the recipes, such as `AsyncSession`."""
         self._clients.append(SimulatedClient(self.world, f"app-{len(self._clients) + 1}", timeout))
         return self._clients[-1]
+
+    def worker(
+        self,
+        classes: Iterable[type],
+        *,
+        concurrency: int = CONCURRENCY,
+        time_limit: float | None = None,
+    ) -> SimulatedWorker:
+        """Start a `liferaft.Worker` on a new machine. The cluster must host `ActorStore`.
+
+        From the first worker until the end of the cluster, each `liferaft.Actors` without
+        `cluster=` uses this cluster.
+        """
+        if "ActorStore" not in self._names:
+            raise ConfigurationError(
+                "no worker was started, because the cluster has no store for actors: create it"
+                " with the class liferaft.recipes.ActorStore"
+            )
+        client = SimulatedClient(self.world, f"worker-{len(self._workers) + 1}")
+        worker = self._on_loop(lambda: SimulatedWorker(client, classes, concurrency, time_limit))
+        if not self._workers:
+            default_clients.append(self.client())
+        self._workers.append(worker)
+        return worker
 
     # Nodes.
 
@@ -393,7 +422,11 @@ class SimulatedCluster:
             await self.world.start(node_id)
 
     async def _stop_all(self) -> None:
-        others = [each for client in self._clients for each in client.connections.values()]
+        for worker in self._workers:
+            worker.kill()
+        await self.loop.end_killed()
+        clients = [*self._clients, *(each.client for each in self._workers)]
+        others = [each for client in clients for each in client.connections.values()]
         for connection in (*self._connections, *others):
             await connection.aclose()
         await self.world.stop()

@@ -11,7 +11,6 @@ is renewed until then, and the other handlers finish first, also those of the pr
 """
 
 import asyncio
-import os
 import signal
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -84,7 +83,7 @@ class Pool:
             self._tasks = {asyncio.create_task(loop()): None for _ in range(count)}
             for task in self._tasks:
                 task.add_done_callback(lambda _: self.stop())
-            _pools[self] = os.getpid()
+            _pools[self] = self._client.process_id()
             try:
                 cancellation = await self._wait_for_end()
             finally:
@@ -237,7 +236,8 @@ class Pool:
         return all(task.done() or self._is_stuck(task) for task in self._tasks.copy())
 
     def _other_pools(self) -> list["Pool"]:
-        return [each for each, pid in _pools.copy().items() if pid == os.getpid() and each != self]
+        own = self._client.process_id()
+        return [each for each, pid in _pools.copy().items() if pid == own and each != self]
 
     def _stuck_pools(self) -> list["Pool"]:
         pools = (self, *self._other_pools())

@@ -19,6 +19,7 @@ import itertools
 import math
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
+from contextlib import suppress
 from contextvars import Context, ContextVar
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, Unpack
 
@@ -30,6 +31,8 @@ from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
 
 WALL_START = 1_700_000_000.0
 """The correct wall-clock time at true time 0, in seconds since 1970."""
+
+CANCELLATIONS_MAX: Final = 100
 
 
 class Clock:
@@ -85,6 +88,7 @@ class SimulatedMachine:
         self._context: Final = contextvars.copy_context()
         self._context.run(_here.set, self)
         self.held: list[_Handle] = []
+        self.is_killed = False
         self.work_seconds = 0.0
         """The total duration of the computations that `work` has simulated."""
         self.query_guard: Final = QueryGuard()
@@ -173,6 +177,11 @@ class _NumberedTask(asyncio.Task[ResultT]):
 
     def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
         self._number = number
+        if options.get("context") is None:
+            options["context"] = contextvars.copy_context()
+        # `Task.get_context` needs Python 3.12.
+        self.context: Final[Context] = options["context"]
+        self.coroutine: Final = coroutine
         super().__init__(coroutine, **options)
 
     @override
@@ -340,10 +349,43 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def resume(self, host: SimulatedMachine) -> None:
         """Run code of this machine again, beginning with the callbacks that were held back."""
-        if host in self._paused:
-            self._paused.remove(host)
-            self._now_ready.extend(host.held)
-            host.held.clear()
+        if host in self._paused and not host.is_killed:
+            self._release(host)
+
+    def _release(self, host: SimulatedMachine) -> None:
+        self._paused.remove(host)
+        self._now_ready.extend(host.held)
+        host.held.clear()
+
+    def kill(self, host: SimulatedMachine) -> None:
+        """Run no more code of this machine, not even `finally` blocks, until `end_killed`."""
+        host.is_killed = True
+        self.pause(host)
+
+    async def end_killed(self) -> None:
+        """End the tasks of all killed machines, so that the loop can close. No time passes."""
+        killed = [host for host in self._paused if host.is_killed]
+
+        def remaining() -> list[_NumberedTask[Any]]:
+            tasks = sorted(asyncio.all_tasks(self), key=hash)
+            numbered = [each for each in tasks if isinstance(each, _NumberedTask)]
+            return [each for each in numbered if each.context.get(_here) in killed]
+
+        for host in killed:
+            self._release(host)
+        # One cancellation is not enough: cleanup code would wait for the cluster.
+        for _ in range(CANCELLATIONS_MAX):
+            if not (tasks := remaining()):
+                return
+            for task in tasks:
+                task.cancel()
+            await asyncio.sleep(0)
+        # A method ignores cancellations. Its task fails at the next step of a closed coroutine.
+        for task in reversed(remaining()):
+            with suppress(RuntimeError):
+                task.context.run(task.coroutine.close)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
 
     def is_paused(self, host: SimulatedMachine) -> bool:
         """Return whether the machine is paused."""
