@@ -3,6 +3,7 @@
 `main` lists the subcommands, runs them and reports errors; `exits` defines the exit statuses.
 
     lock, cron, kv, queue, quota   use the recipes; `elect` and `locks` are in lock
+    worker, actors                 run and manage actors
     call, describe, shell, http    work with any server, without its interface
     up, run_node, member, demo     run and change clusters; `transfer` is in member
     init, provisioning             write the configuration and the secrets of a cluster

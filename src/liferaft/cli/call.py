@@ -9,8 +9,21 @@ from cyclopts import Parameter
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.remote import RemoteServer, annotation_of, is_stream, read_json
-from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, RemoteError
+from liferaft.cli.remote import (
+    ACTOR_STORE,
+    RemoteObject,
+    RemoteServer,
+    annotation_of,
+    is_stream,
+    read_json,
+)
+from liferaft.errors import (
+    ConfigurationError,
+    InvalidArgument,
+    LiferaftError,
+    NoSuchObject,
+    RemoteError,
+)
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.context.reads import parse_reads
 from liferaft.rpc.schema.description import StreamType
@@ -30,6 +43,9 @@ def call(
     The items of a stream are printed as they arrive, one on each line. If the method raises an
     exception, it is printed to stderr, and the exit status is 1.
 
+    For an actor, add its key: `liferaft call Cart.add --key ann milk 2`. If the server itself has
+    such a method with a parameter `key`, then --key is that argument.
+
     Parameters
     ----------
     method
@@ -47,7 +63,7 @@ def call(
 
 async def _call(server: RemoteServer, path: str, arguments: Sequence[str]) -> None:
     async with server:
-        remote, name = await server.find(path)
+        remote, name, arguments = await _find(server, path, arguments)
         method = remote.method(name)
         positional, named = read_arguments(method, arguments)
         try:
@@ -62,6 +78,39 @@ async def _call(server: RemoteServer, path: str, arguments: Sequence[str]) -> No
             raise
         except Exception as error:  # an exception that the interface declares
             raise RemoteError(type(error).__name__, str(error)) from error
+
+
+async def _find(
+    server: RemoteServer, path: str, arguments: Sequence[str]
+) -> tuple[RemoteObject, str, Sequence[str]]:
+    """Return the object or the actor, the name of the method, and the method's arguments."""
+    # --key is no option of the command, because that would take it from methods like KeyValue.get.
+    key, others = _split_key(arguments)
+    class_name, _, name = path.rpartition(".")
+    try:
+        remote = await server.object(class_name)
+    except NoSuchObject as error:
+        if not class_name or ACTOR_STORE not in await server.names():
+            raise
+        if key is None:
+            raise NoSuchObject(f"{error}. To call an actor, add --key KEY") from None
+    else:
+        # A class of actors may have the name of an object, such as the recipe Counter.
+        takes_key = name in remote.methods and "key" in remote.method(name).signature.parameters
+        if key is None or takes_key or ACTOR_STORE not in await server.names():
+            return remote, name, arguments
+    return RemoteObject.of_actor(await server.actors(class_name), key), name, others
+
+
+def _split_key(arguments: Sequence[str]) -> tuple[str | None, Sequence[str]]:
+    """Return the value of the first --key, and the other arguments."""
+    for place, text in enumerate(arguments):
+        before, after = arguments[:place], arguments[place + 1 :]
+        if text.startswith("--key="):
+            return text.removeprefix("--key="), [*before, *after]
+        if text == "--key" and after:
+            return after[0], [*before, *after[1:]]
+    return None, arguments
 
 
 async def _print(results: AsyncIterator[Any]) -> None:

@@ -20,6 +20,7 @@ def init(
     directory: Path = Path("cluster"),
     replaces: str = "",
     client: tuple[str, ...] = (),
+    worker: tuple[str, ...] = (),
     admin: tuple[str, ...] = (),
     cluster: str = "",
     objects: Annotated[list[str] | None, Parameter(name="--object")] = None,
@@ -45,6 +46,8 @@ def init(
         Name of a further client, which gets its own folder and can be locked out alone; may be
         repeated. A running cluster accepts it at once. The folder lists the nodes that `init`
         knows, also those that `liferaft member remove` has removed since: take these out.
+    worker
+        Like --client, with the role worker: it may also run the methods of actors.
     admin
         Like --client, with the role admin.
     cluster
@@ -56,10 +59,11 @@ def init(
     """
     from liferaft.cli import provisioning  # noqa: PLC0415 - an optional extra
 
-    is_for_clients = (client or admin) and not replaces and provisioning.is_cluster(directory)
+    names = client + worker + admin
+    is_for_clients = names and not replaces and provisioning.is_cluster(directory)
     machines = {} if is_for_clients and not nodes else provisioning.parse_machines(nodes)
     # The clients are written last. Check them now, so that a wrong name leaves no files.
-    provisioning.check_clients(directory, client + admin, machines)
+    provisioning.check_clients(directory, names, machines)
     rows = [(f"{directory / name}", f"copy it to {at.host}") for name, at in machines.items()]
     start = "Then run in {} folder: liferaft node --config liferaft.toml"
     if provisioning.is_cluster(directory):
@@ -89,12 +93,12 @@ def init(
             (f"{directory / 'authority'}", "keep it secret: it signs the certificates"),
         ]
         steps = [start.format("each node's")]
-    provisioning.add_clients(
-        directory, dict.fromkeys(client, "client") | dict.fromkeys(admin, "admin")
-    )
+    for role, group in (("client", client), ("worker", worker), ("admin", admin)):
+        provisioning.add_clients(directory, dict.fromkeys(group, role))
     rows += [(f"{directory / name}", "copy it to its application") for name in client]
+    rows += [(f"{directory / name}", "copy it to its workers of actors") for name in worker]
     rows += [(f"{directory / name}", _FOR_ADMIN) for name in admin]
-    checking = "admin" if machines else (client + admin)[0]
+    checking = "admin" if machines else names[0]
     steps += [f"Check it with: liferaft status --config {directory / checking / 'liferaft.toml'}"]
     facts = {"directory": str(directory), "nodes": {n: str(at) for n, at in machines.items()}}
     report(json, facts, "\n".join([table(rows), *steps]))

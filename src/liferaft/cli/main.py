@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from cyclopts import App, ArgumentCollection, CycloptsError
 
 RECIPES: Final = "Locks, keys, queues and schedules"
+ACTORS: Final = "Actors"
 OBJECTS: Final = "Remote objects"
 CLUSTERS: Final = "Clusters"
 DATA: Final = "Data directories"
@@ -37,6 +38,8 @@ COMMANDS: Final = {
     "kv": (RECIPES, "Read, write and watch the key-value store."),
     "queue": (RECIPES, "Put jobs into queues, work on them, and list them."),
     "quota": (RECIPES, "Show or change the limits on the memory of the recipes."),
+    "worker": (ACTORS, "Run the methods of actors."),
+    "actors": (ACTORS, "Inspect and delete actors, send messages, and handle dead letters."),
     "call": (OBJECTS, "Call a method and print its result as JSON."),
     "describe": (OBJECTS, "Print the interface of an object as Python source."),
     "shell": (OBJECTS, "Call methods interactively."),
@@ -75,6 +78,7 @@ EXTRAS: Final = {
     "cyclopts": "cli",
     "prompt_toolkit": "cli",
     "rich": "cli",
+    "watchfiles": "cli",
     "uvicorn": "http",
     "starlette": "http",
     "sse_starlette": "http",
@@ -158,7 +162,7 @@ def create_app(command: str) -> "App":
         print_error=False,
         config=_add_settings,
     )
-    names = (CLUSTERS, RECIPES, OBJECTS, DATA, TESTS, OTHER)
+    names = (CLUSTERS, RECIPES, ACTORS, OBJECTS, DATA, TESTS, OTHER)
     groups = {name: Group.create_ordered(name) for name in names}
     app["--help"].group = app["--version"].group = groups[OTHER]
     for name, (group, summary) in COMMANDS.items():

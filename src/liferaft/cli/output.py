@@ -1,6 +1,7 @@
 """How commands print: as text for people, or with `--json` as one JSON value on each line."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Annotated
 
 import msgspec
@@ -22,6 +23,18 @@ def table(rows: Sequence[Sequence[object]]) -> str:
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     lines = ("  ".join(map(str.ljust, row, widths)) for row in cells)
     return "\n".join(line.rstrip() for line in lines)
+
+
+def details(facts: Mapping[str, object], traceback: str) -> str:
+    """Return a line for each fact that is not empty, and then the traceback."""
+    text = table([(f"{name}:", fact) for name, fact in facts.items() if fact != ""])
+    # A traceback can quote any input, so only its line breaks may reach the terminal unescaped.
+    return "\n".join([text, "", *map(printable, traceback.rstrip().split("\n"))]).rstrip()
+
+
+def local_time(wall: float) -> str:
+    """Return a wall time in the time zone of this machine."""
+    return datetime.fromtimestamp(wall, UTC).astimezone().isoformat(" ", "seconds")
 
 
 def printable(text: str) -> str:

@@ -168,7 +168,7 @@ def check_clients(directory: Path, names: Sequence[str], machines: Collection[st
 
 
 def add_clients(directory: Path, roles: Mapping[str, str]) -> None:
-    """Write a folder for each name, with the role client or admin. The nodes need no change."""
+    """Write a folder for each name, with its role. The nodes need no change."""
     peers = _recorded(directory)[1]
     for name, role in roles.items():
         _write_credentials(directory, name, role, "localhost")

@@ -2,7 +2,6 @@
 
 import os
 import sys
-from datetime import UTC, datetime
 from typing import Annotated
 
 import msgspec
@@ -12,7 +11,7 @@ import liferaft
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
-from liferaft.cli.output import Json, printable, report, table
+from liferaft.cli.output import Json, details, local_time, report, table
 from liferaft.recipes import AsyncJobs, BadInput, Job, JobQueue, Jobs, Task
 from liferaft.recipes.queue import Counts, State
 
@@ -285,21 +284,17 @@ def _text(task: Task[msgspec.Raw]) -> str:
 
 
 def _described(job: Job) -> str:
-    added = datetime.fromtimestamp(job.added_wall, UTC).astimezone()
     facts = {
         "id": job.id,
         "state": job.state,
         "priority": job.priority,
         "attempts": f"{job.attempt} of {job.attempts_max}",
-        "added": added.isoformat(" ", "seconds"),
+        "added": local_time(job.added_wall),
         "unique": job.unique,
         "value": job.body,
         "error": job.error,
     }
-    text = table([(f"{name}:", fact) for name, fact in facts.items() if fact != ""])
-    # A traceback can quote the job, so only its line breaks may reach the terminal unescaped.
-    traceback = "\n".join(map(printable, job.traceback.rstrip().split("\n")))
-    return f"{text}\n\n{traceback}".rstrip()
+    return details(facts, job.traceback)
 
 
 def _queues(connection: ConnectionOptions) -> list[Counts]:

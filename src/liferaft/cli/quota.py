@@ -31,7 +31,7 @@ def quota(
     Parameters
     ----------
     recipe
-        Coordination, KeyValue, JobQueue or Counter. By default all are shown.
+        Coordination, KeyValue, JobQueue, Counter or ActorStore. By default all are shown.
     size
         The new quota, such as 500MB or 1GiB. Each node needs several times as much memory.
     """

@@ -9,19 +9,23 @@ import dataclasses
 import difflib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Self
+from typing import Any, Final, Self
 
 import msgspec
 
+import liferaft
 from liferaft.api import aclose, aconnect
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.errors import ConfigurationError, InvalidArgument, NoSuchObject
 from liferaft.rpc.context.reads import Reads
-from liferaft.rpc.runtime.stub import method_of_stub
+from liferaft.rpc.runtime.stub import core_of, method_of_stub
+from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.rpc.schema.description import Description, StreamType
 from liferaft.rpc.schema.generation import interface_class
-from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.interface import Interface, MethodSignature, describe
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
+
+ACTOR_STORE: Final = "ActorStore"
 
 
 class RemoteObject:
@@ -32,6 +36,13 @@ class RemoteObject:
         self.methods = {method.name: method for method in description.methods}
         self.interface = interface
         self.stub = stub
+
+    @classmethod
+    def of_actor(cls, actors: "liferaft.Actors[Any]", key: str) -> Self:
+        """Return the actor with this key; raises `BadInput`."""
+        stub = actors[key]
+        interface = core_of(stub).connection.interface
+        return cls(describe(actors.name, interface), stub, interface)
 
     def method(self, name: str) -> MethodSignature:
         """Return a method; raises `ConfigurationError` with the names of the existing ones."""
@@ -50,16 +61,12 @@ class RemoteObject:
         Raises `InvalidArgument` if the arguments do not fit, and the exceptions of the method.
         """
         method = self.method(name)
-        try:
-            # Check the arguments separately, so that only their `TypeError` counts as the user's.
-            method.flatten(tuple(positional), named)
-        except TypeError as error:
-            raise InvalidArgument(str(error)) from error
-        outcome = method_of_stub(self.stub, name)(*positional, **named)
+        check_arguments(method, positional, named)
+        function = method_of_stub(self.stub, name)
         if method.result_items is None:
-            yield await outcome
+            yield await acall(function, *positional, **named)
             return
-        async for item in outcome:
+        async for item in function(*positional, **named):
             yield item
 
 
@@ -74,6 +81,8 @@ class RemoteServer:
         self.address = connection.address
         self.timeout = connection.timeout
         self._reads = reads
+        self._client = connection.client
+        self._actors: list[liferaft.Actors[Any]] = []
         self._connect = partial(
             aconnect,
             timeout=connection.timeout,
@@ -90,6 +99,13 @@ class RemoteServer:
         objects, self._objects = self._objects, {}
         for each in objects.values():
             await aclose(each.stub)
+        while self._actors:
+            await self._actors.pop().aclose()
+
+    async def actors(self, name: str) -> "liferaft.Actors[Any]":
+        """Return the actors of a class that a worker has described; raises `NoSuchObject`."""
+        self._actors.append(await liferaft.Actors.anamed(name, cluster=self._client()))
+        return self._actors[-1]
 
     async def names(self) -> list[str]:
         """Return the names of all objects."""
@@ -135,10 +151,16 @@ class RemoteServer:
         )
         return RemoteObject(described, stub, Interface.of(cls))
 
-    async def find(self, path: str) -> tuple[RemoteObject, str]:
-        """Return the object and the method name for a text like "todo.add" or "add"."""
-        name, _, method = path.rpartition(".")
-        return await self.object(name), method
+
+def check_arguments(
+    method: MethodSignature, positional: Sequence[Any], named: Mapping[str, Any]
+) -> None:
+    """Raise `InvalidArgument` if an argument is missing or given twice."""
+    try:
+        # Check the arguments separately, so that only their `TypeError` counts as the user's.
+        method.flatten(tuple(positional), named)
+    except TypeError as error:
+        raise InvalidArgument(str(error)) from error
 
 
 def annotation_of(method: MethodSignature, position: int | str) -> Any:

@@ -66,7 +66,7 @@ def up(
     ----------
     classes
         Your classes to host, as module:Class or NAME=module:Class. Without any, the cluster hosts
-        the recipes: locks, a key-value store, queues, schedules, rate limits and counters.
+        the recipes: locks, a key-value store, queues, schedules, rate limits, counters and actors.
     nodes
         Number of nodes; by default one for each address, which is three.
     recipes

@@ -1,0 +1,304 @@
+"""`liferaft actors`: inspect and delete actors, send messages, and handle dead letters."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from itertools import islice
+from typing import Annotated, Any, Final
+
+import msgspec
+from cyclopts import App, Parameter
+from cyclopts.validators import Number
+
+import liferaft
+from liferaft.actors.stubs import Actors, ActorState, DeadLetter
+from liferaft.cli.call import read_arguments
+from liferaft.cli.connection import UNSET, ConnectionOptions
+from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, details, local_time, printable, report, table
+from liferaft.cli.remote import RemoteObject, check_arguments
+from liferaft.recipes import ActorStore, BadInput
+from liferaft.recipes.mail import ActorsStatus
+from liferaft.rpc.runtime.stub import method_of_stub
+
+STUCK_SECONDS: Final = 60.0
+"""`status` warns of a method that has run for this long, and of mail that has waited as long."""
+
+ClassName = Annotated[str, Parameter(name="CLASS", help="Name of the class, such as Cart.")]
+Key = Annotated[str, Parameter(help="Key of the actor.")]
+LetterId = Annotated[int | None, Parameter(name="ID", help="Id of a dead letter.")]
+All = Annotated[bool, Parameter(name="--all", help="All dead letters of the class.")]
+
+actors = App(
+    name="actors", help="Inspect and delete actors, send messages, and handle dead letters."
+)
+
+
+@actors.command
+def status(
+    name: ClassName = "", /, *, connection: ConnectionOptions = UNSET, json: Json = False
+) -> int:
+    """Show the classes, their workers, and the methods that have run longest.
+
+    Warnings name mail without a worker, methods that have run for a minute, and dead letters.
+    """
+    store = connection.client().connect(ActorStore)
+    try:
+        found = store.status(name)
+    finally:
+        liferaft.close(store)
+    report(json, found, status_text(found))
+    return ExitStatus.OK
+
+
+@actors.command
+def keys(
+    name: ClassName,
+    /,
+    *,
+    prefix: str = "",
+    after: str = "",
+    limit: Annotated[int | None, Parameter(validator=Number(gte=1, lt=2**31))] = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Print the keys of a class's actors in order, one on each line.
+
+    Parameters
+    ----------
+    prefix
+        Print only the keys that begin with this text.
+    after
+        Begin after this key, such as the last one of the previous page.
+    limit
+        Maximum number of keys. By default all are printed.
+    """
+    with _stored(name, connection) as stored:
+        for key in islice(stored.keys(prefix, after=after), limit):
+            report(json, key, printable(key))
+    return ExitStatus.OK
+
+
+@actors.command
+def show(
+    name: ClassName, key: Key, /, *, connection: ConnectionOptions = UNSET, json: Json = False
+) -> int:
+    """Print the state and the timers of an actor. The exit status is 1 if it does not exist."""
+    with _stored(name, connection) as stored:
+        found = stored.state(key)
+    report(json, _plain(found), _state_text(found) if found else f"{name}[{key!r}] does not exist")
+    return ExitStatus.OK if found else ExitStatus.NEGATIVE
+
+
+@actors.command
+def delete(
+    name: ClassName, key: Key, /, *, connection: ConnectionOptions = UNSET, json: Json = False
+) -> int:
+    """Delete an actor with its timers and mail. The exit status is 1 if it did not exist."""
+    with _stored(name, connection) as stored:
+        is_done = stored.delete(key)
+    report(json, is_done, f"{name}[{key!r}] {'was deleted' if is_done else 'does not exist'}")
+    return ExitStatus.OK if is_done else ExitStatus.NEGATIVE
+
+
+@actors.command
+def send(
+    name: ClassName,
+    key: Key,
+    method: str,
+    /,
+    *arguments: Annotated[str, Parameter(allow_leading_hyphen=True)],
+    idempotency_key: str | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Store a message for an actor: `liferaft actors send Cart ann add milk 2`.
+
+    No worker needs to run now, but one must have run the class before, to describe its methods.
+
+    Parameters
+    ----------
+    method
+        Name of the method.
+    arguments
+        Arguments as JSON, by position or by name, as for `liferaft call`.
+    idempotency_key
+        For 24 hours, this actor gets no second message with the same idempotency key.
+    """
+    with closing(Actors.named(name, cluster=connection.client())) as described:
+        remote = RemoteObject.of_actor(described, key)
+        signature = remote.method(method)
+        if signature.is_query:
+            raise BadInput(f"{method} is a query. Nothing was sent: use `liferaft call`")
+        positional, named = read_arguments(signature, arguments)
+        check_arguments(signature, positional, named)
+        target, is_added = method_of_stub(remote.stub, method), True
+        if idempotency_key is None:
+            liferaft.send(target, *positional, **named)
+        else:
+            is_added = liferaft.send_once(idempotency_key, target, *positional, **named)
+    repeated = "an earlier message had the same idempotency key: nothing was added"
+    report(json, {"added": is_added}, "the message is stored" if is_added else repeated)
+    return ExitStatus.OK
+
+
+@actors.command
+def dead(
+    name: ClassName,
+    letter: LetterId = None,
+    /,
+    *,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """List the dead letters of a class, or print one with its traceback.
+
+    The exit status is 1 if no dead letter has the id.
+    """
+    with _stored(name, connection) as stored:
+        if letter is None:
+            letters = list(stored.dead_letters())
+            rows = [
+                (d.id, local_time(d.failed_wall), d.key, d.method, d.error[:80]) for d in letters
+            ]
+            text = table([("ID", "FAILED", "KEY", "METHOD", "ERROR"), *rows])
+            report(json, _plain(letters), text if rows else f"{name} has no dead letters")
+            return ExitStatus.OK
+        found = next((each for each in stored.dead_letters() if each.id == letter), None)
+    text = _letter_text(found) if found else f"{name} has no dead letter {letter}"
+    report(json, _plain(found), text)
+    return ExitStatus.OK if found else ExitStatus.NEGATIVE
+
+
+@actors.command
+def retry(
+    name: ClassName,
+    letter: LetterId = None,
+    /,
+    *,
+    is_all: All = False,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Give dead letters their attempts again. The exit status is 1 if none has the id."""
+    _check_choice(letter, is_all=is_all)
+    with _stored(name, connection) as stored:
+        count = stored.retry_dead(letter)
+    report(json, count, f"dead letters retried: {count:,}")
+    return ExitStatus.OK if count or is_all else ExitStatus.NEGATIVE
+
+
+@actors.command
+def drop(
+    name: ClassName,
+    letter: LetterId = None,
+    /,
+    *,
+    is_all: All = False,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Delete dead letters. The exit status is 1 if none has the id."""
+    _check_choice(letter, is_all=is_all)
+    with _stored(name, connection) as stored:
+        count = stored.drop_dead(letter)
+    report(json, count, f"dead letters dropped: {count:,}")
+    return ExitStatus.OK if count or is_all else ExitStatus.NEGATIVE
+
+
+class _Undescribed:
+    """Stands for any class. `Actors.named` would need a worker's description of it."""
+
+    def unused(self) -> None:
+        """Do nothing; an interface must have a method."""
+
+
+def _stored(name: str, connection: ConnectionOptions) -> closing[Actors[_Undescribed]]:
+    if not name:
+        raise BadInput("the name of the class is empty. Nothing was changed")
+    return closing(Actors(_Undescribed, cluster=connection.client(), name=name))
+
+
+def _check_choice(letter: int | None, *, is_all: bool) -> None:
+    if is_all == (letter is not None):
+        raise BadInput("give either the id of a dead letter, or --all. Nothing was changed")
+
+
+def status_text(found: ActorsStatus) -> str:
+    """Return the tables of classes, workers and running methods, and then the warnings."""
+    classes = [
+        (c.name, c.actors, c.workers, c.mails, c.retrying, c.dead_letters) for c in found.classes
+    ]
+    workers = [
+        (w.name, w.turns, w.slots, ", ".join(f"{n} v{c.version}" for n, c in w.classes.items()))
+        for w in found.workers
+    ]
+    running = [
+        (f"{m.seconds:,.1f} s", m.class_name, m.key, m.method, m.worker) for m in found.running
+    ]
+    tables: list[list[tuple[object, ...]]] = [
+        [("CLASS", "ACTORS", "WORKERS", "MAILS", "RETRYING", "DEAD"), *classes],
+        [("WORKER", "TURNS", "SLOTS", "CLASSES"), *workers],
+        [("RUNNING FOR", "CLASS", "KEY", "METHOD", "WORKER"), *running],
+    ]
+    warnings = "\n".join(f"Warning: {printable(each)}" for each in _warnings(found))
+    text = "\n\n".join([*(table(rows) for rows in tables if rows[1:]), warnings]).strip()
+    return text or "there are no actors and no workers: run `liferaft worker MODULE:CLASS`"
+
+
+def _warnings(found: ActorsStatus) -> Iterator[str]:
+    for each in found.classes:
+        name, waited = each.name, f"has waited for {each.waiting_seconds:,.0f} s"
+        if not each.workers and (each.mails or each.retrying):
+            yield f"no worker runs {name}, whose mail {waited}: run `liferaft worker MODULE:{name}`"
+        elif each.waiting_seconds >= STUCK_SECONDS:
+            yield f"mail of {name} {waited}: its workers are busy, or their version is too old"
+        if each.dead_letters:
+            yield f"{name} has dead letters: see `liferaft actors dead {name}`"
+    for method in found.running:
+        if method.seconds >= STUCK_SECONDS:
+            yield (
+                f"{method.class_name}[{method.key!r}].{method.method} has run for"
+                f" {method.seconds:,.0f} s on {method.worker}: if it is stuck, restart that worker"
+                " with --time-limit"
+            )
+
+
+def _state_text(state: ActorState) -> str:
+    rows = [("version:", state.version), ("mails:", state.mails)]
+    timers = [
+        ("timer:", f"{local_time(t.due_wall)}  {_call_text(t.method, t.arguments)}  {t.error}")
+        for t in state.timers
+    ]
+    attributes = [printable(f"{name} = {value!r}") for name, value in state.attributes.items()]
+    return "\n".join([table([*rows, *timers]), "", *attributes]).rstrip()
+
+
+def _letter_text(letter: DeadLetter) -> str:
+    facts = {
+        "id": letter.id,
+        "key": letter.key,
+        "call": _call_text(letter.method, letter.arguments),
+        "call id": letter.call_id,
+        "failed": local_time(letter.failed_wall),
+        "error": letter.error,
+    }
+    return details(facts, letter.traceback)
+
+
+def _call_text(method: str, arguments: Mapping[str, object]) -> str:
+    return f"{method}({', '.join(f'{name}={value!r}' for name, value in arguments.items())})"
+
+
+def _plain(value: object) -> Any:
+    """Replace what a state can have and JSON cannot, such as a tuple as a key, by its `repr`."""
+    match value:
+        case msgspec.Struct():
+            return _plain(msgspec.structs.asdict(value))
+        case dict():
+            return {k if isinstance(k, str) else repr(k): _plain(v) for k, v in value.items()}
+        case list() | tuple():
+            return list(map(_plain, value))
+    try:
+        return msgspec.to_builtins(value)
+    except TypeError:
+        return repr(value)
