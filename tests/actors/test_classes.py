@@ -1,0 +1,206 @@
+"""Old and new versions of a class together, and classes that cannot be actors."""
+
+import asyncio
+import dataclasses
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft import acall
+from liferaft.testing import SimulatedCluster
+from tests.actors.harness import Probe, probes, simulated
+
+
+@dataclasses.dataclass
+class OldLine:
+    item: str
+
+
+@dataclasses.dataclass
+class NewLine:
+    item: str
+    note: str = "none"
+
+
+OldLine.__name__ = NewLine.__name__ = "Line"
+
+
+class Old:
+    liferaft_name = "Cart"
+
+    def __init__(self) -> None:
+        self.lines: list[OldLine] = []
+
+    def add(self, item: str, suffix: str) -> list[OldLine]:
+        self.lines.append(OldLine(item + suffix))
+        return self.lines
+
+
+class New:
+    liferaft_name = "Cart"
+
+    def __init__(self) -> None:
+        self.lines: list[NewLine] = []
+        self.coupon = ""
+
+    def add(self, suffix: str, item: str, note: str = "none") -> list[NewLine]:
+        self.lines.append(NewLine(item + suffix, note))
+        return self.lines
+
+    def redeem(self, coupon: str) -> str:
+        previous, self.coupon = self.coupon, coupon
+        return previous
+
+
+class Third:
+    liferaft_name = "Cart"
+    liferaft_version = 3
+
+    def __init__(self) -> None:
+        self.lines: list[OldLine] = []
+        self.steps: list[str] = []
+
+    def liferaft_upgrade(self, version: int) -> None:
+        self.steps.append(f"{version}: {len(self.lines)}")
+        if version == 3:
+            del self.lines
+
+    def touch(self, divisor: int = 1) -> tuple[list[str], bool]:
+        return self.steps * (1 // divisor), hasattr(self, "lines")
+
+
+class Custom:
+    def __init__(self) -> None:
+        self.lock, self.total = threading.Lock(), 0
+
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+    def snapshot(self) -> int:
+        return self.total
+
+    def restore(self, state: int) -> None:
+        self.total = state
+
+
+old, new = liferaft.Actors(Old)["a"], liferaft.Actors(New)["a"]
+
+
+async def on_worker(cluster: SimulatedCluster, cls: type, method: Any, *arguments: object) -> Any:
+    async with liferaft.Worker([cls], cluster=cluster.client()):
+        return await acall(method, *arguments)
+
+
+@simulated
+async def test_arguments_of_actors_match_by_name(cluster: SimulatedCluster) -> None:
+    assert [OldLine("tea!")] == await on_worker(cluster, New, old.add, "tea", "!")
+    assert NewLine("jam?") == (await on_worker(cluster, Old, new.add, "?", "jam"))[1]
+
+
+@simulated
+async def test_an_old_worker_keeps_a_new_attribute(cluster: SimulatedCluster) -> None:
+    await on_worker(cluster, New, new.redeem, "free")
+    await on_worker(cluster, Old, old.add, "tea", "")
+
+    assert "free" == await on_worker(cluster, New, new.redeem, "")
+
+
+@simulated
+async def test_an_old_worker_does_not_drop_a_new_field(cluster: SimulatedCluster) -> None:
+    await on_worker(cluster, New, new.add, "", "tea", "")
+    with pytest.raises(liferaft.InvalidState, match=r"Line.note.*Nothing was executed"):
+        await on_worker(cluster, Old, old.add, "jam", "")
+
+    lines = await on_worker(cluster, New, new.add, "", "jam")
+    assert [NewLine("tea", ""), NewLine("jam")] == lines
+
+
+@simulated
+async def test_a_mail_finds_the_worker_that_can_decode_it(cluster: SimulatedCluster) -> None:
+    cluster.worker([Old])
+    with pytest.raises(liferaft.InterfaceMismatch, match="no method redeem"):
+        await acall(new.redeem, "free")
+    with pytest.raises(liferaft.InterfaceMismatch, match="no parameter 'note'"):
+        await acall(new.add, "", "tea", "green")
+    cluster.worker([New])
+    await asyncio.sleep(1)
+
+    assert "" == await acall(new.redeem, "free")
+    await acall(new.add, "", "tea", "green")
+    assert [OldLine("tea"), OldLine("jam")] == await acall(old.add, "jam", "")
+
+
+@simulated
+async def test_an_actor_is_migrated_once_when_it_is_loaded(cluster: SimulatedCluster) -> None:
+    await on_worker(cluster, Old, old.add, "tea", "")
+    cluster.worker([Third])
+    carts = liferaft.Actors(Third)
+    with pytest.raises(liferaft.RemoteError):
+        await acall(carts["a"].touch, 0)
+
+    for _ in range(2):
+        assert (["2: 1", "3: 1"], False) == await acall(carts["a"].touch)
+    assert ([], True) == await acall(carts["new"].touch)
+
+
+@simulated
+async def test_snapshot_and_restore_define_the_state(cluster: SimulatedCluster) -> None:
+    cluster.worker([Custom])
+    stub = liferaft.Actors(Custom)["a"]
+
+    assert [1, 2] == [await acall(stub.add), await acall(stub.add)]
+    assert not hasattr(stub, "restore")
+
+
+@simulated
+async def test_a_client_cannot_call_a_private_method(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    connection = probes["a"]._liferaft.connection  # type: ignore[attr-defined]
+    request = liferaft.recipes.MailRequest(0, "call", "Probe/a", "_ring", b"\x92\x80\x80")
+
+    assert b"has no method _ring" in (await connection.ask(request, connection.end())).body
+
+
+class WithLock(Probe):
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+
+
+class WithArgument(Probe):
+    def __init__(self, size: int) -> None: ...
+
+
+class WithTimer(Probe):
+    def __init__(self) -> None:
+        liferaft.after(1, self._ring)
+
+
+class WithStream:
+    def lines(self) -> Iterator[str]:
+        yield ""
+
+
+@liferaft.role("admin")
+class WithRole(Probe):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("classes", "advice"),
+    [
+        ([WithLock], "global variable"),
+        ([WithArgument], "without arguments"),
+        ([WithTimer], "in __init__"),
+        ([WithStream], "liferaft.watch"),
+        ([WithRole], "needs a role"),
+        ([Old, New], "two classes are called Cart"),
+        ([], "no class"),
+    ],
+)
+def test_a_worker_refuses_a_class_that_cannot_be_an_actor(classes: list[type], advice: str) -> None:
+    with pytest.raises((liferaft.ConfigurationError, liferaft.InterfaceError), match=advice):
+        liferaft.Worker(classes)

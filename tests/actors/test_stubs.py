@@ -1,0 +1,118 @@
+"""The API of clients: one class in three ways, bad input, and the management of actors."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft import acall, asend
+from liferaft.recipes import ActorStore, BadInput
+from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
+from liferaft.testing import LocalClusterFactory, ManualClock, SimulatedCluster
+from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
+
+
+@pytest.mark.slow
+@pytest.mark.sample
+@pytest.mark.processes
+def test_the_todo_list_runs_served_replicated_and_as_an_actor(
+    local_cluster: LocalClusterFactory,
+) -> None:
+    def use(todo: Todo) -> None:
+        todo.complete(todo.add("milk", by="ann").id, by="bob")
+        with pytest.raises(NoSuchItem) as raised:
+            todo.complete(7)
+        assert 7 == raised.value.item_id
+        assert [("milk", "bob")] == [(each.text, each.done_by) for each in todo.items()]
+
+    with liferaft.serve(TodoList(), "127.0.0.1:0") as server:
+        use(served := liferaft.connect(Todo, server.address))
+        liferaft.close(served)
+
+    cluster = local_cluster({"TodoList": TodoList, "ActorStore": ActorStore}, size=1)
+    use(cluster.connect(Todo, "TodoList"))
+
+    lists = liferaft.Actors(TodoList, cluster=cluster.address)
+    with liferaft.Worker([TodoList], cluster=cluster.address), liferaft.deadline(60):
+        use(lists["home"])
+        use(liferaft.Actors(Todo, cluster=cluster.address, name="TodoList")["work"])
+    assert ["home", "work"] == list(lists)
+    lists.close()
+
+
+@pytest.mark.parametrize("key", ["", "k" * 257, 7, None, "\ud800"], ids=lambda key: ascii(key)[:9])
+def test_a_bad_key_of_an_actor_is_refused(key: Any) -> None:
+    with pytest.raises(BadInput, match=r"the key of an actor.*Nothing was"):
+        probes[key]
+
+
+def test_send_refuses_what_is_not_a_valid_command() -> None:
+    with pytest.raises(liferaft.UsageError, match=r"after\(0, self.method\)"):
+        liferaft.send(Probe().note, "x")
+    with pytest.raises(liferaft.UsageError, match="is a query"):
+        liferaft.send(probes["a"].read)
+    with pytest.raises(liferaft.InvalidArgument, match=r"Probe.note\(text\)"):
+        liferaft.send(probes["a"].note, 1)  # type: ignore[arg-type]
+    with pytest.raises(BadInput, match="size of the arguments"):
+        liferaft.send(probes["a"].note, "x" * 2**20)
+
+
+@pytest.mark.parametrize("function", [liferaft.key, liferaft.call_id, liferaft.delete_actor])
+def test_a_function_of_actors_names_its_replacement_elsewhere(function: Any) -> None:
+    with pytest.raises(liferaft.UsageError, match="In a served or replicated object, "):
+        function()
+
+
+class Sender:
+    def run(self) -> None:
+        liferaft.send(probes["a"].note, "x")
+
+
+def test_a_replicated_class_cannot_send() -> None:
+    with pytest.raises(liferaft.UsageError, match=r"cannot use liferaft\.send"):
+        ManualClock(Sender()).stub.run()
+
+
+@simulated
+async def test_a_client_without_the_class_uses_its_description(cluster: SimulatedCluster) -> None:
+    with pytest.raises(liferaft.NoSuchObject, match="no worker runs Probe"):
+        await liferaft.Actors.anamed("Probe")
+    cluster.worker([Probe])
+    await notes()
+
+    assert ["x"] == await acall((await liferaft.Actors.anamed("Probe"))["a"].note, text="x")
+
+
+@simulated
+async def test_keys_and_states_are_read_without_a_worker(cluster: SimulatedCluster) -> None:
+    async with liferaft.Worker([Probe], cluster=cluster.client()):
+        for key in ("b/2", "a", "b/1", "b/3", "c"):
+            await do(lambda probe: liferaft.after(60, probe._ring), key)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("liferaft.recipes.actors.KEYS_PER_PAGE", 2)
+        assert ["b/1", "b/2", "b/3"] == [each async for each in probes.akeys("b/")]
+        assert ["b/3", "c"] == [each async for each in probes.akeys(after="b/2")]
+    state = await probes.astate("a")
+    assert state is not None
+    assert ({"notes": []}, {"text": "ring"}) == (state.attributes, state.timers[0].arguments)
+
+
+@simulated
+async def test_dead_letters_of_actors_are_retried_and_dropped(cluster: SimulatedCluster) -> None:
+    number = scripted(lambda probe: probe.note(effects[0]))
+    cluster.worker([Probe])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("liferaft.recipes.actors.ATTEMPTS_MAX", 1)
+        for key in "abc":
+            await asend(probes[key].do, number)
+        await asyncio.sleep(1)
+    _, second, _ = [each async for each in probes.adead_letters()]
+    assert ("b", "do", {"number": 0}) == (second.key, second.method, second.arguments)
+    assert second.error.startswith("IndexError")
+    effects.append("repaired")
+
+    assert [1, 0] == [await probes.adrop_dead(second.id), await probes.aretry_dead(second.id)]
+    assert 2 == await probes.aretry_dead()
+    assert (["repaired"], []) == (await notes("c", 1), await notes("b"))

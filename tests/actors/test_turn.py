@@ -1,0 +1,210 @@
+"""What a command commits, what a failure undoes, and timers."""
+
+import asyncio
+import threading
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft import acall, asend
+from liferaft.recipes import LimitReached
+from liferaft.testing import SimulatedCluster
+from tests.actors.harness import Declined, Probe, do, effects, notes, probes, scripted, simulated
+
+
+def change_everything(probe: Probe) -> None:
+    probe.note("changed")
+    liferaft.after(0, probe._ring)
+    liferaft.send(probes["b"].note, "sent")
+
+
+@simulated
+async def test_an_exception_undoes_only_its_own_command(cluster: SimulatedCluster) -> None:
+    def fail(probe: Probe) -> None:
+        change_everything(probe)
+        raise KeyError("boom")
+
+    cluster.worker([Probe])
+    calls = acall(probes["a"].note, "before"), do(fail), acall(probes["a"].note, "after")
+    _, error, last = await asyncio.gather(*calls, return_exceptions=True)
+    await asyncio.sleep(1)
+
+    assert isinstance(error, liferaft.RemoteError)
+    assert "KeyError" == error.remote_type
+    assert ["before", "after"] == last == await notes()
+    assert [] == await notes("b")
+
+
+@simulated
+async def test_a_declared_exception_commits(cluster: SimulatedCluster) -> None:
+    def decline(probe: Probe) -> None:
+        change_everything(probe)
+        raise Declined("no")
+
+    cluster.worker([Probe])
+    with pytest.raises(Declined, match="no"):
+        await do(decline)
+    assert (["changed", "ring"], ["sent"]) == (await notes("a", 2), await notes("b", 1))
+
+    await asend(probes["a"].do, scripted(decline))
+    await notes("a", 4)
+    (figures,) = (await probes.astatus()).classes
+    assert (1, 0) == (figures.raised, figures.failures)
+
+
+@simulated
+async def test_no_exception_of_a_method_ends_its_worker(cluster: SimulatedCluster) -> None:
+    worker = cluster.worker([Probe])
+    for error in (
+        SystemExit,
+        KeyboardInterrupt,
+        asyncio.CancelledError,
+        StopIteration,
+        GeneratorExit,
+    ):
+
+        def fail(_: Probe, error: type[BaseException] = error) -> None:
+            raise error
+
+        for method in (probes["a"].do, probes["a"].ado):
+            with pytest.raises(liferaft.RemoteError, match=error.__name__):
+                await acall(method, scripted(fail))
+
+    assert worker.is_running
+
+
+@simulated
+async def test_a_query_stores_nothing(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    await acall(probes["a"].peek, scripted(lambda probe: probe.note("mistake")))
+    with pytest.raises(liferaft.RemoteError, match=r"after\(\) in a query"):
+        await acall(probes["a"].peek, scripted(change_everything))
+
+    assert await probes.astate("a") is None
+
+
+@simulated
+async def test_an_overdue_timer_runs_before_the_next_mail(cluster: SimulatedCluster) -> None:
+    await asend(probes["a"].do, scripted(lambda probe: liferaft.after(1, probe._ring)))
+    await asend(probes["a"].slow, "slow", 2)
+    await asend(probes["a"].note, "last")
+    cluster.worker([Probe])
+
+    assert ["slow", "ring", "last"] == await notes("a", 3)
+
+
+@simulated
+async def test_a_timer_that_is_cancelled_while_due_does_not_run(cluster: SimulatedCluster) -> None:
+    async def cancel_late(probe: Probe) -> None:
+        await asyncio.sleep(2)
+        assert liferaft.cancel_timer(probe._ring, "ring")
+        assert not liferaft.cancel_timer(probe._ring, "ring")
+
+    cluster.worker([Probe])
+    await do(lambda probe: liferaft.after(1, probe._ring))
+    await probes["a"].ado(scripted(cancel_late))
+    await asyncio.sleep(2)
+
+    assert [] == effects
+
+
+@simulated
+async def test_setting_a_timer_again_moves_it(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    await do(lambda probe: [liferaft.after(1, probe._ring, each) for each in "xxy"])
+    await do(lambda probe: liferaft.after(2, probe._ring, "x"))
+    await asyncio.sleep(3)
+
+    assert ["y", "x"] == await notes()
+
+
+@simulated
+async def test_each_attempt_has_the_same_call_id(cluster: SimulatedCluster) -> None:
+    def fail_once(probe: Probe) -> None:
+        probe.note(f"{liferaft.key()} {liferaft.call_id()}")
+        assert len(effects) > 2
+
+    cluster.worker([Probe])
+    number = scripted(fail_once)
+    await do(lambda _: [liferaft.send(probes["b"].do, number) for _ in range(2)])
+    await notes("b", 2)
+
+    assert [2, 2] == [effects.count(each) for each in set(effects)]
+    assert effects[0].startswith("b ")
+
+
+@simulated
+async def test_a_command_beyond_a_limit_changes_nothing(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    half, other = "x" * 600_000, probes["b"].note
+    commands: dict[str, Any] = {
+        "bytes of the state": lambda probe: probe.notes.append(2 * half),
+        "bytes of the reply": lambda _: 2 * half,
+        "bytes of the messages": lambda _: [liferaft.send(other, half) for _ in range(2)],
+        "messages and new timers": lambda _: [liferaft.send(other, "") for _ in range(501)],
+    }
+    for limit, command in commands.items():
+        with pytest.raises(LimitReached, match=f"{limit}.*has run, but the actor is unchanged"):
+            await do(command)
+
+    assert [None, None] == [await probes.astate(key) for key in "ab"]
+
+
+@simulated
+async def test_an_attribute_that_cannot_be_stored_is_named(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    with pytest.raises(liferaft.InvalidState, match=r"unchanged.*Probe.lock.*global variable"):
+        await do(lambda probe: setattr(probe, "lock", threading.Lock()))
+    with pytest.raises(liferaft.InvalidState, match=r"Probe.notes"):
+        await do(lambda probe: probe.notes.append(1))
+
+    assert ["works"] == await acall(probes["a"].note, "works")
+
+
+@simulated
+async def test_an_actor_deletes_itself_with_its_timers(cluster: SimulatedCluster) -> None:
+    def leave(probe: Probe) -> None:
+        change_everything(probe)
+        liferaft.delete_actor()
+
+    cluster.worker([Probe])
+    await do(lambda probe: liferaft.after(1, probe._ring, "old"))
+    calls = do(leave), acall(probes["a"].note, "behind")
+    _, behind = await asyncio.gather(*calls, return_exceptions=True)
+    await asyncio.sleep(2)
+
+    assert isinstance(behind, liferaft.Refused)
+    assert (["b"], ["changed", "sent"]) == ([each async for each in probes.akeys()], effects)
+
+
+@simulated
+async def test_an_actor_cannot_call_a_command(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    with pytest.raises(liferaft.RemoteError, match=r"UsageError.*liferaft.send"):
+        await do(lambda _: probes["b"].note("nested"))
+
+    assert [] == effects
+
+
+@simulated
+async def test_an_actor_has_no_monotonic_clock(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    with pytest.raises(liferaft.RemoteError, match=r"UsageError.*liferaft.after"):
+        await do(lambda _: liferaft.monotonic())
+    with pytest.raises(liferaft.RemoteError, match=r"UsageError.*liferaft.call_id"):
+        await do(lambda _: liferaft.generation())
+
+
+@simulated
+async def test_a_task_that_outlives_its_method_cannot_send(cluster: SimulatedCluster) -> None:
+    tasks = []
+
+    async def start(_: Probe) -> None:
+        tasks.append(asyncio.create_task(asend(probes["b"].note, "late")))
+
+    cluster.worker([Probe])
+    await probes["a"].ado(scripted(start))
+
+    with pytest.raises(liferaft.UsageError, match="after its method had ended"):
+        await tasks[0]

@@ -1,0 +1,167 @@
+"""Slots, leases, time limits and the end of a worker."""
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft import acall, asend
+from liferaft.recipes import ActorStore
+from liferaft.testing import SimulatedCluster
+from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
+
+
+@simulated
+async def test_a_call_does_not_wait_for_the_slow_one_behind_it(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    await asyncio.gather(acall(probes["a"].note, "quick"), asend(probes["a"].slow, "slow", 30))
+
+    assert ["quick", "slow"] == effects
+
+
+@simulated
+async def test_a_query_does_not_wait_for_a_command(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe], concurrency=1)
+    await asend(probes["a"].slow, "uncommitted", 30)
+    await asyncio.sleep(1)
+
+    assert (["uncommitted"], []) == (effects, await notes())
+
+
+@simulated
+async def test_a_chain_of_queries_needs_no_free_slot(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe], concurrency=1)
+    back = scripted(lambda _: probes["a"].read())
+
+    assert "[]" == await acall(probes["a"].peek, scripted(lambda _: probes["b"].peek(back)))
+
+
+@simulated
+async def test_a_command_that_waits_for_another_actor_frees_its_slot(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.worker([Probe], concurrency=1)
+    seen, _ = await asyncio.gather(do(lambda _: probes["b"].read(1)), acall(probes["b"].note, "x"))
+
+    assert "['x']" == seen
+
+
+@simulated
+async def test_an_outage_repeats_no_method(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    await asend(probes["a"].slow, "once", 3)
+    await asyncio.sleep(1)
+    cluster.kill("n1")
+    await asyncio.sleep(60)
+    await cluster.restart("n1")
+
+    assert ["once"] == await notes("a", 1) == effects
+
+
+@simulated
+async def test_a_stopped_worker_finishes_and_commits(cluster: SimulatedCluster) -> None:
+    await asend(probes["a"].slow, "long", 8)
+    await asend(probes["a"].note, "next")
+    worker = cluster.worker([Probe])
+    await asyncio.sleep(1)
+    worker.stop()
+    await asyncio.sleep(8)
+
+    assert (False, ["long"]) == (worker.is_running, effects)
+    assert [] == (await probes.astatus()).workers
+    cluster.worker([Probe])
+    assert ["long", "next"] == await notes("a", 2) == effects
+
+
+@simulated
+async def test_a_worker_that_is_stopped_in_an_outage_waits_for_its_commit(
+    cluster: SimulatedCluster,
+) -> None:
+    worker = cluster.worker([Probe])
+    await asend(probes["a"].slow, "once", 2)
+    await asyncio.sleep(1)
+    cluster.kill("n1")
+    worker.stop()
+    await asyncio.sleep(20)
+    await cluster.restart("n1")
+    cluster.worker([Probe])
+
+    assert ["once"] == await notes("a", 1) == effects
+
+
+@simulated
+async def test_the_last_worker_runs_the_query_of_its_last_method(cluster: SimulatedCluster) -> None:
+    worker = cluster.worker([Probe])
+
+    async def stop_and_read(_: Probe) -> None:
+        worker.stop()
+        await asyncio.sleep(1)
+        await notes("b")
+
+    await probes["a"].ado(scripted(stop_and_read))
+
+
+@simulated
+async def test_a_paused_worker_commits_nothing_and_returns(cluster: SimulatedCluster) -> None:
+    paused = cluster.worker([Probe])
+    await asend(probes["a"].slow, "twice", 2)
+    await asyncio.sleep(1)
+    paused.pause()
+    other = cluster.worker([Probe])
+    await notes("a", 1)
+    other.stop()
+    paused.resume()
+
+    assert ["twice", "later"] == await acall(probes["a"].note, "later")
+    assert ["twice", "twice", "later"] == effects
+
+
+@simulated
+async def test_a_method_that_returns_at_its_time_limit_is_undone(cluster: SimulatedCluster) -> None:
+    async def return_when_cancelled(probe: Probe) -> None:
+        with suppress(asyncio.CancelledError):
+            await probe.slow("half", 100)
+
+    cluster.worker([Probe], time_limit=1)
+    with pytest.raises(liferaft.RemoteError, match=r"Probe\['a'\].ado has reached its time limit"):
+        await probes["a"].ado(scripted(return_when_cancelled))
+
+    assert ["next"] == await acall(probes["a"].note, "next")
+
+
+@simulated
+async def test_a_stuck_thread_ends_its_worker(cluster: SimulatedCluster) -> None:
+    worker = cluster.worker([Probe], time_limit=1)
+    with pytest.raises(liferaft.RemoteError, match="time limit"):
+        await do(lambda _: next(liferaft.watch(probes["b"].read, 1)))
+
+    assert not worker.is_running
+
+
+@simulated
+async def test_deleting_an_actor_ends_its_endless_method(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    await asend(probes["a"].slow, "endless", 1e6)
+    await asyncio.sleep(1)
+
+    assert await probes.adelete("a")
+    assert ["new"] == await acall(probes["a"].note, "new")
+
+
+@simulated
+async def test_large_states_are_committed_in_several_calls(cluster: SimulatedCluster) -> None:
+    store, sizes = cluster.replica("n1"), []
+    commit = ActorStore.commit
+
+    def measured(_: object, *arguments: Any) -> list[int]:
+        sizes.append(sum(len(each.state) for each in arguments[2]))
+        return commit(store, *arguments)
+
+    cluster.worker([Probe])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ActorStore, "commit", measured)
+        await asyncio.gather(*(do(lambda p: p.notes.append("x" * 10**6), key) for key in "abcde"))
+
+    assert 10**6 < max(sizes) < 4 * 10**6

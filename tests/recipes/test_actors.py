@@ -1,0 +1,507 @@
+"""The store of actors, with clients and workers that the tests play by hand."""
+
+import itertools
+from collections import Counter
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+
+from liferaft import NotYet
+from liferaft.recipes import (
+    ActorClassStatus,
+    ActorCode,
+    ActorStore,
+    BadInput,
+    LimitReached,
+    Lost,
+    MailEffects,
+    MailReport,
+    MailRequest,
+    SentMail,
+    Turn,
+)
+from liferaft.recipes import actors as module
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.sim.checks.quotas import check_quotas
+from liferaft.testing import ManualClock
+
+numbers = itertools.count(1)
+
+
+class Bench:
+    """A store, one client, and the workers whose leases `advance` renews."""
+
+    def __init__(self) -> None:
+        self.instance = ActorStore()
+        self.clock = ManualClock(self.instance)
+        self.store = self.clock.stub
+        self.client, self.received = self.store.add_client(), 0
+        self.workers: list[Hand] = []
+
+    def submit(self, *requests: MailRequest) -> list[str]:
+        refusals = self.store.submit(self.client, next(numbers), self.received, list(requests))
+        return [each.kind for each in refusals]
+
+    def answers(self) -> list[tuple[str, bytes]]:
+        try:
+            found = self.store.answers(self.client, self.received)
+        except NotYet:
+            return []
+        self.received += len(found)
+        return [(each.kind, each.body) for each in found]
+
+    def advance(self, seconds: float) -> None:
+        while seconds > 0:
+            self.submit()
+            for worker in self.workers:
+                worker.commit()
+            self.clock.advance(min(seconds, 4))
+            seconds -= 4
+
+    def restore(self) -> None:
+        self.clock._commands.generation = 10**15
+
+    @property
+    def figures(self) -> ActorClassStatus:
+        return self.store.status("A").classes[0]
+
+
+class Hand:
+    """A worker of the class A."""
+
+    def __init__(self, bench: Bench, slots: int = 8, version: int = 1, code: str = "one") -> None:
+        self.bench, self.slots, self.last = bench, slots, 0
+        codes = {"A": ActorCode(version, code)}
+        self.id = bench.store.add_worker("worker", codes, {"A": code.encode()})
+        bench.workers.append(self)
+        self.commit()
+
+    def turns(self) -> list[Turn]:
+        try:
+            found = self.bench.store.turns(self.id, self.last)
+        except NotYet:
+            return []
+        self.last = found[-1].number
+        return found
+
+    def turn(self) -> Turn:
+        (found,) = self.turns()
+        return found
+
+    def commit(self, *reports: MailReport) -> list[int]:
+        return self.bench.store.commit(self.id, (self.slots, self.slots), list(reports))
+
+    def run(self, key: str = "a", **fields: Any) -> None:
+        """Let one message change the actor."""
+        self.bench.submit(mail(key, "message"))
+        self.commit(report(self.turn(), **{"state": b"state"} | fields))
+
+    def die(self) -> None:
+        self.bench.workers.remove(self)
+        self.bench.advance(5.1)
+
+
+def mail(key: str = "a", kind: Any = "call", method: str = "m", **fields: Any) -> MailRequest:
+    return MailRequest(next(numbers), kind, f"A/{key}", method, **fields)
+
+
+def report(turn: Turn, outcome: Any = "done", place: int = 0, **fields: Any) -> MailReport:
+    return MailReport(turn.number, turn.mails[place].call_id, outcome, **fields)
+
+
+def sent(key: str = "a", delay: float = 0) -> SentMail:
+    return SentMail(f"id{next(numbers)}", f"A/{key}", "later", b"", delay)
+
+
+def timer(delay: float, key: str = "a") -> MailEffects:
+    return MailEffects(timers=(sent(key, delay),))
+
+
+def methods(turn: Turn) -> list[str]:
+    return [each.method for each in turn.mails]
+
+
+@pytest.fixture
+def bench() -> Bench:
+    return Bench()
+
+
+def test_a_repeated_batch_adds_no_mail(bench: Bench) -> None:
+    worker, requests = Hand(bench), [mail()]
+    bench.store.submit(bench.client, 1, 0, requests)
+    worker.commit(report(worker.turn()))
+    bench.store.submit(bench.client, 1, 0, requests)
+
+    assert [] == worker.turns()
+
+
+def test_a_repeated_commit_does_not_answer_the_next_call(bench: Bench) -> None:
+    bench.submit(mail(), mail())
+    worker = Hand(bench)
+    first = report(worker.turn(), body=b"first")
+    worker.commit(first)
+    worker.commit(first)
+
+    assert [("result", b"first")] == bench.answers()
+
+
+def test_a_worker_cannot_commit_a_turn_that_has_moved(bench: Bench) -> None:
+    bench.submit(mail())
+    paused = Hand(bench)
+    late = report(paused.turn(), state=b"late")
+    paused.die()
+    other = Hand(bench)
+
+    with pytest.raises(Lost):
+        paused.commit(late)
+    other.commit(late)
+    Hand(bench).commit(report(other.turn(), state=b"not its turn"))
+
+    assert ([], []) == (bench.store.keys("A"), bench.answers())
+
+
+def test_a_restore_ends_the_workers_and_clients_of_the_backup(bench: Bench) -> None:
+    bench.submit(mail(), mail())
+    worker = Hand(bench)
+    turn = worker.turn()
+    bench.restore()
+
+    # This state contains the first mail, which the restored store would run again.
+    with pytest.raises(Lost):
+        worker.commit(report(turn, place=1, state=b"both"))
+    with pytest.raises(Lost):
+        bench.submit(mail())
+
+
+def test_a_revision_from_after_the_backup_is_not_given_out_again() -> None:
+    def revision_of(bench: Bench, state: bytes) -> int:
+        bench.client = bench.store.add_client()
+        worker = Hand(bench)
+        worker.run(state=state)
+        bench.submit(mail(kind="query"))
+        worker.commit(report(worker.turn()))
+        return bench.store.answers(bench.client, 0)[0].revision
+
+    restored = Bench()
+    restored.restore()
+
+    assert revision_of(Bench(), b"lost") != revision_of(restored, b"other")
+
+
+def test_after_a_crash_a_turn_has_one_mail(bench: Bench) -> None:
+    bench.submit(mail(method="first"), mail(method="second"))
+    Hand(bench).die()
+
+    assert ["first"] == methods(Hand(bench).turn())
+
+
+def test_a_mail_that_has_killed_five_workers_is_a_dead_letter(bench: Bench) -> None:
+    bench.submit(mail(method="poison"), mail(method="innocent"))
+    for _ in range(5):
+        assert [] == bench.store.dead_letters("A")
+        Hand(bench).die()
+
+    assert ["poison"] == [each.method for each in bench.store.dead_letters("A")]
+    assert ["unknown"] == [kind for kind, _ in bench.answers()]
+    assert ["innocent"] == methods(Hand(bench).turn())
+
+
+def test_a_worker_gets_one_turn_that_has_crashed_twice(bench: Bench) -> None:
+    bench.submit(mail("a"), mail("b"), mail("c"))
+    Hand(bench).die()
+    Hand(bench).die()
+    worker = Hand(bench)
+
+    for _ in range(3):
+        worker.commit(report(worker.turn()))
+
+
+def test_a_poison_timer_costs_the_calls_of_its_actor_nothing(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=timer(6))
+    worker.die()
+    bench.advance(1)
+    bench.submit(mail(method="innocent"))
+    for _ in range(5):
+        worker = Hand(bench)
+        assert ["later"] == methods(worker.turn())
+        worker.die()
+
+    assert ["later"] == [each.method for each in bench.store.dead_letters("A")]
+    assert ["innocent"] == methods(Hand(bench).turn())
+
+
+def test_the_delay_of_a_timer_counts_from_the_commit(bench: Bench) -> None:
+    worker = Hand(bench)
+    bench.submit(mail())
+    turn = worker.turn()
+    bench.advance(30)
+    worker.commit(report(turn, state=b"state", effects=timer(10)))
+
+    bench.advance(9.9)
+    assert [] == worker.turns()
+    bench.advance(0.2)
+    assert ["later"] == methods(worker.turn())
+
+
+def test_a_timer_that_sets_itself_again_lets_the_mail_run(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=timer(0))
+    bench.submit(mail(method="call"))
+    worker.commit(report(worker.turn(), effects=timer(0)))
+    worker.commit(report(worker.turn(), effects=timer(0)))
+
+    assert ["call"] == methods(worker.turn())
+
+
+def test_a_call_does_not_wait_behind_many_alarms(bench: Bench) -> None:
+    worker = Hand(bench, slots=1)
+    for key in map(str, range(600)):
+        worker.run(key, effects=timer(1, key))
+    bench.advance(2)
+    assert len(bench.instance._mailboxes) < 260
+    bench.submit(mail(method="call"))
+
+    order: list[str] = []
+    while turns := worker.turns():
+        order += methods(turns[0])
+        worker.commit(report(turns[0]))
+
+    assert order.index("call") < 3
+    assert 600 == order.count("later")
+
+
+def test_an_old_worker_gets_no_actor_that_a_new_one_has_written(bench: Bench) -> None:
+    new = Hand(bench, version=2)
+    new.run()
+    new.die()
+    old, call = Hand(bench), mail("a")
+    bench.submit(call, mail("b"))
+
+    assert "A/b" == old.turn().actor
+    bench.submit(MailRequest(call.number, "withdraw", call.actor))
+    assert b"no worker runs A in version 2" in bench.answers()[0][1]
+
+
+def test_an_unfit_mail_fails_when_the_other_code_has_left(bench: Bench) -> None:
+    old, new = Hand(bench), Hand(bench, slots=0, code="two")
+    bench.submit(mail())
+    old.commit(report(old.turn(), "unfit"))
+    assert ([], []) == (old.turns(), bench.answers())
+
+    new.die()
+    old.commit(report(old.turn(), "unfit", answer="state"))
+
+    assert [("state", b"")] == bench.answers()
+
+
+def test_a_call_whose_worker_died_is_not_reported_as_never_begun(bench: Bench) -> None:
+    bench.submit(call := mail())
+    Hand(bench).die()
+    bench.submit(MailRequest(call.number, "withdraw", call.actor))
+
+    assert ["unknown"] == [kind for kind, _ in bench.answers()]
+
+
+def test_a_full_mailbox_refuses_only_its_own_mail(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MAILBOX_MAX", 2)
+
+    assert ["overloaded"] == bench.submit(mail(), mail(), mail(), mail("b"), mail(kind="query"))
+    assert 4 == bench.figures.mails
+
+
+def test_a_full_quota_admits_queries_deletions_and_commits(bench: Bench) -> None:
+    worker = Hand(bench)
+    bench.submit(mail())
+    turn = worker.turn()
+    bench.store.set_quota(0)
+
+    assert ["quota"] == bench.submit(mail("b"), mail("c", "query"))
+    worker.commit(report(turn, state=b"state", effects=MailEffects((sent("d"),))))
+    assert ["A/c", "A/d"] == [each.actor for each in worker.turns()]
+    assert bench.store.delete("A/a")
+
+
+def test_queries_have_a_limit_of_their_own(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "QUERY_BYTES_MAX", 1)
+
+    assert ["overloaded"] == bench.submit(mail(kind="query"), mail(kind="query"))
+
+
+def test_turns_and_their_pages_are_limited_in_bytes(bench: Bench) -> None:
+    bench.submit(*(mail(key, arguments=bytes(2**20)) for key in "aaaab"))
+
+    assert 2 == len(Hand(bench).turn().mails)
+
+
+def test_a_silent_client_is_forgotten_with_its_answers_and_waits(bench: Bench) -> None:
+    worker = Hand(bench)
+    bench.submit(mail(), mail("b", "wait"))
+    worker.commit(report(worker.turn(), body=b"never fetched"))
+    bench.clock.advance(31)
+
+    assert 0 == bench.store.quota().used_bytes
+    with pytest.raises(Lost):
+        bench.submit(mail())
+
+
+def test_the_turn_of_a_stuck_method_moves_only_after_the_lease(bench: Bench) -> None:
+    stuck, other = Hand(bench), Hand(bench)
+    bench.submit(mail(method="hang"), mail(method="next"))
+    stuck.commit(report(stuck.turn(), "stuck", answer="raised"))
+    bench.advance(8)
+    assert ([], []) == (other.turns(), bench.answers())
+
+    stuck.die()
+
+    assert (["next"], [("raised", b"")]) == (methods(other.turn()), bench.answers())
+
+
+def test_a_failed_message_is_overtaken_repeated_and_then_given_up(bench: Bench) -> None:
+    worker = Hand(bench)
+    bench.submit(mail(kind="message", method="bad"))
+    worker.commit(report(first := worker.turn(), "failed"))
+    worker.run()
+    ids = [first.mails[0].call_id]
+    for _ in range(200):
+        bench.advance(4)
+        for turn in worker.turns():
+            ids.append(turn.mails[0].call_id)
+            worker.commit(report(turn, "failed", error="boom"))
+
+    (letter,) = bench.store.dead_letters("A")
+    assert ([letter.call_id] * 10, "boom") == (ids, letter.error)
+    assert 1 == bench.store.remove_dead("A", 0, None, True)[0]
+    assert ["bad"] == methods(worker.turn())
+
+
+def test_a_deletion_refuses_the_running_method_and_waits_for_its_end(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=timer(1))
+    bench.submit(mail())
+    turn = worker.turn()
+    bench.submit(mail())
+
+    assert bench.store.delete("A/a")
+    assert ["unknown", "deleted"] == [kind for kind, _ in bench.answers()]
+    bench.submit(mail(method="new"))
+    assert ([turn.number], []) == (worker.commit(), worker.turns())
+    worker.commit(report(turn, state=b"revived"))
+    turn = worker.turn()
+    assert (b"", (), ["new"]) == (turn.state, turn.timers, methods(turn))
+
+
+def test_no_failed_message_revives_a_deleted_actor(bench: Bench) -> None:
+    worker = Hand(bench)
+    for _ in range(600):
+        worker.run(outcome="failed")
+    bench.advance(0.999)
+    bench.store.delete("A/a")
+    bench.clock.advance(3)
+
+    assert ([], 0) == (worker.turns(), bench.store.quota().used_bytes)
+
+
+def test_an_idempotency_key_outlives_its_actor_for_a_day(bench: Bench) -> None:
+    def send(key: str) -> list[str]:
+        bench.client = bench.store.add_client()
+        return bench.submit(mail(key, "message", idempotency_key="event"))
+
+    assert ([], []) == (send("a"), send("b"))
+    bench.store.delete("A/a")
+    bench.clock.advance(86_399)
+    assert ["duplicate"] == send("a")
+    bench.clock.advance(2)
+    assert [] == send("a")
+
+
+def test_turns_go_to_the_least_busy_worker(bench: Bench) -> None:
+    workers = [Hand(bench), Hand(bench)]
+    bench.submit(*map(mail, "abc"))
+    bench.submit(mail("d"))
+
+    assert [2, 2] == [len(each.turns()) for each in workers]
+
+
+def test_the_status_names_a_method_that_does_not_return(bench: Bench) -> None:
+    Hand(bench, slots=1)
+    bench.submit(mail("ann", method="hang"), mail("bob"))
+    bench.advance(60)
+
+    (running,) = bench.store.status().running
+    assert ("ann", "hang", 60) == (running.key, running.method, running.seconds)
+    assert 60 == bench.figures.waiting_seconds
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [mail(""), mail("k" * 257), mail(seconds=float("nan")), mail(arguments=bytes(2**20 + 1))],
+)
+def test_a_bad_request_changes_nothing(bench: Bench, bad: MailRequest) -> None:
+    with pytest.raises(BadInput):
+        bench.submit(mail(), bad)
+
+    assert 0 == bench.store.quota().used_bytes
+
+
+def test_unused_classes_make_room_for_new_ones(bench: Bench) -> None:
+    requests = [MailRequest(n, "message", f"C{n}/a", "m") for n in range(81)]
+    assert ["limit"] == bench.submit(*requests)
+    assert len(bench.clock.gauges()) < 1000
+    with pytest.raises(LimitReached):
+        Hand(bench)
+
+    bench.store.delete("C0/a")
+    Hand(bench)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) -> None:
+    draw, held, requests = Random(seed), list[tuple[Hand, Turn]](), [mail()]
+    outcomes = "done done done failed unfit interrupted stuck returned late".split()  # noqa: SIM905
+    for _ in range(1000):
+        key, action = draw.choice("abc"), draw.random()
+        held += [(each, turn) for each in bench.workers for turn in each.turns() if turn.mails]
+        if action < 0.25:
+            requests.append(mail(key, draw.choice(["call", "query", "message", "wait"])))
+            bench.submit(requests[-1])
+        elif action < 0.3:
+            bench.submit(MailRequest(requests[-1].number, "withdraw", requests[-1].actor))
+        elif action < 0.32:
+            bench.store.delete(f"A/{key}")
+        elif action < 0.36 and len(bench.workers) < 3:
+            Hand(bench, 2, draw.choice([1, 2]), draw.choice("xy"))
+        elif action < 0.38 and bench.workers:
+            draw.choice(bench.workers).die()
+        elif action < 0.45:
+            bench.advance(draw.random())
+        elif held:
+            worker, turn = draw.choice(held[-8:])
+            own = (sent(turn.actor[2:], draw.choice([0, 1])),) * (draw.random() < 0.5)
+            effects = MailEffects((sent(key),), own, (), draw.random() < 0.1)
+            fields = {} if turn.mails[0].kind == "query" else {"state": b"s", "effects": effects}
+            with suppress(Lost):
+                place = draw.randrange(len(turn.mails))
+                worker.commit(report(turn, draw.choice(outcomes), place, **fields))
+        bench.store.status()
+    check_quotas("n1", {"store": bench.instance})
+    ReplicatedMachine({"store": bench.instance})  # It writes a snapshot, and reads it back.
+
+    bench.workers.clear()
+    worker = Hand(bench, 100, version=2, code="last")
+    for _ in range(200):
+        bench.advance(4)
+        while turns := worker.turns():
+            worker.commit(
+                *(report(each, place=n) for each in turns for n in range(len(each.mails)))
+            )
+
+    store, figures = bench.instance, bench.figures
+    assert ({}, {}, {}, []) == (store._mailboxes, store._lines, store._turns, store._alarms)
+    assert (0, 0, 0) == (figures.mails, figures.retrying, store._classes["A"].alarms_waiting)
+    answered = Counter(each.number for each in store._clients[bench.client].answers)
+    assert {1} == {answered[each.number] for each in requests[1:] if each.kind in ("call", "query")}
