@@ -2,6 +2,7 @@
 
 from tests.mutation.mutants import (
     access,
+    actors,
     auto_join,
     calls,
     clients,
@@ -30,6 +31,7 @@ ALL = [
         queries,
         recipes,
         status,
+        actors,
     )
     for mutant in module.MUTANTS
 ]

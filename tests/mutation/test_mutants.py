@@ -25,6 +25,13 @@ def test_every_known_failure_has_a_mutant() -> None:
     assert numbers == sorted({number for mutant in ALL for number in mutant.failures})
 
 
+def test_every_rule_of_actors_has_a_mutant() -> None:
+    page = (ROOT / "docs" / "development" / "actors.md").read_text(encoding="utf-8")
+    numbers = re.findall(r"^\| (\d+) \|", page, flags=re.MULTILINE)
+
+    assert set(numbers) == set(re.findall(r"actor_rule_(\d+)", " ".join(MUTANTS)))
+
+
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_edits_fit_the_source_and_the_named_tests_exist(name: str) -> None:
     mutant = MUTANTS[name]

@@ -419,6 +419,14 @@ def test_an_idempotency_key_outlives_its_actor_for_a_day(bench: Bench) -> None:
     assert [] == send("a")
 
 
+def test_a_query_reads_no_state_under_the_revision_of_a_missing_actor(bench: Bench) -> None:
+    reader, writer = Hand(bench), Hand(bench)
+    bench.submit(mail(kind="query"))
+    writer.run()
+
+    assert b"" == reader.turn().state
+
+
 def test_turns_go_to_the_least_busy_worker(bench: Bench) -> None:
     workers = [Hand(bench), Hand(bench)]
     bench.submit(*map(mail, "abc"))

@@ -153,7 +153,7 @@ class Session(AsyncHelper[ActorStore]):
             seconds = end - self._clock()
             if seconds <= 0:
                 return MailAnswer(0, "not_started", b"the deadline has passed. Nothing was sent")
-            has_margin = request.kind in ("call", "query")
+            has_margin = request.kind != "wait"
             begin_by = end - min(MARGIN_PART * seconds, MARGIN_MAX) * has_margin
             pending, loop = self._add(request, begin_by), asyncio.get_running_loop()
             waiter: asyncio.Future[MailAnswer] = loop.create_future()

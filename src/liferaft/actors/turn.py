@@ -289,9 +289,9 @@ class RunningTurn:
     def _reporting_failure(self, mail: TurnMail, attempt: Attempt) -> Iterator[None]:
         try:
             yield
-        except GeneratorExit:
-            raise  # The loop has ended, and the task is being collected.
-        except BaseException as error:  # noqa: BLE001 - user code ends its mail, never the worker
+        except BaseException as error:  # User code ends its mail, never the worker.
+            if actor_context.get() is not attempt:
+                raise  # The loop has ended, and the garbage collector closes the coroutine.
             attempt.phase, self._loaded = "ended", None
             self._on_report(self, self._report_of(mail, error))
 

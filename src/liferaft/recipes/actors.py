@@ -558,7 +558,9 @@ class ActorStore:
             return TurnMail(mail.call_id, mail.kind, mail.method, mail.arguments, seconds)
 
         actor = self._mailboxes[turn.mailbox].actor
-        row = self._row(actor)
+        # A query may get a newer state than its revision names, which wakes its watch once more.
+        # But the revision 0 returns with a deletion, which the watch would then miss.
+        row = self._row(actor) if turn.revision or not turn.is_query else _NO_ROW
         mails = () if turn.is_void else [sent(self._mail(turn, each)) for each in turn.call_ids]
         timers = () if turn.is_query else tuple(map(sent, row.timers))
         return Turn(turn.number, actor, row.state, row.version, timers, tuple(mails))
