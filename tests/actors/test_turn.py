@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from functools import partial
 from typing import Any
 
 import pytest
@@ -11,6 +12,11 @@ from liferaft import acall, asend
 from liferaft.recipes import LimitReached
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Declined, Probe, do, effects, notes, probes, scripted, simulated
+
+
+def send_often(count: int, method: Any, argument: object) -> None:
+    for _ in range(count):
+        liferaft.send(method, argument)
 
 
 def change_everything(probe: Probe) -> None:
@@ -112,7 +118,7 @@ async def test_a_timer_that_is_cancelled_while_due_does_not_run(cluster: Simulat
 @simulated
 async def test_setting_a_timer_again_moves_it(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
-    await do(lambda probe: [liferaft.after(1, probe._ring, each) for each in "xxy"])
+    await do(lambda probe: list(map(partial(liferaft.after, 1, probe._ring), "xxy")))
     await do(lambda probe: liferaft.after(2, probe._ring, "x"))
     await asyncio.sleep(3)
 
@@ -127,7 +133,7 @@ async def test_each_attempt_has_the_same_call_id(cluster: SimulatedCluster) -> N
 
     cluster.worker([Probe])
     number = scripted(fail_once)
-    await do(lambda _: [liferaft.send(probes["b"].do, number) for _ in range(2)])
+    await do(lambda _: send_often(2, probes["b"].do, number))
     await notes("b", 2)
 
     assert [2, 2] == [effects.count(each) for each in set(effects)]
@@ -141,8 +147,8 @@ async def test_a_command_beyond_a_limit_changes_nothing(cluster: SimulatedCluste
     commands: dict[str, Any] = {
         "bytes of the state": lambda probe: probe.notes.append(2 * half),
         "bytes of the reply": lambda _: 2 * half,
-        "bytes of the messages": lambda _: [liferaft.send(other, half) for _ in range(2)],
-        "messages and new timers": lambda _: [liferaft.send(other, "") for _ in range(501)],
+        "bytes of the messages": lambda _: send_often(2, other, half),
+        "messages and new timers": lambda _: send_often(501, other, ""),
     }
     for limit, command in commands.items():
         with pytest.raises(LimitReached, match=f"{limit}.*has run, but the actor is unchanged"):

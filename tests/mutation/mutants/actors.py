@@ -213,7 +213,8 @@ MUTANTS = (
         "give_up_turns_in_an_outage",
         "_WorkerSession._commit",
         "self._needs_commit.clear()",
-        "self._needs_commit.clear()\nloop.call_later(5, lambda: self._outbox and self._forget_turns())",
+        "self._needs_commit.clear()\n"
+        "loop.call_later(5, lambda: self._outbox and self._forget_turns())",
         "test_an_outage_repeats_no_method",
     ),
     rule(
