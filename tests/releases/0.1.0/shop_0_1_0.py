@@ -94,6 +94,21 @@ class Shop:
 CLASSES: dict[str, type] = {"Shop": Shop, **recipes.CLASSES}
 
 
+class Basket:
+    """An actor with a state, a timer and a waiting message."""
+
+    def __init__(self) -> None:
+        self.sales: list[Sale] = []
+
+    def add(self, sale: Sale) -> None:
+        self.sales.append(sale)
+        liferaft.after(DAY, self.remove, sale)
+
+    def remove(self, sale: Sale) -> tuple[bool, list[Sale]]:
+        self.sales.remove(sale)
+        return liferaft.cancel_timer(self.remove, sale), self.sales
+
+
 def write(node: liferaft.Node, name: str) -> None:
     """Change each object. The last receipt goes into the key-value store, for `check`."""
     shop, store = node.stub(Shop), node.stub(recipes.KeyValue)
@@ -114,6 +129,11 @@ def write(node: liferaft.Node, name: str) -> None:
     schedule.finish(name, claimed.token, "ok")
     node.stub(recipes.RateLimiter).take(name, 5, DAY, 3)
     node.stub(recipes.Counter).add(name, 42)
+    baskets = liferaft.Actors(Basket, cluster=node.address)
+    with liferaft.Worker([Basket], cluster=node.address):
+        baskets[name].add(Sale("called", Decimal(1), Size.LARGE))
+    liferaft.send_once("once", baskets[name].add, Sale("sent", Decimal(2), Size.LARGE))
+    baskets.close()
     shop.reserve(name)
 
 
@@ -144,6 +164,13 @@ def check(node: liferaft.Node, names: list[str]) -> None:
         assert (2_000, "worker", "ok") == (run.time_wall, run.worker, run.result)
         assert 2 == node.stub(recipes.RateLimiter).take(name, 5, DAY, 5).permits
         assert 43 == node.stub(recipes.Counter).add(name)
+
+        baskets = liferaft.Actors(Basket, cluster=node.address)
+        called, sent = Sale("called", Decimal(1), Size.LARGE), Sale("sent", Decimal(2), Size.LARGE)
+        assert not liferaft.send_once("once", baskets[name].add, sent)
+        with liferaft.Worker([Basket], cluster=node.address):
+            assert (True, [sent]) == baskets[name].remove(called)
+        baskets.close()
     assert names == shop.expired_items(len(names))
 
 
