@@ -1,4 +1,4 @@
-"""The memory, children and state of other processes, from Linux's /proc."""
+"""The memory, CPU time, children and state of other processes, from Linux's /proc."""
 
 import contextlib
 import os
@@ -12,6 +12,16 @@ def resident_bytes(pid: int) -> int:
     except FileNotFoundError:
         return 0
     return pages * os.sysconf("SC_PAGE_SIZE")
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time of a process and of all its descendants; 0 if it has ended."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except OSError:
+        return 0.0
+    ticks = sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
+    return ticks / os.sysconf("SC_CLK_TCK") + sum(map(cpu_seconds, children_of(pid)))
 
 
 def children_of(pid: int) -> list[int]:

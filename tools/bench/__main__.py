@@ -1,6 +1,7 @@
 """The command `python -m tools.bench`, with one subcommand for each benchmark."""
 
 import asyncio
+import fnmatch
 import shlex
 import sys
 import tempfile
@@ -36,6 +37,7 @@ RESULTS: Final = ROOT / "build" / "bench"
 
 _DEFAULTS: Final = Options()
 
+Other = Literal["etcd", "pysyncobj", "pyro5", "rpyc", "grpc", "restate", "postgresql"]
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 Seconds = Annotated[float, Parameter(validator=Number(gt=0))]
 
@@ -50,19 +52,20 @@ def compare(
     writes: Positive = _DEFAULTS.writes,
     profile: Literal["default", "lan", "wan"] = "default",
     baseline: str = "",
-    without: tuple[Literal["etcd", "pysyncobj", "pyro5", "rpyc", "grpc"], ...] = (),
+    without: tuple[Other, ...] = (),
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    All sections together take about 25 minutes, and less with `--rounds 3 --seconds 0.7`. The
+    All sections together take about 30 minutes, and less with `--rounds 3 --seconds 0.7`. The
     clusters store their data below TMPDIR, which must be on a real disk.
 
     Parameters
     ----------
     sections
         Any of first-call, connections, writes, reads, consistency, sizes, clients, slow-follower,
-        memory, store-size, methods, locks, etcd-api, monitoring, failover, upgrade, rpc, idle and
-        simulation. The default is all of them.
+        memory, store-size, methods, locks, etcd-api, monitoring, failover, upgrade, rpc, idle,
+        actors, actor-messages, actor-workers, actor-watches, actor-size, actor-methods and
+        simulation, or a pattern such as `'actor*'`. The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds
@@ -72,18 +75,16 @@ def compare(
     size_bytes
         Size of the values in the key-value stores.
     writes
-        Number of writes in the section memory, and of keys in store-size and methods.
+        Number of writes in the section memory, of keys in store-size and methods, and of actors in
+        actor-size. It also limits the sizes in actor-watches and actor-methods.
     profile
         Timeouts of liferaft in the section failover, as for liferaft node.
     baseline
-        Also measure the liferaft of this git commit.
+        Also measure the liferaft of this git commit, except in the sections about actors.
     without
         Leave a system out; can be repeated.
     """
-    for name in sections:
-        if name not in SECTIONS:
-            raise ConfigurationError(f"there is no section {name}: use {', '.join(SECTIONS)}")
-    builds = [WORKING_TREE]
+    names, builds = _section_names(sections), [WORKING_TREE]
     with tempfile.TemporaryDirectory(prefix="liferaft-baseline-") as directory:
         if baseline:
             builds.append(build_of_commit(baseline, Path(directory)))
@@ -91,8 +92,15 @@ def compare(
             tuple(builds), without, rounds, seconds, in_flight, size_bytes, writes, profile
         )
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(_measure_sections(sections or list(SECTIONS), options))
+            runner.run(_measure_sections(names or list(SECTIONS), options))
     return ExitStatus.OK
+
+
+def _section_names(patterns: Sequence[str]) -> list[str]:
+    for pattern in patterns:
+        if not fnmatch.filter(SECTIONS, pattern):
+            raise ConfigurationError(f"there is no section {pattern}: use {', '.join(SECTIONS)}")
+    return [name for pattern in patterns for name in fnmatch.filter(SECTIONS, pattern)]
 
 
 async def _measure_sections(names: Sequence[str], options: Options) -> None:
@@ -108,19 +116,21 @@ async def _measure_sections(names: Sequence[str], options: Options) -> None:
 
 
 @APP.command
-def page(directory: Path, /) -> int:
+def page(directory: Path, /, *sections: str) -> int:
     """Write both pages and their plots, from the latest run of each section of `compare`.
 
     Parameters
     ----------
     directory
         The root of the documentation.
+    sections
+        Write only the parts of these sections, and keep the rest of the pages.
     """
     measured = {
         file.stem: msgspec.json.decode(file.read_bytes(), type=Results)
         for file in RESULTS.glob("*.json")
     }
-    write_pages(directory, measured)
+    write_pages(directory, measured, _section_names(sections))
     print(f"wrote {directory / SUMMARY} and {directory / MEASUREMENTS}")
     return ExitStatus.OK
 

@@ -4,15 +4,18 @@ import importlib.metadata
 import inspect
 import os
 import platform
+import re
 import shutil
 import subprocess
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
 from typing import Final
 
+from liferaft.errors import ConfigurationError
+from tools.bench.actors.systems import postgres_programs
 from tools.bench.builds import WORKING_TREE
 from tools.bench.plots import write_plot
 from tools.bench.samples import Results, Sample
@@ -45,7 +48,9 @@ _MEASUREMENTS_INTRODUCTION: Final = f"""\
 `make bench` repeats these measurements on Linux, and writes this page and
 [its summary](../{SUMMARY}). It leaves out the systems that are not installed.
 The comparison with etcd needs Debian's packages etcd-server and nghttp2-client, and the slow disk
-needs strace.
+needs strace. The section `actors` needs PostgreSQL, and npm to download Restate. To renew only some
+sections, run for example `python -m tools.bench compare 'actor*'` and then
+`python -m tools.bench page docs 'actor*'`.
 
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
 and the highest value in parentheses. A bold number is the ratio of two medians. Figures are
@@ -65,20 +70,59 @@ def describe_origin(command: str) -> str:
     if etcd := shutil.which("etcd"):
         output = subprocess.check_output([etcd, "--version"], text=True)  # noqa: S603
         facts.append(f"etcd {output.split()[2]}")
+    if programs := postgres_programs():
+        output = subprocess.check_output([programs / "postgres", "-V"], text=True)  # noqa: S603
+        facts.append(f"PostgreSQL {output.split()[2]}")
     tools = ("etcd", "h2load", "strace")
     facts += [f"{name} not installed" for name in tools if not shutil.which(name)]
     return f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {', '.join(facts)}."
 
 
-def write_pages(docs: Path, measured: Mapping[str, Results]) -> None:
-    """Write both pages and the plots below `docs`, from the results by section name."""
-    results = {name: measured.get(name, Results("", [])) for name in SECTIONS}
-    for page, parts in ((SUMMARY, _summary(results)), (MEASUREMENTS, _measurements(results))):
+def write_pages(docs: Path, measured: Mapping[str, Results], only: Collection[str] = ()) -> None:
+    """Write both pages and the plots below `docs`, from the results by section name.
+
+    With `only`, the pages keep their chapters about other sections.
+    """
+    kept = SECTIONS.keys() - set(only or SECTIONS)
+    origins = _origins_in(docs / MEASUREMENTS) if kept else {}
+    results = {name: Results("", []) for name in SECTIONS}
+    results |= {name: each for name, each in measured.items() if each.samples}
+    results |= {name: Results(origins.get(name, ""), []) for name in kept}
+    for page, parts, kept_titles in (
+        (SUMMARY, _summary(results), _kept_topics(kept)),
+        (MEASUREMENTS, _measurements(results), {SECTIONS[name].title for name in kept}),
+    ):
+        chapters = _chapters("\n\n".join(parts) + "\n")
+        if kept:
+            old = _chapters((docs / page).read_text(encoding="utf-8"))
+            chapters |= {title: text for title, text in old.items() if title in kept_titles}
         (docs / page).parent.mkdir(parents=True, exist_ok=True)
-        (docs / page).write_text("\n\n".join(parts) + "\n", encoding="utf-8")
+        (docs / page).write_text("\n## ".join(chapters.values()), encoding="utf-8")
     for name, section in SECTIONS.items():
         if section.plot is not None and results[name].samples:
             write_plot(docs / _plot_of(name), section.plot, results[name])
+
+
+def _chapters(page: str) -> dict[str, str]:
+    return {text.partition("\n")[0]: text for text in page.split("\n## ")}
+
+
+def _origins_in(page: Path) -> dict[str, str]:
+    lines = re.findall(r"^(.+) Sections: (.+)\.$", page.read_text(encoding="utf-8"), re.MULTILINE)
+    return {name: origin for origin, names in lines for name in names.split(", ")}
+
+
+def _kept_topics(kept: set[str]) -> set[str]:
+    titles = set()
+    for topic in TOPICS:
+        sections = {row.section for row in topic.rows}
+        if sections <= kept:
+            titles.add(topic.title)
+        elif missing := ", ".join(sorted(sections & kept)):
+            raise ConfigurationError(
+                f'the table "{topic.title}" also needs {missing}. Nothing was written: add them'
+            )
+    return titles
 
 
 def _plot_of(section: str) -> str:
@@ -95,7 +139,7 @@ def _summary(results: Mapping[str, Results]) -> Iterator[str]:
             yield from _failed_calls(each for each in results[name].samples if each.case == case)
     yield "## Machine and versions"
     used = (results[row.section] for topic in TOPICS for row in topic.rows)
-    yield from dict.fromkeys(each.origin for each in used if each.samples)
+    yield from dict.fromkeys(each.origin for each in used if each.origin)
 
 
 def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list[str]:
@@ -113,7 +157,7 @@ def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list
     cells = [row.label, "not measured" if ours is None else f"{ours:{_style(ours)}}"]
     cells += ["" if each is None else f"{each:{_style(each)}}" for each in others]
     if topic.others:
-        rival = best(filter(None, others), default=None)
+        rival = best(filter(None, others[: topic.rivals]), default=None)
         cells.append(_verdict(ours, rival, best(ours, rival)) if ours and rival else "")
     return cells
 
@@ -130,7 +174,7 @@ def _measurements(results: Mapping[str, Results]) -> Iterator[str]:
     origins: dict[str, list[str]] = {}
     for name, section in SECTIONS.items():
         yield from (f"## {section.title}", inspect.cleandoc(section.text))
-        if results[name].samples:
+        if results[name].origin:
             origins.setdefault(results[name].origin, []).append(name)
             if section.plot is not None:
                 yield f"![{section.title}](../{_plot_of(name)})"

@@ -15,6 +15,7 @@ from tools.bench import (
     simulation,
     upgrade,
 )
+from tools.bench.actors import calls, restate, store
 from tools.bench.samples import Options, Sample
 
 
@@ -237,6 +238,82 @@ SECTIONS: Final = {
         """
         One connection keeps 64 calls in flight while the others are idle. There is only one round,
         so the rates can differ by half without a cause.
+        """,
+    ),
+    "actors": Section(
+        "Calls of actors",
+        calls.counters,
+        (
+            Table("rate", "Calls per second", "Restate"),
+            Table("cpu", "CPU time of the nodes and the worker per call, µs"),
+            Table("client", "CPU time of the client per call, µs"),
+            _P99,
+        ),
+        f"""
+        Each call adds 1 to a counter and returns the sum. After each round, each counter must have
+        reached the number of its calls. All clients are in one Python process.
+
+        - liferaft has three nodes and one worker with default settings, and a plain `def` method.
+          The single caller uses a blocking stub, and the others `acall`. Each separate client has
+          its own session and connection.
+        - Restate {restate.VERSION} has three nodes, and granian serves the Python handler. It is
+          tuned for few cores: it has one partition, and keeps no journal of finished calls. Each
+          call has an idempotency key. A minimal HTTP/1.1 client calls the fastest node.
+        - PostgreSQL is one server without a replica. psycopg sends one prepared statement.
+
+        Restate and PostgreSQL always have a connection for each call in flight, so their second and
+        third loads are the same.
+        """,
+    ),
+    "actor-messages": Section(
+        "Messages to actors",
+        calls.messages,
+        (Table("rate", "Messages per second"),),
+        "One client calls `asend`. The time ends when the last message has run and is committed.",
+    ),
+    "actor-workers": Section(
+        "Actors that compute",
+        calls.workers,
+        (Table("rate", "Calls per second"),),
+        "Each call computes for 5 ms, so one core can run 200 in a second. 64 calls are in flight.",
+    ),
+    "actor-watches": Section(
+        "Watches of actors when the leader is killed",
+        calls.watches,
+        (
+            Table("elections", "Elections"),
+            Table("gap", "Time from the kill to the answer of a call, s"),
+            Table("seen", "Time from the kill until each watch has seen a change, s"),
+        ),
+        """
+        One client has a watch on each of many actors. After the kill, it changes each actor once.
+        There is one round.
+        """,
+    ),
+    "actor-size": Section(
+        "Number of actors",
+        store.size,
+        (
+            Table("memory", "Growth of the node's resident memory per actor, bytes"),
+            Table("restored", "The same after a restart, bytes"),
+            Table("quota", "Use of the quota per actor, bytes"),
+            Table("snapshot", "Time to write a snapshot, s"),
+            Table("restart", "Time from the start of the killed node to its first answer, s"),
+        ),
+        """
+        One node holds actors with keys of 16 bytes and random states of 100 bytes. There is one
+        round.
+        """,
+    ),
+    "actor-methods": Section(
+        "Longest methods of the store of actors",
+        store.longest_methods,
+        (Table("longest", "CPU time of the longest call, ms"),),
+        """
+        A method of `ActorStore` stops its node while it runs, and should take at most 20 ms. The
+        rows "under load" are from three nodes, during one round of the calls, messages and watches
+        above. The others are worst cases without a node; they include the timers that continue the
+        work. The times include Python's garbage collector, with the settings of a node.
         """,
     ),
     "simulation": Section(

@@ -7,6 +7,8 @@ page wrong.
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from tools.bench.actors.calls import LOADS
+
 
 class Row(NamedTuple):
     """The median of one figure of one case. A `rate` should be high, and all others low."""
@@ -18,12 +20,16 @@ class Row(NamedTuple):
 
 
 class Topic(NamedTuple):
-    """A table. `others` has the further columns; each shows the best of its systems."""
+    """A table. `others` has the further columns; each shows the best of its systems.
+
+    With `rivals`, liferaft is compared only with that many of the first columns.
+    """
 
     title: str
     text: str
     rows: tuple[Row, ...]
     others: Mapping[str, tuple[str, ...]] = {}
+    rivals: int | None = None
 
 
 TOPICS: Final = (
@@ -64,6 +70,17 @@ TOPICS: Final = (
             Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
         ),
         {"gRPC": ("grpcio", "grpc.aio"), "Pyro5": ("Pyro5",), "RPyC": ("RPyC", "RPyC (tuples)")},
+    ),
+    Topic(
+        "Actors",
+        """
+        Calls per second that add to a counter, with three nodes and one Python worker. The last
+        column compares with Restate, which is built for more cores. PostgreSQL is there for
+        orientation: it has no replica, and runs one SQL statement instead of a method.
+        """,
+        tuple(Row(case, "actors", case) for case in LOADS),
+        {"Restate": ("Restate",), "PostgreSQL": ("PostgreSQL",)},
+        rivals=1,
     ),
     Topic(
         "Locks",
