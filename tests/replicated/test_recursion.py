@@ -1,5 +1,8 @@
 """A recursion ends at the same depth on a node that was restarted and on one that was not."""
 
+from collections.abc import Callable
+
+from liferaft.recipes import CLASSES
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.recursion import recursive_methods
 from liferaft.sim.dictionary import Dictionary
@@ -37,3 +40,22 @@ def test_the_first_recursion_of_a_process_is_as_deep_as_later_ones() -> None:
 def test_only_methods_that_may_recurse_are_slowed_down() -> None:
     assert {"count", "_chapters"} == recursive_methods(Book)
     assert not recursive_methods(Dictionary) | recursive_methods(LeaseLock)
+
+
+def test_of_all_recipes_only_nested_transactions_are_slowed_down() -> None:
+    found = {name for cls in CLASSES.values() for name in recursive_methods(cls)}
+
+    assert {"transact", "_plan", "_execute"} == found
+
+
+def after(step: Callable[[], None]) -> None:
+    step()
+
+
+class Chain:
+    def follow(self) -> None:
+        after(self.follow)
+
+
+def test_a_function_of_the_application_is_not_mistaken_for_a_timer() -> None:
+    assert {"follow"} == recursive_methods(Chain)

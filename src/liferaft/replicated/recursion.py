@@ -22,6 +22,11 @@ from liferaft.replicated.versions.fingerprint import walk_of
 BUILTINS_USE_DEPTH: Final = sys.version_info < (3, 12)
 """Whether calls of builtins count towards the recursion limit. Since Python 3.12 they do not."""
 
+_NOT_CALLING: Final = frozenset(
+    {"len", "after", "cancel_timer", "liferaft.after", "liferaft.cancel_timer"}
+)
+"""Functions that do not call their arguments. A timer that sets itself again is no recursion."""
+
 
 @cache
 def recursive_methods(cls: type) -> frozenset[str]:
@@ -32,11 +37,12 @@ def recursive_methods(cls: type) -> frozenset[str]:
     """
     nodes = [node for source in walk_of(cls).sources for node in ast.walk(source)]
     methods = {each for node in nodes if isinstance(node, ast.ClassDef) for each in node.body}
+    functions = [node for node in nodes if isinstance(node, ast.FunctionDef)]
+    not_calling = _NOT_CALLING - {node.name for node in functions if node not in methods}
     calls: dict[str, set[str]] = {}
-    for node in nodes:
-        if isinstance(node, ast.FunctionDef):
-            for name in [f".{node.name}"] if node in methods else [f".{node.name}", node.name]:
-                calls.setdefault(name, set()).update(_called_names(node))
+    for node in functions:
+        for name in [f".{node.name}"] if node in methods else [f".{node.name}", node.name]:
+            calls.setdefault(name, set()).update(_called_names(node, not_calling))
     # Repeatedly remove functions that call none of the remaining ones. The functions that are left
     # are part of a call cycle, or lead into one.
     while leaves := [name for name, called in calls.items() if calls.keys().isdisjoint(called)]:
@@ -45,11 +51,14 @@ def recursive_methods(cls: type) -> frozenset[str]:
     return frozenset(name[1:] for name in calls if name.startswith("."))
 
 
-def _called_names(function: ast.FunctionDef) -> set[str]:
+def _called_names(function: ast.FunctionDef, not_calling: frozenset[str]) -> set[str]:
     """Return the names that a function calls, or passes to a call like `map(self.size, ...)`."""
     names: set[str] = set()
     for call in ast.walk(function):
-        for node in (call.func, *call.args) if isinstance(call, ast.Call) else ():
+        if not isinstance(call, ast.Call):
+            continue
+        passed = [] if ast.unparse(call.func) in not_calling else call.args
+        for node in (call.func, *passed):
             if isinstance(node, ast.Name):
                 names.add(node.id)
             # Match `name.get()` but not `self.items.get()`. The latter nearly always calls a
