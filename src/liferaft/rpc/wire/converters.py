@@ -302,6 +302,9 @@ class _Literal(Converter):
             raise Mismatch(f"Expected `{self.name}`, got {value!r:.80}")
         raise self._mismatch(value)
 
+    def are_plain(self, values: Collection[Any]) -> bool:
+        return all(map(self._values.__contains__, zip(map(type, values), values, strict=True)))
+
 
 class _Items(Converter):
     """A list, a set, or a tuple of any length."""
@@ -569,6 +572,8 @@ class _Record(Converter):
     def are_plain(self, values: Collection[Any]) -> bool:
         if not self._has_columns or not {self._layout.cls}.issuperset(map(type, values)):
             return False
+        if not values:
+            return True
         if self._has_dict and not all(map(self._names.issuperset, map(vars, values))):
             return False
         if self._may_lack_fields and {*map(len, map(vars, values))} != {len(self._names)}:
