@@ -15,7 +15,7 @@ import zlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from types import SimpleNamespace
-from typing import Any, Final, TypeAlias, get_origin
+from typing import Any, Final, TypeAlias, get_args, get_origin
 
 import msgspec
 
@@ -77,7 +77,7 @@ class PlainState:
         for name in self._hints.keys() - self.codecs.keys():
             # The attribute is declared but not assigned yet. A later snapshot may need its codec.
             self.codecs[name] = self._codec(name)
-        self.shapes: Final = {name: _shape(self._hints[name]) for name in self.codecs}
+        self.shapes: Final = {name: _shape(codec) for name, codec in self.codecs.items()}
         """Maps each attribute name to a short hash of its type."""
         self.hints: Final[Mapping[str, object]] = self._hints
         self.old_layout: OldLayout | None = None
@@ -201,7 +201,7 @@ class CustomState:
         restored = _restored_type(type(instance))
         self._codec: Final = _codec_for(self._where, restored)
         self.codecs: Final = {CUSTOM_STATE: self._codec}
-        self.shapes: Final = {CUSTOM_STATE: _shape(restored)}
+        self.shapes: Final = {CUSTOM_STATE: _shape(self._codec)}
         self.hints: Final[Mapping[str, object]] = {CUSTOM_STATE: restored}
         self.old_layout: OldLayout | None = None
         self.new_attributes: Final = ()
@@ -328,13 +328,14 @@ def _make_codec(where: str, hint: Any, _key: object) -> ValueCodec:
     return ValueCodec(tuple[hint, dict[int, int]], has_limits=False)
 
 
-def _shape(hint: object) -> str:
+@functools.lru_cache
+def _shape(codec: ValueCodec) -> str:
     """Return a short hash of a type and its fields. The hash is the same in every process.
 
     Returns an empty string if an interface cannot have the type.
     """
     try:
-        text = annotation_text("the state", hint)
+        text = annotation_text("the state", get_args(codec.hint)[0])
     except InterfaceError:
         return ""
     return f"{zlib.crc32(text.encode()):08x}"
