@@ -22,6 +22,8 @@ Each module imports only modules further down in this list:
 - `faults`: the faults and their schedule. Those that need slow queries use `costly`, and
   those that change the hosted code use `tally`.
 - `recipes`: the workloads of the recipes. `client` runs their helpers in a simulation.
+- `actors`: the workload of actors, with `actor_classes` and `restore`. `worker` and `threads` run
+  workers in a simulation. `scenario` is the base class of all these workloads.
 - `workloads`: the calls of the clients, and the checks of their results. They use `dictionary`.
 - `world`: the cluster; starts, crashes and pauses its nodes.
 - `checks`: safety properties and coverage.

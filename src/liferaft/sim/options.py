@@ -20,7 +20,7 @@ class FaultStep(msgspec.Struct, frozen=True):
     kind: str
 
 
-Recipe = Literal["all", "coordination", "kv", "queue", "schedule", "limiter", "counter"]
+Recipe = Literal["all", "coordination", "kv", "queue", "schedule", "limiter", "counter", "actors"]
 
 Changes = Literal["no", "some", "all"]
 

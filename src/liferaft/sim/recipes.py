@@ -9,16 +9,13 @@ depend on this are left out once a node's clock has run at a wild rate. Tokens m
 """
 
 import asyncio
-import random as random_module
-from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager, suppress
-from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 from itertools import combinations, groupby, pairwise
-from typing import ClassVar, Final, TypeVar, get_args
+from typing import Final, TypeVar, get_args
 
 from typing_extensions import override
 
@@ -27,11 +24,14 @@ from liferaft.recipes import Compacted, Grant, Lost, NotGranted, Put
 from liferaft.recipes.helpers.base import TEMPORARY, persist
 from liferaft.recipes.helpers.cron import Missed
 from liferaft.recipes.schedule import ANSWER_WAIT, RUNS_KEPT
+from liferaft.sim.actors import ActorCalls
+from liferaft.sim.checks.actors import check_counters
 from liferaft.sim.checks.quotas import check_quotas
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import WALL_START, running_loop
 from liferaft.sim.options import Recipe
+from liferaft.sim.scenario import Scenario, pause_client
 from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import World
 
@@ -44,58 +44,6 @@ LEASE: Final = 1.5
 
 FAULT_PROBABILITY: Final = 0.006
 """The probability that a step pauses a client machine, and that it sets the machine's clock."""
-
-
-class Scenario(ABC):
-    """The use of one recipe in one run. `stack` closes the helpers at the end."""
-
-    hosted: ClassVar[type]
-
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
-        self._world = world
-        self._stack = stack
-        self._outcomes = outcomes
-        self._random: random_module.Random = world.random(type(self).__name__)
-
-    @abstractmethod
-    async def run(self, client: SimulatedClient) -> None:
-        """Use the recipe from one machine, until this is cancelled."""
-
-    @abstractmethod
-    async def check_end(self, judge: SimulatedClient) -> None:
-        """Check the results, after the faults and `run` have ended."""
-
-    @property
-    def _are_clocks_sound(self) -> bool:
-        return not self._world.counts["wild clock rate"]
-
-    async def _work(self) -> None:
-        await asyncio.sleep(self._random.expovariate(10))
-
-    async def _change_quota_forever(self, client: SimulatedClient, room_bytes: int) -> None:
-        """On some machines, keep moving the quota to a little above or below its use."""
-        if self._random.random() < 0.7:
-            return
-        stub = await client.aconnect(self.hosted)
-        self._stack.push_async_callback(client.aclose, stub)
-        while True:
-            await asyncio.sleep(self._random.expovariate(1))
-            with suppress(*TEMPORARY):
-                used_bytes = (await acall(stub.quota)).used_bytes
-                room = self._random.randrange(-room_bytes // 4, room_bytes)
-                await acall(stub.set_quota, max(0, used_bytes + room))
-
-    @contextmanager
-    def _counting_refusals(self) -> Iterator[None]:
-        try:
-            yield
-        except recipes.QuotaExceeded:
-            self._outcomes["puts beyond the quota"] += 1
-
-    def _require(self, condition: object, name: str, detail: str) -> None:
-        # An exception would not do: helpers treat it as a failure of the user's code.
-        if not condition:
-            self._world.violate(PropertyViolated(name, detail))
 
 
 class Locks(Scenario):
@@ -142,7 +90,7 @@ class Locks(Scenario):
             self._outcomes["grants"] += 1
             with _listed(self._holders, (name, kind, grant)):
                 if self._random.random() < 0.03:  # Random pauses rarely hit a holder.
-                    _pause(self._world, client, self._random.uniform(0.5, 2) * LEASE)
+                    pause_client(self._world, client, self._random.uniform(0.5, 2) * LEASE)
                 await self._work()
 
         if kind == "force":
@@ -574,6 +522,7 @@ SCENARIOS: Final[Mapping[Recipe, type[Scenario]]] = {
     "schedule": Runs,
     "limiter": Permits,
     "counter": Counts,
+    "actors": ActorCalls,
 }
 
 
@@ -599,7 +548,7 @@ class RecipeWorkload:
         draw = client.random
         chosen = draw.choice(self._machines)
         if draw.random() < FAULT_PROBABILITY:
-            _pause(client.world, chosen, draw.uniform(0, 2 * LEASE))
+            pause_client(client.world, chosen, draw.uniform(0, 2 * LEASE))
         if draw.random() < FAULT_PROBABILITY:
             client.world.counts["wall clock jump of a client"] += 1
             chosen.machine.clock.wall_error = draw.choice((-3600, -2, 0, 0, 2, 3600))
@@ -608,6 +557,8 @@ class RecipeWorkload:
         """Recount the quotas. The scenarios check each result when it arrives."""
         for node_id, objects in world.instances.items():
             check_quotas(node_id, objects)
+            if store := objects.get("ActorStore"):
+                check_counters(node_id, store)
 
     async def check_end(self, judge: WorkloadClient, world: World) -> None:
         """Stop the machines, and let each scenario check its results."""
@@ -636,14 +587,6 @@ class RecipeWorkload:
             for client in self._machines
             for scenario in self._scenarios
         ]
-
-
-def _pause(world: World, client: SimulatedClient, seconds: float) -> None:
-    world.counts["paused client"] += 1
-    loop = running_loop()
-    loop.pause(client.machine)
-    # Use an empty context, so that the timer does not belong to the paused machine.
-    loop.call_at_true(loop.true_time + seconds, loop.resume, client.machine, context=Context())
 
 
 @contextmanager

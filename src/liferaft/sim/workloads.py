@@ -169,6 +169,17 @@ CHECK_SECONDS: Final = 20.0
 CHECK_BYTES: Final = 512 * 1024 * 1024
 
 
+def check_history(world: World, history: Sequence[Operation], subject: str) -> None:
+    """Raise `PropertyViolated` unless these operations of a key-value store are linearizable."""
+    verdict = check(KeyValueModel(), history, timeout=CHECK_SECONDS, memory_bytes=CHECK_BYTES)
+    if verdict.outcome is Outcome.VIOLATION:
+        raise PropertyViolated(
+            "linearizability",
+            f"the history of {len(history)} operations on the {subject} is wrong: {verdict.reason}",
+        )
+    world.counts["history undecided"] += verdict.outcome is Outcome.UNDECIDED
+
+
 class TodoLedger:
     """The texts that clients have added to the to-do list, by the outcome of the call."""
 
@@ -243,7 +254,7 @@ class BuiltinWorkload:
         store: Any = judge.stub(DICTIONARY, Dictionary)
         for number in range(KEYS):
             await self._call_get(judge, store, _key(number))
-        self._check_history(world)
+        check_history(world, self.history, "key-value store")
 
     def outcomes(self) -> Mapping[str, int]:
         """Return the number of operations by outcome."""
@@ -254,18 +265,6 @@ class BuiltinWorkload:
             "failed as told": self.ledger.declared_failures,
             "dictionary": len(self.history),
         }
-
-    def _check_history(self, world: World) -> None:
-        verdict = check(
-            KeyValueModel(), self.history, timeout=CHECK_SECONDS, memory_bytes=CHECK_BYTES
-        )
-        if verdict.outcome is Outcome.VIOLATION:
-            raise PropertyViolated(
-                "linearizability",
-                f"the history of {len(self.history)} operations on the "
-                f"key-value store is wrong: {verdict.reason}",
-            )
-        world.counts["history undecided"] += verdict.outcome is Outcome.UNDECIDED
 
     # The to-do list.
 

@@ -635,6 +635,14 @@ class SafetyChecker:
         """Record that a node's disk was damaged or replaced on purpose: it may lose any data."""
         self._nodes[node_id] = NodeHistory(was_lost=True, is_unknown=True)
 
+    def cluster_restored(self, index: int, configuration: Configuration) -> None:
+        """Forget all that happened after the entry with which a backup ends."""
+        del self._applied[index:], self._committed_terms[index:]
+        self._leaders, self._led_logs, self._committed_in = {}, {}, {}
+        self._matching, self._first_configuration = LogMatching(), configuration
+        for node_id in self._nodes:
+            self.disk_lost(node_id)
+
     def snapshot_damaged(self, node_id: NodeId, index: int) -> None:
         """Record that the simulation damaged a node's newest snapshot: it may start without it."""
         # Remember the index, because a node that has loaded the snapshot may report it only later.

@@ -57,13 +57,15 @@ def restore_backup(
     *,
     may_replace: bool = False,
     source: Disk | None = None,
+    disk_id: str = "",
 ) -> Restored:
     """Create the data directory of one node of a new cluster that starts from a backup; blocking.
 
     Call it for each node of the new cluster with the same backup and `configuration`. With
     `may_replace`, the files of a node that the directory already has are moved to its subdirectory
     `replaced-NUMBER`. After an interruption, the call can be repeated. `source` reads the backup
-    instead of `disk`, which would open it for writing too.
+    instead of `disk`, which would open it for writing too. `disk_id` is random unless the simulator
+    passes one.
 
     Raises `DataDirectoryError` if the directory is in use, or has data that may not be replaced,
     `DamagedSnapshot`, and `DiskFailed`.
@@ -88,7 +90,7 @@ def restore_backup(
             _stage(disk, read_state(source, backup), directory, head)
             replaced = _move_aside(disk, directory) if has_data else ""
             origin = f"{content.head.cluster_name} {content.head.index} {content.checksum:08x}"
-            _publish(disk, directory, head, identity, origin=origin)
+            _publish(disk, directory, head, identity, origin=origin, disk_id=disk_id)
         finally:
             unlock()
     except StorageError:
@@ -146,11 +148,13 @@ def _move(disk: Disk, source: str, target: str, names: list[str]) -> None:
 
 
 def _publish(
-    disk: Disk, directory: str, head: SnapshotHead, identity: Identity, *, origin: str
+    disk: Disk, directory: str, head: SnapshotHead, identity: Identity, *, origin: str, disk_id: str
 ) -> None:
     """Name the snapshot, then write the identity, which says that the directory is restored."""
     place = snapshot_directory(directory)
     disk.make_directory(place)
     disk.rename(f"{directory}/{STAGED_BACKUP}", f"{place}/{snapshot_name(head)}")
     sync_directory(disk, place)
-    write_identity(disk, directory, identity, disk_id=secrets.token_hex(16), origin=origin)
+    write_identity(
+        disk, directory, identity, disk_id=disk_id or secrets.token_hex(16), origin=origin
+    )
