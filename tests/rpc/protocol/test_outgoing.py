@@ -144,6 +144,17 @@ def test_an_expired_session_fails_old_calls_that_were_sent_and_renumbers_the_oth
     assert (1, 1) == (call.number, call.acked_below)
 
 
+def test_a_deadline_between_an_expired_session_and_the_next_is_an_outage() -> None:
+    client = ManualClient()
+    client.bind()
+    client.call(deadline=0.5)
+    client.give(expired(1))
+
+    client.protocol.time_passed(1.0)
+
+    assert [Unreachable] == [type(outcome) for outcome in client.outcomes()]
+
+
 def test_a_recent_call_of_an_expired_session_is_sent_again_in_a_new_one() -> None:
     """The server keeps a session for a minute, so it cannot have executed a call this recent."""
     client = ManualClient()

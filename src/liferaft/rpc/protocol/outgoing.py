@@ -118,6 +118,10 @@ class Reassignable(OutcomeUnknown):
     """The server may have executed the call, and another server may execute it again. Internal."""
 
 
+class _SessionGone(Refused):
+    """The server is alive, but the client must reconnect to begin a new session."""
+
+
 def is_refusal(frame: wire.Failure) -> bool:
     """Return whether the frame refuses a call for a temporary reason, such as overload."""
     return frame.kind == "liferaft" and frame.type_name in {"Overloaded", "NoLeader", "Refused"}
@@ -129,7 +133,7 @@ def unsent_error(failure: LiferaftError) -> LiferaftError:
     A connection that ended, for whatever reason, gives `Unreachable`. So code that waits through
     outages needs no other case, and a call raises `ProtocolError` only for its own result.
     """
-    if type(failure) in (ConnectionLost, ProtocolError):
+    if type(failure) in (ConnectionLost, ProtocolError, _SessionGone):
         failure = Unreachable(str(failure))
     return copy_error(failure)
 
@@ -837,7 +841,8 @@ class OutgoingCalls(Generic[WaiterT]):
             message, certain_after=math.inf if was_suspended else now - CERTAIN_WITHIN
         )
         self.state = State.DOWN
-        self._disconnect(Disconnect(Refused(f"the server no longer has the session: {message}")))
+        reason = _SessionGone(f"the server no longer has the session: {message}")
+        self._disconnect(Disconnect(reason))
 
     def _begin_session(self, message: str, *, certain_after: float) -> None:
         """Start a new session, and move the calls that are safe to resend into it.
