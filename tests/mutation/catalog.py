@@ -2,6 +2,7 @@
 
 from tests.mutation.mutants import (
     access,
+    actor_simulation,
     actors,
     auto_join,
     calls,
@@ -30,6 +31,7 @@ ALL = [
         calls,
         queries,
         recipes,
+        actor_simulation,
         status,
         actors,
     )

@@ -29,7 +29,7 @@ from liferaft.sim import actor_classes as classes
 from liferaft.sim.actor_classes import AccountInCents, Journal, Recipient
 from liferaft.sim.checks.actors import unfinished_work
 from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.client import SimulatedClient, hosts_of
+from liferaft.sim.client import SimulatedClient, hosts_of, update_addresses
 from liferaft.sim.environment.loop import current_machine, running_loop
 from liferaft.sim.restore import can_restore, restore, take_backup
 from liferaft.sim.scenario import Scenario, pause_client
@@ -57,6 +57,7 @@ NOT_EXECUTED: Final = (
     liferaft.InvalidState,
     recipes.QuotaExceeded,
 )
+CALL_ERRORS: Final[tuple[type[Exception], ...]] = (*NOT_EXECUTED, *TEMPORARY)
 
 
 class ActorStore(recipes.ActorStore):
@@ -122,6 +123,8 @@ class ActorCalls(Scenario):
             current = [self._new_worker(place) for place in range(WORKERS)]
             while True:
                 await asyncio.sleep(0.2)
+                for client in (*self._clients, *(each.client for each in current)):
+                    update_addresses(client, self._world.members.names)
                 for place, worker in enumerate(current):
                     if not worker.is_running:
                         self._release += place == 0
@@ -213,7 +216,7 @@ class ActorCalls(Scenario):
                 raise
             call.outcome = "undone"
             self._outcomes["actor calls that were undone"] += 1
-        except (*NOT_EXECUTED, *TEMPORARY) as error:
+        except CALL_ERRORS as error:
             call.outcome = "refused" if isinstance(error, NOT_EXECUTED) else "unknown"
             self._outcomes[f"actor calls with {type(error).__name__}"] += 1
         else:

@@ -1,6 +1,6 @@
 """`SimulatedClient`: lets the recipes' helpers run in a simulation."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
 from typing import Any, Final, NoReturn
@@ -16,6 +16,7 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.loop import Clock, SimulatedMachine, VirtualLoop, running_loop
 from liferaft.sim.threads import SimulatedThreads
 from liferaft.sim.world import World
+from liferaft.transport.address import Address
 
 
 class SimulatedClient(Client):
@@ -93,6 +94,14 @@ def kill_machine(client: SimulatedClient, loop: VirtualLoop) -> None:
         loop.kill(client.machine)
         for host in hosts_of(client):
             client._world.network.crash(host)  # noqa: SLF001 - the class of this module
+
+
+def update_addresses(client: SimulatedClient, members: Sequence[str]) -> None:
+    """Name the members to each connection that knows only removed nodes, as DNS would."""
+    for connection in client.connections.values():
+        if all(address.host not in members for address in connection.addresses):
+            addresses = [Address("memory", each) for each in members]
+            connection._book.learn(addresses, is_pinned=False)  # noqa: SLF001 - only for simulations
 
 
 def hosts_of(client: SimulatedClient) -> list[str]:

@@ -369,7 +369,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         def remaining() -> list[_NumberedTask[Any]]:
             tasks = sorted(asyncio.all_tasks(self), key=hash)
             numbered = [each for each in tasks if isinstance(each, _NumberedTask)]
-            return [each for each in numbered if each.context.get(_here) in killed]
+            return [t for t in numbered if (host := t.context.get(_here)) and host in killed]
 
         for host in killed:
             self._release(host)

@@ -1,0 +1,23 @@
+"""Broken actors, which their workload in the simulator must detect."""
+
+from tests.mutation.mutant import Edit, Mutant
+
+_OPTIONS = {"recipe": "actors", "nodes": 1, "seconds": 2}
+
+MUTANTS = (
+    Mutant(
+        "keep_the_changes_of_a_failed_actor_command",
+        Edit("RunningTurn._reporting_failure", '("ended", None)', '("ended", self._loaded)'),
+        simulation=_OPTIONS,
+    ),
+    Mutant(
+        "ignore_the_cancellation_of_an_actor_timer",
+        Edit("ActorStore._timers_after", "each.call_id not in cancelled", "True"),
+        simulation=_OPTIONS,
+    ),
+    Mutant(
+        "wake_no_watch_of_an_actor",
+        Edit("ActorStore._write", "old.revision != new.revision", "False"),
+        simulation=_OPTIONS,
+    ),
+)

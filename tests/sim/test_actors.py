@@ -1,0 +1,55 @@
+"""The workload of actors reaches each of its features, and repeats in another process."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from liferaft.sim.options import SimulationOptions
+from liferaft.sim.run import run_seed
+
+pytestmark = pytest.mark.slow
+
+OPTIONS = SimulationOptions(recipe="actors", nodes=1, seconds=3, changes="no")
+CALLS = ("transfer", "note", "append", "nested read", "delete", "send", "send_once")
+
+
+def test_each_feature_and_fault_of_actors_occurs() -> None:
+    missing = {
+        *(f"actor calls: {kind}" for kind in CALLS),
+        *(f"actor calls with {error}" for error in ("NotStarted", "Unreachable", "OutcomeUnknown")),
+        *(f"{kind} worker" for kind in ("killed", "paused", "stopped", "cut-off", "poisoned")),
+        "actor calls that were undone",
+        "cancelled timers",
+        "dead letters",
+        "duplicate messages",
+        "failed messages and timers",
+        "methods that ran again",
+        "migrations",
+        "restore from a backup",
+        "timers",
+        "watched states",
+    }
+    for seed in range(40):
+        result = run_seed(seed, OPTIONS)
+        missing -= {name for name, count in (result.outcomes | result.faults).items() if count}
+        if not missing:
+            break
+
+    assert not missing
+
+
+def test_a_run_with_a_restore_repeats_in_another_process() -> None:
+    results = (run_seed(seed, OPTIONS) for seed in range(40))
+    result = next(each for each in results if "restore from a backup" in each.faults)
+    program = (
+        "from liferaft.sim.run import SimulationOptions, run_seed;"
+        f"print(run_seed({result.seed}, {OPTIONS!r}).digest)"
+    )
+
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], env=os.environ | {"PYTHONHASHSEED": "7"}, text=True
+    )
+
+    assert result.digest == output.strip()
