@@ -27,6 +27,8 @@ ALL_ERRORS = [
         (errors.DeadlineExceeded("late"), 4),
         (errors.SessionExpired("gone"), 4),
         (errors.Overloaded("full"), 5),
+        (errors.NotStarted("no worker"), 5),
+        (errors.InvalidState("unreadable"), 1),
         (errors.NoSuchObject("what"), 5),
         (errors.DamagedLog("bits"), 6),
         (errors.DiskFailed("sync"), 6),

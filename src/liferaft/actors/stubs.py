@@ -354,6 +354,8 @@ class _ActorConnection(Connection):
     takes_values = True
     timeout = None
     is_closed = is_in_use = False
+    # These and `send` are for the HTTP gateway, which can import neither actors nor recipes.
+    input_error, limit_error = BadInput, LimitReached
 
     def __init__(self, interface: Interface, actor: str, runner: _Runner) -> None:
         self.interface, self.actor, self.runner = interface, actor, runner
@@ -398,6 +400,12 @@ class _ActorConnection(Connection):
                 f"{self._subject(name)} was executed, but its result does not fit this client's"
                 f" version of the class: {error}"
             ) from error
+
+    async def send(
+        self, idempotency_key: str, method: Callable[..., object], /, *args: Any, **kwargs: Any
+    ) -> bool:
+        """Store a message; the idempotency key may be empty."""
+        return await _Message(method, args, kwargs).store(idempotency_key)
 
     def end(self, seconds: float | None = None) -> float:
         """Return the loop time of the deadline: the earlier of `seconds` and the ambient one."""

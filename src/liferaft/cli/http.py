@@ -7,7 +7,7 @@ from contextlib import closing
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.http_server import HttpServer
-from liferaft.cli.remote import RemoteServer
+from liferaft.cli.remote import ACTOR_STORE, RemoteServer
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
 from liferaft.transport.exposure import Exposure
@@ -16,6 +16,7 @@ from liferaft.transport.exposure import Exposure
 def http(
     *,
     listen: str = "127.0.0.1:8080",
+    actors: tuple[str, ...] = (),
     allow_unauthenticated: bool = False,
     allow_host: tuple[str, ...] = (),
     allow_origin: tuple[str, ...] = (),
@@ -28,6 +29,9 @@ def http(
     listen
         Address on which to listen for HTTP. The gateway does not authenticate clients, and calls
         the server with its own token and certificate. So only loopback addresses are allowed.
+    actors
+        Class of actors to serve at /CLASS/KEY/METHOD, instead of an object with that name; may be
+        repeated. A worker must have run the class before.
     allow_unauthenticated
         Allow any --listen, for example behind a reverse proxy that authenticates. Each process
         that reaches the address gets the access of the gateway.
@@ -58,16 +62,23 @@ def http(
                 " token and the certificate of this gateway, and the traffic is not encrypted.",
                 file=sys.stderr,
             )
-        asyncio.run(_serve(RemoteServer(connection), gateway, front))
+        asyncio.run(_serve(RemoteServer(connection), actors, gateway, front))
     return ExitStatus.OK
 
 
-async def _serve(server: RemoteServer, gateway: Gateway, front: HttpServer) -> None:
+async def _serve(
+    server: RemoteServer, actors: tuple[str, ...], gateway: Gateway, front: HttpServer
+) -> None:
     async with server:
         names = await server.names()
         if not names:
             raise NoSuchObject(f"the server at {server.address} has no objects")
+        for name in actors:
+            gateway.host_actors(await server.actors(name))
         for name in names:
+            # The store would give access to the actors of all classes.
+            if name in (ACTOR_STORE, *actors):
+                continue
             remote = await server.object(name)
             gateway.host(remote.stub, remote.interface.cls, name=name)
         print(f"The gateway is at http://{front.address}", flush=True)

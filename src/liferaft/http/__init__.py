@@ -5,6 +5,7 @@ The package needs `liferaft[http]`.
     gateway       Gateway: the Starlette app. Reads the request, sends the response
     guard         OriginGuard: refuses requests that web pages of other sites cause
     route         Route: one method. JSON to arguments, the call, the result to JSON
+    actor_route   ActorRoute: a method of actors, called by key or sent as a message
     idempotency   executes a repeated request once, with a session of the cluster
     problems      exceptions as error responses (RFC 9457)
     openapi       the OpenAPI 3.1 document

@@ -9,6 +9,7 @@ import contextlib
 import functools
 import logging
 import math
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument
+from liferaft.http.actor_route import PREFER_HEADER, RESPOND_ASYNC, ActorRoute, connection_of
 from liferaft.http.guard import OriginGuard
 from liferaft.http.idempotency import KEY_HEADER
 from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
@@ -104,6 +106,20 @@ class Gateway:
         reflected = Interface.of(interface)
         reflected.check_implementation(implementation)
         name = name or reflected.name
+        for method in self._offered(name, reflected):
+            self._add(Route(name, method, implementation, threads=self._threads))
+
+    # The type `Actors` lies above this package.
+    def host_actors(self, actors: Any, *, name: str | None = None) -> None:
+        """Serve a `liferaft.Actors` at `/NAME/KEY/METHOD`; by default NAME is that of its class.
+
+        Raises the errors of `host`.
+        """
+        interface, chosen = connection_of(actors).interface, name or actors.name
+        for method in self._offered(chosen, interface):
+            self._add(ActorRoute(chosen, method, actors, threads=self._threads))
+
+    def _offered(self, name: str, reflected: Interface) -> list[MethodSignature]:
         if any(route.object_name == name for route in self._routes.values()):
             raise ConfigurationError(f"this gateway already has an object named {name!r}")
         offered = [
@@ -114,11 +130,13 @@ class Gateway:
         ]
         if not offered:
             raise InterfaceError(f"{reflected.name} has no method that can be called over HTTP")
-        for method in offered:
-            route = Route(name, method, implementation, threads=self._threads)
-            self._routes[route.path] = route
-            endpoint = functools.partial(self._post, route)
-            self._starlette.routes.append(routing.Route(route.path, endpoint, methods=["POST"]))
+        return offered
+
+    def _add(self, route: Route) -> None:
+        self._routes[route.path] = route
+        endpoint = functools.partial(self._post, route)
+        pattern = route.path.replace("{key}", "{key:path}")  # A key may contain slashes.
+        self._starlette.routes.append(routing.Route(pattern, endpoint, methods=["POST"]))
 
     def openapi(self, root_path: str = "") -> dict[str, Any]:
         """Return the OpenAPI 3.1 document of all routes."""
@@ -160,11 +178,9 @@ class Gateway:
             arguments = route.decode(body)
         except InvalidArgument as error:
             raise HTTPException(422, str(error)) from error
-        key = None if route.method.is_query else request.headers.get(KEY_HEADER)
 
         async def execute(scope: Scope, receive: Receive, send: Send) -> None:
-            call = route.call(arguments) if key is None else route.call_once(arguments, key, body)
-            response = await _response_to(call, route, seconds)
+            response = await _response_to(_call(route, request, arguments, body), route, seconds)
             if isinstance(response, StreamingResponse):
                 lines: Any = response.body_iterator
                 async with contextlib.aclosing(lines):
@@ -202,6 +218,22 @@ class Gateway:
 
 
 _END: Final = object()
+_ACCEPTED: Final = object()
+
+
+async def _call(route: Route, request: Request, arguments: tuple[Any, ...], body: bytes) -> Any:
+    """Return the result of the request's call, or `_ACCEPTED` for a stored message."""
+    key = None if route.method.is_query else request.headers.get(KEY_HEADER)
+    if not isinstance(route, ActorRoute):
+        if key is None:
+            return await route.call(arguments)
+        return await route.call_once(arguments, key, body)
+    actor = request.path_params["key"]
+    preferences = re.split(r"[,;\s]+", ",".join(request.headers.getlist(PREFER_HEADER)).lower())
+    if route.method.is_query or RESPOND_ASYNC not in preferences:
+        return await route.call_actor(actor, arguments, key)
+    await route.send(actor, arguments, key, body)
+    return _ACCEPTED
 
 
 def _has_arrays(method: MethodSignature) -> bool:
@@ -248,6 +280,8 @@ async def _response_to(call: Coroutine[Any, Any, Any], route: Route, seconds: fl
             async with asyncio.timeout(seconds + GRACE):
                 result = await call
                 first = await anext(result, _END) if route.is_streaming else _END
+        if result is _ACCEPTED:
+            return Response(status_code=202, headers={"Preference-Applied": RESPOND_ASYNC})
         if route.is_streaming:
             return StreamingResponse(_lines(first, result, route), media_type=LINES)
         return Response(route.encode(result), media_type=JSON)
@@ -255,7 +289,7 @@ async def _response_to(call: Coroutine[Any, Any, Any], route: Route, seconds: fl
         if (task := asyncio.current_task()) is None or task.cancelling():
             raise  # the client has disconnected; the method has not failed
         error = _as_exception(raised)
-    details, pause = problem_of(error, route.method), retry_after(error)
+    details, pause = problem_of(error, route.method, route.statuses), retry_after(error)
     if details.status == 500:
         logger.error("%s raised", route.path, exc_info=error)
     return response_of(details, None if pause is None else {"Retry-After": str(pause)})

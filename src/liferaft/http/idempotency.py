@@ -27,6 +27,16 @@ _NEEDS_CLUSTER: Final = (
 )
 
 
+def request_digest(key: str, method: str, body: bytes) -> bytes:
+    """Return the identity of a request; raises `InvalidArgument` for a wrong key."""
+    if not 0 < len(key) <= KEY_CHARACTERS_MAX:
+        raise InvalidArgument(f"{KEY_HEADER} must have 1 to {KEY_CHARACTERS_MAX} characters")
+    # White space and the order of the members do not change a request.
+    arguments = msgspec.json.decode(body or b"{}")
+    request = msgspec.json.encode([key, method, arguments], order="sorted")
+    return hashlib.blake2b(request).digest()[:SESSION_BYTES]
+
+
 @asynccontextmanager
 async def stub_for_key(stub: object, key: str, method: str, body: bytes) -> AsyncIterator[Any]:
     """Yield a stub like `stub` for exactly one call, which is that of this request.
@@ -34,8 +44,7 @@ async def stub_for_key(stub: object, key: str, method: str, body: bytes) -> Asyn
     `body` is valid JSON. Raises `InvalidArgument` for a wrong key, or if `stub` is no stub of a
     cluster, and the errors of connecting.
     """
-    if not 0 < len(key) <= KEY_CHARACTERS_MAX:
-        raise InvalidArgument(f"{KEY_HEADER} must have 1 to {KEY_CHARACTERS_MAX} characters")
+    session_id = request_digest(key, method, body)
     router = core_of(stub).connection if is_stub(stub) else None
     if isinstance(router, InterceptedConnection):
         # An interceptor could retry, and would then send the command under a second number.
@@ -43,10 +52,6 @@ async def stub_for_key(stub: object, key: str, method: str, body: bytes) -> Asyn
     if not isinstance(router, Router):
         raise InvalidArgument(_NEEDS_CLUSTER)
     shared = router.connections[0]
-    # White space and the order of the members do not change a request.
-    arguments = msgspec.json.decode(body or b"{}")
-    request = msgspec.json.encode([key, method, arguments], order="sorted")
-    session_id = hashlib.blake2b(request).digest()[:SESSION_BYTES]
     connection = router.make(shared.addresses, session_id=session_id, is_balanced=False)
     connection.open()
     try:

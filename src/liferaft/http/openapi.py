@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from liferaft.http.actor_route import PREFER_HEADER, RESPOND_ASYNC, ActorRoute
 from liferaft.http.idempotency import KEY_CHARACTERS_MAX, KEY_HEADER
 from liferaft.http.problems import CONTENT_TYPE, TITLES, Problem
 from liferaft.http.route import Route
@@ -13,7 +14,7 @@ from liferaft.rpc.wire.values import PublicTypes
 
 LINES: Final = "application/x-ndjson"
 TIMEOUT_HEADER: Final = "Liferaft-Timeout"
-_STATUSES: Final = (400, 403, 404, 405, 409, 413, 415, 422, 500, 502, 503, 504)
+_STATUSES: Final = (400, 403, 404, 405, 409, 413, 415, 422, 500, 502, 503, 504, 507)
 _REF: Final = "#/components/schemas/{name}"
 
 
@@ -58,6 +59,11 @@ def _operation(route: Route, body: Any, result: Any) -> dict[str, Any]:
             **{str(status): {"$ref": f"#/components/responses/{status}"} for status in _STATUSES},
         },
     }
+    if isinstance(route, ActorRoute):
+        operation["parameters"].insert(0, _ACTOR_KEY)
+        if not method.is_query:
+            operation["parameters"].append(_PREFER)
+            operation["responses"]["202"] = {"description": "The message is stored."}
     if route.takes_lines:
         note = "One item on each line."
         operation["requestBody"] = {"description": note, "content": {LINES: {"schema": body}}}
@@ -95,6 +101,24 @@ _KEY: Final[Mapping[str, Any]] = {
     "description": "A cluster executes requests with the same key and the same arguments once.",
     "required": False,
     "schema": {"type": "string", "minLength": 1, "maxLength": KEY_CHARACTERS_MAX},
+}
+
+
+_ACTOR_KEY: Final[Mapping[str, Any]] = {
+    "name": "key",
+    "in": "path",
+    "description": "The key of the actor.",
+    "required": True,
+    "schema": {"type": "string", "minLength": 1},
+}
+
+
+_PREFER: Final[Mapping[str, Any]] = {
+    "name": PREFER_HEADER,
+    "in": "header",
+    "description": f"{RESPOND_ASYNC} stores the call as a message. {KEY_HEADER} requires that.",
+    "required": False,
+    "schema": {"type": "string", "examples": [RESPOND_ASYNC]},
 }
 
 

@@ -6,7 +6,7 @@ may be secret.
 
 import math
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from starlette.responses import Response
@@ -15,6 +15,7 @@ from liferaft.errors import (
     ClusterReplaced,
     DeadlineExceeded,
     InvalidArgument,
+    InvalidState,
     LiferaftError,
     NoLeader,
     NoSuchObject,
@@ -31,6 +32,8 @@ from liferaft.rpc.client.retry_policy import PERMANENT, RetryPolicy
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.exceptions import declared_codec, text_of
 from liferaft.rpc.wire.values import public_value
+
+Statuses: TypeAlias = tuple[tuple[type[LiferaftError], int], ...]
 
 CONTENT_TYPE: Final = "application/problem+json"
 _RETRIES: Final = RetryPolicy(backoff=1.0)  # Retry-After has whole seconds.
@@ -62,8 +65,9 @@ TITLES: Final[Mapping[int, str]] = {
     502: "The server of the object cannot be reached",
     503: "Try again later",
     504: "The call took too long",
+    507: "A quota or a limit of the cluster is reached",
 }
-_STATUSES: Final[tuple[tuple[type[LiferaftError], int], ...]] = (
+_STATUSES: Final[Statuses] = (
     (InvalidArgument, 422),
     (NoSuchObject, 404),
     (Unauthenticated, 502),
@@ -89,8 +93,11 @@ def response_of(details: Problem, headers: Mapping[str, str] | None = None) -> R
     return Response(msgspec.json.encode(details), details.status, headers, CONTENT_TYPE)
 
 
-def problem_of(error: BaseException, method: MethodSignature) -> Problem:
-    """Return the error response for an exception of a call."""
+def problem_of(error: BaseException, method: MethodSignature, statuses: Statuses = ()) -> Problem:
+    """Return the error response for an exception of a call. `statuses` have priority."""
+    for kind, status in statuses:
+        if isinstance(error, kind):
+            return problem(status, str(error))
     if (codec := declared_codec(error, method.declared)) is not None:
         return _declared(error, codec.name, codec.fields)
     if isinstance(error, DeadlineExceeded) or type(error) is TimeoutError:
@@ -98,6 +105,8 @@ def problem_of(error: BaseException, method: MethodSignature) -> Problem:
     for kind, status in _STATUSES:
         if isinstance(error, kind):
             return problem(status, str(error))
+    if isinstance(error, InvalidState):
+        return problem(500, "the state of the actor cannot be stored or read, and is unchanged")
     return problem(500)
 
 

@@ -12,6 +12,7 @@ import msgspec
 
 from liferaft.errors import InvalidArgument
 from liferaft.http.idempotency import KEY_HEADER, stub_for_key
+from liferaft.http.problems import Statuses
 from liferaft.rpc.runtime.stub import is_stub, method_of_stub
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, ThreadPool
 from liferaft.rpc.runtime.typed_calls import acall
@@ -23,7 +24,10 @@ from liferaft.rpc.wire.values import JsonCodec
 
 
 class Route:
-    """A method whose arguments are the members of a JSON object."""
+    """A method whose arguments are the members of a JSON object. `ActorRoute` derives from it."""
+
+    statuses: Statuses = ()
+    """The errors that only this kind of route has."""
 
     def __init__(
         self,
