@@ -11,6 +11,7 @@ reports until the store accepts or refuses them, so that no method runs twice.
 import asyncio
 import contextvars
 import math
+import signal
 import threading
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable
@@ -98,10 +99,17 @@ class Worker:
     def run(self) -> None:
         """Work until `stop`, SIGTERM or Ctrl-C, and then finish and commit the running methods.
 
-        A second signal interrupts them. Raises `PermissionDenied` without the role `worker`.
+        A second signal interrupts them, and ends the process if a `def` method continues. Raises
+        `PermissionDenied` without the role `worker`.
         """
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(self.arun())
+            try:
+                runner.run(self.arun())
+            except KeyboardInterrupt:
+                # After the second Ctrl-C, the runner would wait for a `def` method without end.
+                if session := self._session:
+                    session.inbox.post(session.abort)
+                raise
 
     async def arun(self) -> None:
         """Do the same as `run` on this event loop. A cancellation counts like a signal."""
@@ -226,7 +234,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             try:
                 await asyncio.shield(ended)
             except asyncio.CancelledError as error:
-                self.inbox.post(self._interrupt if cancellations else self.stop)
+                self.inbox.post(self._interrupt if cancellations else self._stop_with_notice)
                 cancellations.append(error)
         if cancellations:
             raise cancellations[0]
@@ -235,6 +243,16 @@ class _WorkerSession(AsyncHelper[ActorStore]):
     def stop(self) -> None:
         """Stop in order."""
         self._is_stop_requested.set()
+
+    def _stop_with_notice(self) -> None:
+        if self._turns:
+            log.warning("finishing the running methods; a second Ctrl-C interrupts them")
+        self.stop()
+
+    def abort(self) -> None:
+        """Interrupt the methods, and exit as after Ctrl-C if a `def` method continues."""
+        if self._turns:
+            self._pool.abort(128 + signal.SIGINT)
 
     def _interrupt(self) -> None:
         self._main.cancel()

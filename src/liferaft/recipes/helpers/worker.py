@@ -75,6 +75,7 @@ class Pool:
         self._changed = asyncio.Event()
         self._is_stopping = False
         self._stop_error: Exception | None = None
+        self._abort_status = TERMINATED
 
     async def run(self, loop: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
         """Run `count` copies of an endless loop until the pool ends. Raises what one raises."""
@@ -204,7 +205,12 @@ class Pool:
             if self._running:
                 log.warning("finishing the running work; a second SIGTERM interrupts it")
             self.stop()
-            return
+        else:
+            self.abort(TERMINATED)
+
+    def abort(self, status: int) -> None:
+        """Interrupt the handlers. If a blocking one continues, exit with this status."""
+        self._abort_status = status
         self._interrupt()
         for task, handler in self._running.items():
             if handler.is_blocking:
@@ -265,7 +271,7 @@ class Pool:
                 await asyncio.sleep(RELEASE_WAIT)  # The others report their jobs now.
         finally:
             # The jobs are no longer renewed, so not even a cancellation may prevent the exit.
-            self._client.exit(1 if any(errors.values()) else TERMINATED)
+            self._client.exit(1 if any(errors.values()) else self._abort_status)
 
 
 def _current_task() -> asyncio.Task[Any]:
