@@ -10,12 +10,12 @@ from tests.actors.harness import Probe, probes, simulated
 
 
 @simulated
-async def test_the_status_tells_whether_a_late_call_may_have_run(_: SimulatedCluster) -> None:
+async def test_the_status_tells_whether_a_late_call_may_have_run(cluster: SimulatedCluster) -> None:
     gateway, body = Gateway(timeout=5), {"text": "a", "seconds": 10}
     gateway.host_actors(probes)
     async with httpx.AsyncClient(transport=httpx.ASGITransport(gateway)) as web:
         refused = await web.post("http://localhost/Probe/a/slow", json=body)
-        async with liferaft.Worker([Probe]):
+        async with liferaft.Worker([Probe], cluster=cluster.client()):
             begun = await web.post("http://localhost/Probe/a/slow", json=body)
 
     assert (503, True) == (refused.status_code, "Retry-After" in refused.headers)

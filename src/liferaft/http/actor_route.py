@@ -26,9 +26,12 @@ _ANY_KEY: Final = "any"
 class ActorConnection(Protocol):
     """The connection of an actor's stub."""
 
-    interface: Interface
     input_error: type[LiferaftError]
     limit_error: type[LiferaftError]
+
+    @property
+    def interface(self) -> Interface:
+        """The methods that clients may call."""
 
     async def send(
         self, idempotency_key: str, method: Callable[..., object], /, *args: Any, **kwargs: Any
@@ -39,7 +42,7 @@ class ActorConnection(Protocol):
 def connection_of(actors: Any, key: str = _ANY_KEY) -> ActorConnection:
     """Return the connection of one actor. That makes no call."""
     stub = actors[key] if hasattr(actors, "__getitem__") else None
-    connection = core_of(stub).connection if is_stub(stub) else None
+    connection: object = core_of(stub).connection if is_stub(stub) else None
     if not isinstance(connection, ActorConnection):
         raise ConfigurationError(f"{actors!r} is not a liferaft.Actors: pass Actors(Class)")
     return connection
