@@ -21,6 +21,7 @@ NEED_MORE_TOOLS = {
         "deploy/test_kubernetes.py",
         "docs/test_site.py",
         "etcd/test_gateway.py",
+        "examples/test_chat_rooms.py",
         "playground/test_page.py",
         "tools/test_picture.py",
     )
