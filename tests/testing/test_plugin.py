@@ -40,7 +40,7 @@ def test_the_entry_point_names_the_module_with_the_fixtures() -> None:
     project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
     plugin = import_module(project["project"]["entry-points"]["pytest11"]["liferaft"])
 
-    assert {"local_cluster", "simulated_cluster"} <= set(dir(plugin))
+    assert {"local_actors", "local_cluster", "simulated_cluster"} <= set(dir(plugin))
 
 
 @pytest.mark.slow

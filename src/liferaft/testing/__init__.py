@@ -3,6 +3,7 @@
     module      class              fixture             use
     simulated   SimulatedCluster   simulated_cluster   a cluster on a virtual clock and network
     local       RunningCluster     local_cluster       a cluster of real processes on loopback
+    actors      LocalActors        local_actors        actors and their timers, without a cluster
     clock       ManualClock                            a class with timers, without a cluster
 
 `SimulatedCluster` checks Raft's safety properties while the test runs. See docs/guides/testing.md.
@@ -19,7 +20,9 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from liferaft.sim.client import SimulatedClient
     from liferaft.sim.worker import SimulatedWorker
+    from liferaft.testing.actors import LocalActors, LocalActorsFactory
     from liferaft.testing.clock import ManualClock
+    from liferaft.testing.fixtures import local_actors as local_actors
     from liferaft.testing.fixtures import local_cluster as local_cluster
     from liferaft.testing.fixtures import simulated_cluster as simulated_cluster
     from liferaft.testing.local import LocalClusterFactory, RunningCluster
@@ -27,6 +30,8 @@ if TYPE_CHECKING:
     from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
 
 __all__ = [
+    "LocalActors",
+    "LocalActorsFactory",
     "LocalCluster",
     "LocalClusterFactory",
     "ManualClock",
@@ -37,11 +42,14 @@ __all__ = [
     "SimulatedWorker",
 ]
 
-_FIXTURES: Final = ("local_cluster", "simulated_cluster") if find_spec("pytest") else ()
+_FIXTURES: Final = (
+    ("local_actors", "local_cluster", "simulated_cluster") if find_spec("pytest") else ()
+)
 __all__ += _FIXTURES  # noqa: PLE0605 - they exist only with pytest
 
 _MODULES: Final = {
     "ManualClock": "clock",
+    **dict.fromkeys(("LocalActors", "LocalActorsFactory"), "actors"),
     **dict.fromkeys(("LocalClusterFactory", "RunningCluster"), "local"),
     "LocalCluster": "processes",
     **dict.fromkeys(

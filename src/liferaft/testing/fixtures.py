@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
+    from liferaft.testing.actors import LocalActorsFactory
     from liferaft.testing.local import LocalClusterFactory
     from liferaft.testing.simulated import SimulatedClusterFactory
 
@@ -53,3 +54,16 @@ def local_cluster(
     monkeypatch.setenv(CHECK_VARIABLE, "1")
     with ExitStack() as stack:
         yield LocalClusterFactory(stack, tmp_path)
+
+
+@pytest.fixture
+def local_actors() -> "Iterator[LocalActorsFactory]":
+    """Return a function that runs actors in the test's process, without a cluster.
+
+    After `world = local_actors(Cart, Mailer)`, each `liferaft.Actors(Cart)` uses these actors.
+    `world.advance(seconds)` runs their messages and timers. The test fails if one of those fails.
+    """
+    from liferaft.testing.actors import LocalActorsFactory  # noqa: PLC0415 - not at load
+
+    with ExitStack() as stack:
+        yield LocalActorsFactory(stack)

@@ -1,0 +1,317 @@
+"""`LocalActors`: actors in the test's process, on a clock that the test advances.
+
+The stubs, the worker and the store are the real ones. Only the cluster is missing: `_LocalClient`
+calls the store directly, on a `ManualClock` and under a lock.
+"""
+
+import asyncio
+import math
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, Final, Self, TypeVar
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from liferaft.actors.session import default_clients
+from liferaft.actors.threads import Threads, threads_for
+from liferaft.actors.worker import Worker
+from liferaft.client.client import Client
+from liferaft.errors import NotYet, UsageError
+from liferaft.recipes.actors import ActorStore, _Turn
+from liferaft.recipes.errors import check_seconds
+from liferaft.recipes.mail import AnswerKind, Mail, MailKind, MailReport, SentMail, class_of, key_of
+from liferaft.replicated.log_time import MICROSECONDS
+from liferaft.replicated.object_api import monotonic
+from liferaft.replicated.timers import TIMER_SECONDS_MAX
+from liferaft.rpc.runtime.threads import complete
+from liferaft.rpc.schema.interface import Interface
+from liferaft.settings import ClientSettings
+from liferaft.testing.clock import ManualClock
+
+ResultT = TypeVar("ResultT")
+
+START_WALL: Final = 1_700_000_000.0
+MAILS_MAX: Final = 10_000
+
+
+class LocalActors:
+    """Runs actors without a cluster during a block: `with LocalActors(Cart, Mailer) as world:`.
+
+    Each `liferaft.Actors` without `cluster=` then uses these actors, on any thread and event loop.
+    Calls and messages run at once. Timers, repetitions and `liferaft.now()` wait for `advance`. The
+    end of the block calls `advance(0)`. Raises the errors of `liferaft.Worker`.
+
+    Args:
+        classes: the classes to run. Messages to other classes wait, and calls raise `NotStarted`.
+        start_wall: the first value of `liferaft.now()`.
+        allow_failures: if a message or timer fails, only add it to `failures`.
+    """
+
+    def __init__(
+        self, *classes: type, start_wall: float = START_WALL, allow_failures: bool = False
+    ) -> None:
+        self._client = _LocalClient(start_wall)
+        self._worker = Worker(classes, cluster=self._client)
+        self._allow_failures = allow_failures
+        self._reported = 0
+        self._is_endless = False
+        self._stack: ExitStack | None = None
+
+    def __enter__(self) -> Self:
+        client, threads = self._client, Threads()
+        with ExitStack() as stack:
+            stack.enter_context(threads.background_loop())
+            stack.callback(lambda: threads.wait(client.end_tasks()))
+            default_clients.append(client)
+            stack.callback(default_clients.remove, client)
+            stack.enter_context(self._worker)
+            threads.wait(client.wait_for(client.store.check_worker))
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        assert self._stack is not None
+        try:
+            with self._stack:
+                if kind is None and not self._is_endless:
+                    self.advance(0)
+        finally:
+            self._stack = None
+
+    @property
+    def now(self) -> float:
+        """The value of `liferaft.now()` in the actors."""
+        return self._client.now()
+
+    @property
+    def failures(self) -> list[str]:
+        """The failed attempts of messages and timers, such as "Cart['a'].pay: OSError: down"."""
+        return [summary for summary, _ in self._client.store.failures]
+
+    def advance(self, seconds: float, *, mails_max: int = MAILS_MAX) -> None:
+        """Let time pass, run each timer and repetition at its time, and wait until all is idle.
+
+        `advance(0)` waits for the messages that were sent, and for those that they send.
+
+        Raises `AssertionError` if a message or timer has failed; the clock then stays at that time.
+        Also raises it after `mails_max` messages and timers, because a loop may be endless.
+        """
+        __tracebackhide__ = True
+        if problem := Threads().wait(self._advance(seconds, mails_max)):
+            raise AssertionError(problem)
+
+    async def aadvance(self, seconds: float, *, mails_max: int = MAILS_MAX) -> None:
+        """Do the same as `advance`, without blocking the event loop."""
+        __tracebackhide__ = True
+        if problem := await self._advance(seconds, mails_max):
+            raise AssertionError(problem)
+
+    async def _advance(self, seconds: float, mails_max: int) -> str:
+        """Return a problem as text, so that its traceback has no frames of the event loop."""
+        if self._stack is None:
+            raise UsageError("these actors do not run: use `with LocalActors(...) as world:`")
+        check_seconds("the time to advance", seconds)
+        client, store = self._client, self._client.store
+        end, before = round(client.monotonic() + seconds, 6), store.completed
+
+        def step() -> str:
+            while not store.is_busy():
+                if (problem := self._new_failures()) or client.monotonic() >= end:
+                    return problem
+                client.move_clock(min(store.next_due(), end))
+            if store.completed - before <= mails_max:
+                raise NotYet
+            self._is_endless = True
+            return (
+                f"the actors are still busy after {mails_max:,} messages and timers; the last was"
+                f" {store.last_completed}. If that is no endless loop, pass a greater `mails_max`"
+            )
+
+        return await client.wait_for(step)
+
+    def _new_failures(self) -> str:
+        new = self._client.store.failures[self._reported :]
+        self._reported += len(new)
+        if self._allow_failures or not new:
+            return ""
+        summary, traceback = new[0]
+        others = f" So did {len(new) - 1:,} more." if new[1:] else ""
+        return (
+            f"{summary}\nThis message or timer failed, and was undone.{others} If the test expects"
+            f" that, pass allow_failures=True.\n\n{traceback}"
+        )
+
+
+class LocalActorsFactory:
+    """The type of the fixture `local_actors`."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
+
+    def __call__(
+        self, *classes: type, start_wall: float = START_WALL, allow_failures: bool = False
+    ) -> LocalActors:
+        """Run actors until the end of the test; see `LocalActors`."""
+        world = LocalActors(*classes, start_wall=start_wall, allow_failures=allow_failures)
+        return self._stack.enter_context(world)
+
+
+class _LocalStore(ActorStore):
+    """A store that tells when it has work, and records the outcomes that no caller sees."""
+
+    # Leases are renewed in real time, so each jump of the clock would end them.
+    WORKER_LEASE = CLIENT_LEASE = TIMER_SECONDS_MAX
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.failures: list[tuple[str, str]] = []
+        self.completed = 0
+        self.last_completed = ""
+
+    def check_worker(self) -> None:
+        if not any(each.slots[0] for each in self._workers.values()):
+            raise NotYet
+
+    def is_busy(self) -> bool:
+        return bool(self._turns)
+
+    def next_due(self) -> float:
+        return math.inf if self._sweep_at is None else self._sweep_at
+
+    def sweep(self) -> None:
+        while self.next_due() <= monotonic():
+            self._sweep()
+
+    @override
+    def _sweep_by(self, due: float) -> None:
+        # `sweep` replaces the store's timer, which may be a microsecond late.
+        self._sweep_at = min(due, self.next_due())
+
+    @override
+    def _new_mail(self, sent: SentMail, kind: MailKind) -> Mail:
+        # 0.1 + 0.2 is more than 0.3, but `advance(0.2)` must run a timer of 0.2 seconds.
+        mail = super()._new_mail(sent, kind)
+        return replace(mail, due=round(mail.due, 6))
+
+    @override
+    def _refusal_of(self, mail: Mail, key_bytes: int) -> tuple[AnswerKind, str] | None:
+        name = class_of(mail.actor)
+        if mail.client and not self._class(name).workers:
+            advice = "Pass the class to `local_actors` or `LocalActors`"
+            return "not_started", f"no worker runs {name}. Nothing was executed. {advice}"
+        return super()._refusal_of(mail, key_bytes)
+
+    @override
+    def _complete(self, turn: _Turn, report: MailReport) -> None:
+        if not (mail := self._mail(turn, report.call_id)).client:
+            self.completed += 1
+            self.last_completed = _subject(mail)
+        super()._complete(turn, report)
+
+    @override
+    def _fail(self, turn: _Turn, report: MailReport) -> None:
+        if not (mail := self._mail(turn, report.call_id)).client:
+            self.failures.append((f"{_subject(mail)}: {report.error}", report.traceback))
+        super()._fail(turn, report)
+
+
+def _subject(mail: Mail) -> str:
+    return f"{class_of(mail.actor)}[{key_of(mail.actor)!r}].{mail.method}"
+
+
+class _LocalClient(Client):
+    """A client whose cluster is one `_LocalStore`."""
+
+    def __init__(self, start_wall: float) -> None:
+        # The base class would read the configuration, which describes another cluster.
+        self.address, self.timeout = "local_actors", ClientSettings.timeout
+        self.store: Final = _LocalStore()
+        # The store reads a due time of 0 as none, so log time begins at one second.
+        self._start_wall, self._microseconds = start_wall, MICROSECONDS
+        self._clock = ManualClock(self.store, start_wall=start_wall - 1)
+        self._clock.advance(1)
+        self._lock = threading.Lock()
+        self._waiters: list[Future[None]] = []
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    @override
+    async def aconnect(self, interface: object, name: str = "") -> Any:
+        methods = Interface.of(ActorStore).methods.values()
+        calls = {each.name: partial(self._call, each.name, each.is_query) for each in methods}
+        return SimpleNamespace(**calls)
+
+    @override
+    async def aclose(self, stub: object) -> None:
+        pass
+
+    @override
+    def monotonic(self) -> float:
+        return self._microseconds / MICROSECONDS
+
+    @override
+    def now(self) -> float:
+        return self._start_wall + (self.monotonic() - 1)
+
+    @override
+    def start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
+        task = super().start(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def end_tasks(self) -> None:
+        """Cancel the sessions of all event loops, and wait for those of the running one."""
+        tasks = self._tasks.copy()
+        for task in tasks:
+            with suppress(RuntimeError):  # Its loop is closed.
+                task.get_loop().call_soon_threadsafe(task.cancel)
+        if own := [each for each in tasks if each.get_loop() is asyncio.get_running_loop()]:
+            await asyncio.wait(own)
+
+    async def wait_for(self, function: Callable[[], ResultT]) -> ResultT:
+        """Call a function under the lock, and again after each change while it raises `NotYet`."""
+        while True:
+            with self._lock:
+                with suppress(NotYet):
+                    return function()
+                self._waiters.append(change := Future())
+            await asyncio.wrap_future(change)
+
+    def move_clock(self, due: float) -> None:
+        """Move to the first microsecond that is not before `due`. The caller holds the lock."""
+        before, self._microseconds = self._microseconds, round(due * MICROSECONDS)
+        if self.monotonic() < due:
+            self._microseconds += 1
+        self._clock.advance((self._microseconds - before) / MICROSECONDS)
+        self._note_change()
+
+    async def _call(self, name: str, is_query: bool, *arguments: object) -> object:
+        def call() -> object:
+            result = getattr(self._clock.stub, name)(*arguments)
+            if not is_query:
+                self._note_change()
+            return result
+
+        return await self.wait_for(call)
+
+    def _note_change(self) -> None:
+        self._clock.stub.sweep()
+        while self._waiters:
+            complete(lambda: None, self._waiters.pop())
+
+
+class _JoinedThreads(Threads):
+    """Threads that do not outlive their test."""
+
+    @override
+    def close(self) -> None:
+        super().close()
+        self._pool.join()
+
+
+threads_for.register(_LocalClient, lambda _: _JoinedThreads())
