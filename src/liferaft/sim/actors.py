@@ -274,7 +274,9 @@ class ActorCalls(Scenario):
     async def _send_poison(self, client: SimulatedClient) -> None:
         poison = Actors(Recipient, cluster=client)["first"].poison
         await asyncio.sleep(self._random.uniform(0, 2))
-        await persist(partial(liferaft.asend_once, "poison", poison, self._random.random() < 0.5))
+        send = partial(liferaft.asend_once, "poison", poison, self._random.random() < 0.4)
+        # The innocent message shares the first turn of the poison.
+        await asyncio.gather(persist(send), self._call(client, self._send))
 
     async def _watch(self, client: SimulatedClient, key: str) -> None:
         self._watched[client] = key, ""

@@ -33,6 +33,7 @@ WALL_START = 1_700_000_000.0
 """The correct wall-clock time at true time 0, in seconds since 1970."""
 
 CANCELLATIONS_MAX: Final = 100
+"""A task of a killed machine that outlasts this many cancellations ignores them."""
 
 
 class Clock:
