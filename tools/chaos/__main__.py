@@ -16,6 +16,7 @@ from rich.console import Console
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
+from tools.chaos.actors import ActorsMode, ActorsRun
 from tools.chaos.faults.schedule import chosen, skipped
 from tools.chaos.loop_disk import enter_private_mounts
 from tools.chaos.options import ChaosOptions, checked
@@ -33,7 +34,7 @@ _SWEEP: Final = SweepOptions(calls=())
 
 
 class _Arguments(msgspec.Struct, frozen=True):
-    """The parsed command line. Without `sweep`, `cuts` and `is_soak` it asks for rounds."""
+    """The parsed command line. Without `sweep`, `cuts`, `is_soak` and `actors`, rounds run."""
 
     options: ChaosOptions
     has_seconds: bool
@@ -44,6 +45,7 @@ class _Arguments(msgspec.Struct, frozen=True):
     cuts: int
     all_nodes: bool
     is_soak: bool
+    actors: ActorsMode | None
 
 
 def chaos(
@@ -60,14 +62,15 @@ def chaos(
     power_cuts: int = 0,
     all_nodes: bool = False,
     soak: bool = False,
+    actors: ActorsMode | None = None,
     directory: Path | None = None,
     json: bool = False,
 ) -> int:
     """Inject faults into a cluster of real processes, and check the answers that its clients got.
 
     By default it runs rounds of faults while client processes call the cluster. --sweep,
-    --power-cuts and --soak run something else instead. Faults that need strace, root or loop
-    devices are skipped where these are missing, and the report lists them.
+    --power-cuts, --soak and --actors run something else instead. Faults that need strace, root or
+    loop devices are skipped where these are missing, and the report lists them.
 
     Exit status: 0 when no violation was found, 1 for a violation, 3 when the check of a history
     ran out of time or memory.
@@ -104,6 +107,9 @@ def chaos(
         With --power-cuts: cut the power of all nodes at the same time.
     soak
         Run rounds, sweeps and power cuts within --seconds.
+    actors
+        Transfer money between actors, while workers and leaders are killed and paused (faults), or
+        while workers are replaced by new versions (deployment). The clients share one process.
     directory
         Directory for data, logs and histories. By default a temporary directory, which is deleted
         unless there was a violation.
@@ -127,6 +133,7 @@ def chaos(
         cuts=power_cuts,
         all_nodes=all_nodes,
         is_soak=soak,
+        actors=actors,
     )
     enter_private_mounts()
     _check(arguments)
@@ -148,10 +155,13 @@ def _check(arguments: _Arguments) -> None:
         "--sweep": arguments.sweep,
         "--power-cuts": arguments.cuts,
         "--soak": arguments.is_soak,
+        "--actors": arguments.actors,
     }
     given = [name for name, value in modes.items() if value]
     if len(given) > 1:
         raise ConfigurationError(f"{' and '.join(given)} exclude each other: give only one of them")
+    if arguments.actors and arguments.options.faults:
+        raise ConfigurationError("--actors has its own faults: omit --faults")
     if arguments.has_power_cuts and not arguments.sweep:
         raise ConfigurationError("--with-power-cuts needs --sweep")
     if arguments.all_nodes and not arguments.cuts:
@@ -198,6 +208,8 @@ def _execute(
 ) -> Awaitable[Report]:
     options = arguments.options
     seconds = options.seconds if arguments.has_seconds else 0.0
+    if arguments.actors:
+        return ActorsRun(arguments.actors, options, place, progress.log).run()
     if arguments.is_soak:
         return Soak(options, place, progress).run()
     if arguments.sweep:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from liferaft.raft.types import NodeId
+from tools.chaos.actors import ActorsReport
 from tools.chaos.options import ChaosOptions
 from tools.chaos.power import PowerReport
 from tools.chaos.sweep import SweepReport
@@ -71,7 +72,7 @@ class SoakReport(msgspec.Struct, frozen=True):
     skipped: dict[str, str]
 
 
-Report = ChaosReport | SweepReport | PowerReport | SoakReport
+Report = ChaosReport | SweepReport | PowerReport | SoakReport | ActorsReport
 
 
 def doubts_of(report: Report) -> tuple[str, ...]:
@@ -90,6 +91,8 @@ def sentences(report: Report) -> tuple[str, ...]:
             return _sweep_sentences(report)
         case PowerReport():
             return _power_sentences(report)
+        case ActorsReport():
+            return _actors_sentences(report)
         case SoakReport():
             parts: tuple[Report, ...] = (report.rounds, *report.sweeps, *report.power)
             skipped = (f"Not tried: {name}: {why}." for name, why in report.skipped.items())
@@ -113,6 +116,17 @@ def _power_sentences(report: PowerReport) -> tuple[str, ...]:
         f"Power cuts of {whose}: {report.cuts}; torn tails found: {report.torn}.",
         f"Acknowledged and verified: {report.acknowledged} writes.",
         f"Writes without an answer: {report.unknown}.",
+        *_end(report.problems, report.seconds),
+    )
+
+
+def _actors_sentences(report: ActorsReport) -> tuple[str, ...]:
+    steps = ", ".join(f"{count} {name}" for name, count in sorted(report.steps.items()))
+    transfers = ", ".join(f"{count} {name}" for name, count in sorted(report.transfers.items()))
+    return (
+        f"Steps: {steps}.",
+        f"Transfers: {transfers}. The longest call took {report.longest_call:.2f} s.",
+        f"Methods that ran again: {report.repeated}.",
         *_end(report.problems, report.seconds),
     )
 
