@@ -50,3 +50,19 @@ def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path
     assert "| Handovers per second | not measured |" in lines
     assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
     assert len(lines) <= 100
+
+
+def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
+    def calls(origin: str, rate: float) -> Results:
+        rates = {"liferaft": rate, "Restate": 100, "PostgreSQL": 900}
+        return Results(origin, [Sample("One caller", k, {"rate": v}) for k, v in rates.items()])
+
+    reads = Results("A.", [Sample("64 in flight", "liferaft", {"rate": 500})])
+    write_pages(tmp_path / "whole", {"reads": reads, "actors": calls("C.", 300)})
+    write_pages(tmp_path, {"reads": reads, "actors": calls("B.", 200)})
+
+    write_pages(tmp_path, {"actors": calls("C.", 300)}, only=["actors"])
+
+    for page in (SUMMARY, MEASUREMENTS):
+        assert (tmp_path / "whole" / page).read_bytes() == (tmp_path / page).read_bytes()
+    assert b"| 300 | 100 | 900 | 3.0 times better |" in (tmp_path / SUMMARY).read_bytes()
