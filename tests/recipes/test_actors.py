@@ -513,3 +513,17 @@ def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) ->
     assert (0, 0, 0) == (figures.mails, figures.retrying, store._classes["A"].alarms_waiting)
     answered = Counter(each.number for each in store._clients[bench.client].answers)
     assert {1} == {answered[each.number] for each in requests[1:] if each.kind in ("call", "query")}
+
+
+def test_a_change_wakes_many_clients_in_slices() -> None:
+    bench = Bench()
+    clients = [bench.store.add_client() for _ in range(50)]
+    for client in clients:
+        bench.store.submit(client, 1, 0, [mail(kind="wait")])
+
+    Hand(bench).run()
+    with pytest.raises(NotYet):
+        bench.store.answers(clients[-1], 0)
+    bench.advance(0.1)
+
+    assert ["done"] * 50 == [each.kind for one in clients for each in bench.store.answers(one, 0)]

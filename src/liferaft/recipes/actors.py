@@ -131,7 +131,7 @@ class _Row(Struct, frozen=True, gc=False, array_like=True):
 _NO_ROW: Final = _Row("")
 
 
-class _Mailbox(Struct, array_like=True):
+class _Mailbox(Struct, gc=False, array_like=True):
     """Mails by their call ids, in order. `name` is that of the actor, or a query's call id."""
 
     name: str
@@ -537,8 +537,8 @@ class ActorStore:
             changed(worker_id)
             for name in worker.classes:
                 self._classes[name].workers.remove(worker_id)
-        # Each turn can have hundreds of mails.
-        for number in list(islice(worker.turns, _SLICE // 8)):
+        # Each turn can have hundreds of mails or timers.
+        for number in list(islice(worker.turns, _SLICE // 16)):
             turn = self._turns[number]
             if has_crashed and not turn.is_void:
                 if turn.stuck is None:
@@ -714,10 +714,17 @@ class ActorStore:
                 table.remove(self._alarms, _Alarm(old.timers[0].due, actor).key)
             if new.timers:
                 self._add_alarm(_Alarm(new.timers[0].due, actor))
-        if old.revision != new.revision:
-            for client_id in list(self._waiting_clients.get(actor, ())):
-                number = self._remove_wait(client_id, actor)
-                self._append_answer(client_id, MailAnswer(number, "done"))
+        if old.revision != new.revision and actor in self._waiting_clients:
+            self._wake(actor, _SLICE // 16)  # One commit can change hundreds of actors.
+
+    def _wake(self, actor: str, count: int) -> None:
+        """Answer `count` waits for an actor now, and the others soon."""
+        for client_id in list(islice(self._waiting_clients.get(actor, ()), count)):
+            number = self._remove_wait(client_id, actor)
+            self._append_answer(client_id, MailAnswer(number, "done"))
+        if actor in self._waiting_clients:
+            # This may also answer a newer wait, whose client then only repeats its query.
+            after(0, self._wake, actor, 16 * _SLICE)
 
     def delete(self, actor: str) -> bool:
         """Delete an actor with its timers, mail and dead letters; return whether it had any."""
@@ -838,18 +845,29 @@ class ActorStore:
 
     def _assign(self) -> None:
         """Give waiting mailboxes to the least busy workers."""
-        rotation, work = deque(self._lines.values()), 0
-        while rotation:
-            line = rotation.popleft()
-            workers = self._least_busy(line)
-            for worker, name in list(zip(workers[:_SLICE], line.mailboxes, strict=False)):
-                work += 1 + self._give(self._mailboxes[name], line, worker) // 16
-            if workers and line.mailboxes:
-                rotation.append(line)
-                work += len(self._workers) // 16
-            if work >= _SLICE and rotation:
-                self._sweep_by(monotonic())
+        rotation, work = deque(map(self._serve, self._lines.values())), 0
+        while rotation and work < _SLICE:
+            steps = rotation.popleft()
+            if step := next(steps, 0):
+                work += step
+                rotation.append(steps)
+        if rotation and self._lines:
+            self._sweep_by(monotonic())
+
+    def _serve(self, line: _Line) -> Iterator[int]:
+        """Give out a slice of a line's mailboxes, and yield the work of each step."""
+        name, kind = line.class_name, line.kind == "query"
+        workers = map(self._workers.__getitem__, self._classes[name].workers)
+        if all(each.busy[kind] >= each.slots[kind] for each in workers):
+            return
+        # If the workers with other code have left, an unfit one lets the mail fail.
+        able = self._able(name, line.version, line.unfit) or self._able(name, line.version, ())
+        # Iterate only once: each iteration of a dict first skips all entries that were deleted.
+        for mailbox in list(islice(line.mailboxes, _SLICE)):
+            worker = self._least_busy(line, able)
+            if worker is None:
                 return
+            yield 1 + self._give(self._mailboxes[mailbox], line, worker) // 16 + len(able) // 64
 
     def _able(self, name: str, version: int, unfit: tuple[str, ...]) -> list[_Worker]:
         """Return the workers that may be able to decode a mail and its actor."""
@@ -861,19 +879,14 @@ class ActorStore:
             if worker.generation == current
         ]
 
-    def _least_busy(self, line: _Line) -> list[_Worker]:
-        name, kind = line.class_name, line.kind == "query"
-        # If the workers with other code have left, an unfit one lets the mail fail.
-        able = self._able(name, line.version, line.unfit) or self._able(name, line.version, ())
+    def _least_busy(self, line: _Line, able: list[_Worker]) -> _Worker | None:
+        kind = line.kind == "query"
         free = [
             each
             for each in able
             if each.busy[kind] < each.slots[kind] and not (line.is_suspect and each.suspect_turn)
         ]
-        if len(free) < 2:
-            return free
-        least = min(len(each.turns) for each in free)
-        return [each for each in free if len(each.turns) == least]
+        return min(free, key=lambda each: len(each.turns), default=None)
 
     def _give(self, mailbox: _Mailbox, line: _Line, worker: _Worker) -> int:
         """Begin a turn, and return the number of its mails."""
