@@ -279,7 +279,7 @@ class _LocalClient(Client):
             with self._lock:
                 with suppress(NotYet):
                     return function()
-                self._waiters.append(change := Future())
+                self._waiters.append(change := Future[None]())
             await asyncio.wrap_future(change)
 
     def move_clock(self, due: float) -> None:
