@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +14,12 @@ PASSING = sorted((HERE / "must_pass").glob("*.py"))
 FAILING = sorted((HERE / "must_fail").glob("*.py"))
 
 pytestmark = pytest.mark.slow
+
+
+def faults_in(path: Path) -> dict[int, str]:
+    """Return a part of mypy's message for each line that must fail."""
+    lines = enumerate(path.read_text().splitlines(), start=1)
+    return {at: line.split("# error: ")[1] for at, line in lines if "# error: " in line}
 
 
 def check_with_mypy(path: Path, work: Path) -> str:
@@ -29,18 +36,12 @@ def test_mypy_accepts(path: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", FAILING, ids=lambda path: path.stem)
-def test_mypy_finds_the_fault_in_its_line(path: Path, tmp_path: Path) -> None:
-    lines = path.read_text().splitlines()
-    number, fault = next(
-        (at, line.split("# error: ")[1])
-        for at, line in enumerate(lines, start=1)
-        if "# error: " in line
-    )
-    said = check_with_mypy(path, tmp_path)
+def test_mypy_finds_each_fault_in_its_line(path: Path, tmp_path: Path) -> None:
+    faults, said = faults_in(path), check_with_mypy(path, tmp_path)
 
-    assert f"{path.name}:{number}: error: " in said
-    assert fault in said
-    assert "Found 1 error" in said
+    for number, fault in faults.items():
+        assert re.search(f"{path.name}:{number}: error: .*{re.escape(fault)}", said), said
+    assert f"Found {len(faults)} error" in said
 
 
 def test_basedpyright_agrees() -> None:
@@ -48,6 +49,7 @@ def test_basedpyright_agrees() -> None:
     program = Path(sys.executable).with_name("basedpyright")
     command = [str(program), "--outputjson", "--level", "error", *map(str, PASSING + FAILING)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=HERE)
-    faulted = {item["file"] for item in json.loads(done.stdout)["generalDiagnostics"]}
+    found = json.loads(done.stdout)["generalDiagnostics"]
+    faulted = {(item["file"], item["range"]["start"]["line"] + 1) for item in found}
 
-    assert {str(path) for path in FAILING} == faulted
+    assert {(str(path), number) for path in FAILING for number in faults_in(path)} == faulted
