@@ -186,3 +186,51 @@ groups:
         annotations:
           summary: "A schedule of cluster {{ $labels.cluster_name }} is overdue."
           runbook: docs/guides/troubleshooting.md#jobs-fail-or-a-schedule-is-overdue
+
+      - alert: LiferaftActorDeadLetters
+        expr: max by (cluster_name, class) (liferaft_actor_dead_letters) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The class {{ $labels.class }} of cluster {{ $labels.cluster_name }} has dead letters."
+          runbook: docs/guides/troubleshooting.md#actors-have-dead-letters
+
+      # A node that is cut off sees its last mail grow old, so the rules for durations use `min`.
+      - alert: LiferaftActorWithoutWorker
+        expr: >-
+          min by (cluster_name, class) (liferaft_actor_waiting_seconds) > 0
+          and min by (cluster_name, class) (liferaft_actor_workers) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "No worker runs the class {{ $labels.class }} of cluster {{ $labels.cluster_name }}, and its mail waits."
+          runbook: docs/guides/troubleshooting.md#mail-of-actors-waits
+
+      - alert: LiferaftActorMailWaits
+        expr: >-
+          min by (cluster_name, class) (liferaft_actor_waiting_seconds) > 60
+          and min by (cluster_name, class) (liferaft_actor_workers) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Mail for the class {{ $labels.class }} of cluster {{ $labels.cluster_name }} waits for more than a minute."
+          runbook: docs/guides/troubleshooting.md#mail-of-actors-waits
+
+      - alert: LiferaftActorMethodStuck
+        expr: min by (cluster_name, class) (liferaft_actor_running_seconds) > 600
+        labels: { severity: warning }
+        annotations:
+          summary: "A method of the class {{ $labels.class }} of cluster {{ $labels.cluster_name }} has run for more than 10 minutes."
+          runbook: docs/guides/troubleshooting.md#a-method-of-an-actor-is-stuck
+
+      # One crash meets the condition for only 10 minutes. `increase` would count all crashes again
+      # when a restarted node begins at its snapshot.
+      - alert: LiferaftActorWorkersCrash
+        expr: >-
+          max by (cluster_name, class) (liferaft_actor_crashed_turns)
+          > max by (cluster_name, class) (liferaft_actor_crashed_turns offset 10m)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The workers of the class {{ $labels.class }} of cluster {{ $labels.cluster_name }} keep crashing or losing their leases."
+          runbook: docs/guides/troubleshooting.md#workers-of-actors-crash

@@ -94,3 +94,51 @@ tests:
         exp_samples:
           - { labels: '{alertname="LiferaftDeadLetters"}', value: 1 }
           - { labels: '{alertname="LiferaftScheduleOverdue"}', value: 1 }
+
+  - name: mail that waits raises the alert for its cause, and a short gap or an idle class none
+    interval: 1m
+    input_series:
+      - { series: 'liferaft_actor_workers{class="Gone", node_id="n1"}', values: 1 0 1x5 0x15 }
+      - { series: 'liferaft_actor_waiting_seconds{class="Gone", node_id="n1"}', values: 0 30 0x5 0+60x15 }
+      - { series: 'liferaft_actor_workers{class="Idle", node_id="n1"}', values: 0x22 }
+      - { series: 'liferaft_actor_waiting_seconds{class="Idle", node_id="n1"}', values: 0x22 }
+      - { series: 'liferaft_actor_workers{class="Slow", node_id="n1"}', values: 2x22 }
+      - { series: 'liferaft_actor_waiting_seconds{class="Slow", node_id="n1"}', values: 90x22 }
+      - { series: 'liferaft_actor_workers{class="Well", node_id="n1"}', values: 2x22 }
+      - { series: 'liferaft_actor_waiting_seconds{class="Well", node_id="n1"}', values: 1x22 }
+      - { series: 'liferaft_actor_waiting_seconds{class="Well", node_id="behind"}', values: 0+60x22 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 90s, exp_samples: [] }
+      - expr: count by (alertname, class) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="LiferaftActorWithoutWorker", class="Gone"}', value: 1 }
+          - { labels: '{alertname="LiferaftActorMailWaits", class="Slow"}', value: 1 }
+
+  - name: dead letters of actors and a stuck method raise alerts, and one node that is behind none
+    interval: 1m
+    input_series:
+      - { series: 'liferaft_actor_dead_letters{class="Cart", node_id="n1"}', values: 0x10 1x10 }
+      - { series: 'liferaft_actor_dead_letters{class="Cart", node_id="n2"}', values: 0x10 1x10 }
+      - { series: 'liferaft_actor_running_seconds{class="Cart", node_id="n1"}', values: 0+60x20 }
+      - { series: 'liferaft_actor_running_seconds{class="Well", node_id="n1"}', values: 1x20 }
+      - { series: 'liferaft_actor_running_seconds{class="Well", node_id="behind"}', values: 0+60x20 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: [] }
+      - expr: count by (alertname, class) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="LiferaftActorDeadLetters", class="Cart"}', value: 1 }
+          - { labels: '{alertname="LiferaftActorMethodStuck", class="Cart"}', value: 1 }
+
+  - name: repeated crashes of workers raise an alert, and one crash with many turns none
+    interval: 1m
+    input_series:
+      - { series: 'liferaft_actor_crashed_turns{class="Once", node_id="n1"}', values: 0x10 64x30 }
+      - { series: 'liferaft_actor_crashed_turns{class="Often", node_id="n1"}', values: 0x10 1x5 2x5 3x5 4x12 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 19m, exp_samples: [] }
+      - expr: count by (alertname, class) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="LiferaftActorWorkersCrash", class="Often"}', value: 1 }

@@ -4,7 +4,7 @@ import json
 import re
 import shutil
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -12,10 +12,10 @@ from urllib.parse import quote
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from liferaft import Gauge
+from liferaft import Actors, Gauge, Worker, send
 from liferaft.cluster.status.tolerance import judge_members
 from liferaft.node.metrics import exposition
-from liferaft.recipes import JobQueue, Schedule, Store
+from liferaft.recipes import ActorCode, ActorStore, JobQueue, Schedule, Store
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.processes import free_addresses
@@ -34,6 +34,9 @@ def test_the_reference_has_every_metric_and_the_shipped_files_use_no_other() -> 
     clock = ManualClock(JobQueue())
     clock.stub.put("mail", "")
     gauges = {"JobQueue": clock.gauges(), "Schedule": ManualClock(Schedule()).gauges()}
+    actors = ManualClock(ActorStore())
+    actors.stub.add_worker("w", {"Cart": ActorCode(1, "")}, {"Cart": b"description"})
+    gauges["ActorStore"] = actors.gauges()
     families = text_string_to_metric_families(
         exposition(leader(), judge_members(leader(), {}), gauges).decode()
     )
@@ -45,6 +48,11 @@ def test_the_reference_has_every_metric_and_the_shipped_files_use_no_other() -> 
         name for name in real if not name.startswith("process_")
     }
     assert used <= real
+
+
+class Cart:
+    def add(self) -> None:
+        pass
 
 
 class Reporting:
@@ -91,13 +99,13 @@ def test_prometheus_scrapes_three_nodes_and_alerts_when_the_leader_is_lost(tmp_p
         return bool(query(f'ALERTS{{alertname="Liferaft{alert}", alertstate="firing"}}'))
 
     with ExitStack() as stack:
-        cluster = Provisioned(tmp_path, stack)
+        cluster = Provisioned(tmp_path, stack, options=("--worker=shop",))
         cluster.start_all()
         # Only the times and the targets differ from the shipped files.
         config = (FILES / "prometheus.yml").read_text().replace("10s", "1s")
         (tmp_path / "prometheus.yml").write_text(config.replace("10.0.0.", cluster.host("n")))
         alerts = (FILES / "alerts.yml").read_text()
-        (tmp_path / "alerts.yml").write_text(alerts.replace("for: 1m", "for: 2s"))
+        (tmp_path / "alerts.yml").write_text(re.sub("for: [12]m", "for: 2s", alerts))
         options = [f"--web.listen-address={address}", "--storage.tsdb.path=series"]
         stack.enter_context(
             running("prometheus", "--config.file=prometheus.yml", *options, cwd=tmp_path)
@@ -105,6 +113,9 @@ def test_prometheus_scrapes_three_nodes_and_alerts_when_the_leader_is_lost(tmp_p
         store = stack.enter_context(Store(cluster.client()))
         for _ in range(20):
             store.put("color", "blue")
+        carts = stack.enter_context(closing(Actors(Cart, cluster=cluster.client())))
+        with Worker([Cart], cluster=cluster.client("shop")):
+            carts["ann"].add()
 
         puts = 'count(liferaft_server_calls_total{method="put", outcome="ok"} == 20) == 3'
         assert wait_until(lambda: bool(query(puts)))
@@ -112,6 +123,7 @@ def test_prometheus_scrapes_three_nodes_and_alerts_when_the_leader_is_lost(tmp_p
             "sum(liferaft_is_leader) == 1",
             "sum(liferaft_ready) == 3",
             'count(liferaft_quota_used_bytes{object="KeyValue"} > 0) == 3',
+            'sum(liferaft_actor_instances{class="Cart"}) == 3',
             "sum(liferaft_peer_up) == 6",
             "liferaft_spare_voters == 1",
             "sum(liferaft_commit_seconds_count) >= 20",
@@ -132,6 +144,8 @@ def test_prometheus_scrapes_three_nodes_and_alerts_when_the_leader_is_lost(tmp_p
         metrics = cluster.get("n1", "/metrics")[1]
         subprocess.run(["promtool", "check", "metrics"], input=metrics, text=True, check=True)
 
+        send(carts["ann"].add)
+        assert wait_until(lambda: is_firing("ActorWithoutWorker"))
         for node in NODES[1:]:
             cluster.kill(node)
         assert wait_until(lambda: is_firing("NoLeader") and is_firing("MajorityDown"))
