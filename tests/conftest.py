@@ -17,6 +17,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 NEED_MORE_TOOLS = {
     Path(__file__).parent / name
     for name in (
+        "dashboard/test_actors.py",
         "dashboard/test_page.py",
         "deploy/test_kubernetes.py",
         "docs/test_site.py",

@@ -14,8 +14,8 @@ from liferaft.recipes import AsyncJobs, AsyncSession, AsyncStore
 from tests.cli.provisioned import Provisioned
 from tests.http.test_gateway import client_of
 
-READS = ("stream", "status", "history", "objects", "state", "recipes/keys")
-CHANGES = ("changes/transfer", "changes/release", "call/KeyValue/put")
+READS = ("stream", "status", "history", "objects", "state", "recipes/keys", "recipes/actor")
+CHANGES = ("changes/transfer", "changes/release", "changes/delete-actor", "call/KeyValue/put")
 
 
 @pytest.fixture

@@ -116,7 +116,7 @@ def test_data_stays_text_and_each_change_asks_first(page: Page, tmp_path: Path) 
         dialog.get_by_role("button", name="Confirm").click()
         expect(main).to_contain_text("No lock is held")
 
-        show("Objects", "Methods of Coordination")
+        show("Objects", "Methods of ActorStore")
         page.get_by_role("button", name=re.compile("^Counter")).click()
         page.get_by_role("button", name="Call Counter.add").click()
         dialog.get_by_label("name").fill(MARKUP)

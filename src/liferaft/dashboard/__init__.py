@@ -1,4 +1,4 @@
-"""The operator's web page: health, nodes, charts, events, objects and recipes of one cluster.
+"""The operator's web page: health, nodes, charts, events, objects, actors and recipes of a cluster.
 
 The dashboard is a client, and uses only public names: `liferaft.AsyncMonitor` for the status, and
 `liferaft.AsyncAdmin` for the state and for changes. It needs `liferaft[http]`.

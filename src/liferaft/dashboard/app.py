@@ -39,11 +39,13 @@ _HERE: Final = Path(__file__).parent
 
 
 class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request for a change. `name` is that of a node or of a lock."""
+    """The body of a request for a change. `name` is that of a node, a lock or a class of actors."""
 
     name: str = ""
     address: str = ""
     replaces: str = ""
+    key: str = ""
+    id: int | None = None
 
 
 class Dashboard:
@@ -56,8 +58,9 @@ class Dashboard:
         cluster: a `liferaft.Client`, or the addresses of some nodes; by default the configured
             ones. The state and all changes need a token with the role admin.
         token: the secret that browsers need; by default a new one, in the attribute `token`.
-        allow_changes: offer to change members and the leader, release locks, and call methods.
-        show_data: show values, jobs and the state of the objects, besides names and counts.
+        allow_changes: offer to change members and the leader, release locks, call methods,
+            delete actors, and retry or drop their dead letters.
+        show_data: show values, jobs and the state of objects and actors, besides names and counts.
         hosts: the names under which browsers reach the app, besides localhost and IP addresses.
     """
 
@@ -210,7 +213,7 @@ class Dashboard:
 
     async def _recipe(self, request: Request) -> object:
         objects, query = self._objects, request.query_params
-        after, name = query.get("after", ""), query.get("name", "")
+        after, name, prefix = (query.get(each, "") for each in ("after", "name", "prefix"))
         with liferaft.deadline(READ_TIMEOUT):
             match request.path_params["kind"]:
                 case "locks":
@@ -222,7 +225,15 @@ class Dashboard:
                 case "schedules":
                     return await objects.schedules(after)
                 case "keys":
-                    return await objects.keys(name.encode(), bytes.fromhex(after))
+                    return await objects.keys(prefix.encode(), bytes.fromhex(after))
+                case "actors":
+                    return await objects.actors_status()
+                case "actor-keys":
+                    return await objects.actor_keys(name, prefix, after)
+                case "actor":
+                    return await objects.actor(name, query.get("key", ""))
+                case "actor-letters":
+                    return await objects.actor_letters(name)
         raise HTTPException(404)
 
     async def _change(self, request: Request) -> object:
@@ -242,6 +253,12 @@ class Dashboard:
             case "release":
                 async with AsyncSession(self._client) as session:
                     await session.force_release(change.name)
+            case "retry-dead":
+                await self._objects.actors(change.name).aretry_dead(change.id)
+            case "drop-dead":
+                await self._objects.actors(change.name).adrop_dead(change.id)
+            case "delete-actor":
+                await self._objects.actors(change.name).adelete(change.key)
             case _:
                 raise HTTPException(404)
         return {}

@@ -13,13 +13,21 @@ StubT = TypeVar("StubT")
 
 ROWS_MAX: Final = 50
 TEXT_CHARACTERS_MAX: Final = 200
+ATTRIBUTE_CHARACTERS_MAX: Final = 2000
+
+
+class _AnyActor:
+    """Stands for any class. `Actors.named` would fail for a class that has never had a worker."""
+
+    def unused(self) -> None:
+        """Do nothing; an interface must have a method."""
 
 
 class Objects:
     """Reads the objects of one cluster. All methods raise the errors of their calls.
 
     Without `shows_data`, the results have names, owners and counts, but no values and no errors of
-    jobs.
+    jobs and actors.
     """
 
     def __init__(self, client: liferaft.Client, *, shows_data: bool) -> None:
@@ -36,6 +44,7 @@ class Objects:
         """Close all stubs."""
         for stub in (*self._readers.values(), *self._hosted.values()):
             await liferaft.aclose(stub)
+        await liferaft.Actors(_AnyActor, cluster=self._client).aclose()
         self.gateway.close()
 
     async def methods(self, nodes: Collection[NodeView]) -> list[dict[str, Any]]:
@@ -146,6 +155,48 @@ class Objects:
         ]
         return {"rows": rows, "count": page.count, "next": page.next and page.next.hex()}
 
+    def actors(self, name: str) -> liferaft.Actors[Any]:
+        """Return the actors of a class. All classes share one connection."""
+        return liferaft.Actors(_AnyActor, cluster=self._client, name=name)
+
+    async def actors_status(self) -> recipes.ActorsStatus:
+        """Return the classes of actors, their workers, and the running methods."""
+        return await liferaft.acall((await self._reader(recipes.ActorStore)).status)
+
+    async def actor_keys(self, name: str, prefix: str, after: str) -> dict[str, Any]:
+        """Return a page of the keys of a class."""
+        reader = await self._reader(recipes.ActorStore)
+        keys = await liferaft.acall(reader.keys, name, prefix, after)
+        rows = keys[:ROWS_MAX]
+        return {"rows": rows, "next": rows[-1] if len(keys) > ROWS_MAX else None}
+
+    async def actor(self, name: str, key: str) -> dict[str, Any] | None:
+        """Return the attributes and the next timers of an actor, or None if it does not exist."""
+        state = await self.actors(name).astate(key)
+        if state is None:
+            return None
+        # The values are texts, because JSON lacks bytes, and JavaScript rounds large integers.
+        attributes = [
+            (label, self._data(repr(value), ATTRIBUTE_CHARACTERS_MAX))
+            for label, value in state.attributes.items()
+        ]
+        timers = [
+            self._mail_row(each) | {"due_wall": each.due_wall} for each in state.timers[:ROWS_MAX]
+        ]
+        counts = {"version": state.version, "mails": state.mails, "timer_count": len(state.timers)}
+        return counts | {"attributes": attributes, "timers": timers}
+
+    async def actor_letters(self, name: str) -> dict[str, Any]:
+        """Return the first dead letters of a class."""
+        rows = []
+        async for each in self.actors(name).adead_letters():
+            facts = {"id": each.id, "key": each.key, "failed_wall": each.failed_wall}
+            traceback = each.traceback if self._shows_data else None
+            rows.append(facts | self._mail_row(each) | {"traceback": traceback})
+            if len(rows) == ROWS_MAX:
+                break
+        return {"rows": rows, "next": None}
+
     async def _reader(self, recipe: type[StubT]) -> StubT:
         if recipe not in self._readers:
             # Follower reads are current, but open no session: looking changes nothing in the log.
@@ -158,10 +209,18 @@ class Objects:
         facts = {"kind": claim.kind, "owner": claim.owner, "token": claim.token}
         return facts | {"value": self._data(claim.value)}
 
-    def _data(self, text: str) -> str | None:
+    def _mail_row(self, mail: liferaft.DeadLetter | liferaft.PendingTimer) -> dict[str, Any]:
+        arguments = ", ".join(f"{name}={value!r}" for name, value in mail.arguments.items())
+        return {
+            "method": mail.method,
+            "arguments": arguments and self._data(arguments),
+            "error": mail.error and self._data(mail.error),
+        }
+
+    def _data(self, text: str, characters_max: int = TEXT_CHARACTERS_MAX) -> str | None:
         if not self._shows_data:
             return None
-        return text[:TEXT_CHARACTERS_MAX] + "…" * (len(text) > TEXT_CHARACTERS_MAX)
+        return text[:characters_max] + "…" * (len(text) > characters_max)
 
 
 def _method_row(name: str, method: Any, nodes: Collection[liferaft.NodeStatus]) -> dict[str, Any]:

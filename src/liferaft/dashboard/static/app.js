@@ -4,14 +4,15 @@ import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { addressOf, request, takeToken, useCluster } from "./api.js";
 import { Activity } from "./activity.js";
+import { Actors } from "./actors.js";
 import { Links, Nodes } from "./nodes.js";
 import { Objects } from "./objects.js";
 import * as parts from "./parts.js";
 import { Keys, Locks, Queues } from "./recipes.js";
 
-const { ChangeDialog, clock, Command, html, Icon, NONE, number, Permissions, sentence } = parts;
+const { ChangeDialog, clock, html, Icon, NONE, number, Permissions } = parts;
 
-const VIEWS = { Overview: null, Objects, Locks, Queues, Keys };
+const VIEWS = { Overview: null, Objects, Actors, Locks, Queues, Keys };
 const KINDS = { healthy: "good", degraded: "warning", unavailable: "bad" };
 
 /** Seconds without data after which the page no longer claims to know the health. */
@@ -127,7 +128,10 @@ function Health({ moment: { status, sample, nodes } }) {
       <div class="summary">
         <div class="verdict" role="status">
           <${Icon} kind=${KINDS[status.health]} />
-          <div><h2>${status.health}</h2><p>${texts[status.health]}</p></div>
+          <div>
+            <h2>${status.health}</h2>
+            <p>${texts[status.health]}</p>
+          </div>
         </div>
         <dl>
           ${figure("Voters that may fail", spare == null ? null : Math.max(0, spare), spare <= 0)}
@@ -137,27 +141,8 @@ function Health({ moment: { status, sample, nodes } }) {
           ${figure("Commands/s", number(sample.commands))}
         </dl>
       </div>
-      ${status.problems.length > 0 &&
-        html`<ul class="problems">${status.problems.map(problemItem)}</ul>`}
+      <${parts.Problems} problems=${status.problems} />
     </section>
-  `;
-}
-
-function problemItem(problem) {
-  const text = problem.node ? `${problem.node}: ${problem.text}` : problem.text;
-  return html`
-    <li key=${text}>
-      <div>
-        <strong>${sentence(text)}</strong>
-        ${problem.cause && html`<p class="muted">${sentence(problem.cause)}</p>`}
-      </div>
-      ${problem.action && html`
-        <div>
-          <p>${sentence(problem.action)} <a href="guide#${problem.section}">Read the guide</a></p>
-          ${problem.command && html`<${Command} text=${problem.command} />`}
-        </div>
-      `}
-    </li>
   `;
 }
 

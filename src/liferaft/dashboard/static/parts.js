@@ -106,6 +106,28 @@ export function Command({ text }) {
   `;
 }
 
+export function Problems({ problems }) {
+  return problems.length > 0 && html`<ul class="problems">${problems.map(problemItem)}</ul>`;
+}
+
+function problemItem(problem) {
+  const text = problem.node ? `${problem.node}: ${problem.text}` : problem.text;
+  return html`
+    <li key=${text}>
+      <div>
+        <strong>${sentence(text)}</strong>
+        ${problem.cause && html`<p class="muted">${sentence(problem.cause)}</p>`}
+      </div>
+      ${problem.action && html`
+        <div>
+          <p>${sentence(problem.action)} <a href="guide#${problem.section}">Read the guide</a></p>
+          ${problem.command && html`<${Command} text=${problem.command} />`}
+        </div>
+      `}
+    </li>
+  `;
+}
+
 export function Failure({ error }) {
   return error && html`
     <p class="failure" role="alert"><${Icon} kind="bad" /><span>${sentence(

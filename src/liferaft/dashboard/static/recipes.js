@@ -6,21 +6,33 @@ import * as parts from "./parts.js";
 
 const { ChangeButton, date, html, NONE, number, Permissions, quoted } = parts;
 
-const HIDDEN = html`<span class="muted" title="Start the dashboard with --show-data">hidden</span>`;
+export const HIDDEN =
+  html`<span class="muted" title="Start the dashboard with --show-data">hidden</span>`;
+
+export const NOT_HOSTED = html`
+  <p
+    class="empty">The cluster does not host this recipe. Start the nodes with <code>--recipes</code>.</p>
+`;
+
+export function LastError({ failed: { error, traceback } }) {
+  return html`
+    ${error ?? HIDDEN} ${traceback && html`
+      <details class="traceback">
+        <summary>Traceback</summary>
+        <pre>${traceback}</pre>
+      </details>
+    `}
+  `;
+}
 
 /** A card with one page of a list. `empty` and `example` are shown if the list has no rows. */
-function List({ title, kind, name = "", head, row, tools, empty, example }) {
+export function List({ title, kind, name = "", prefix = "", head, row, tools, empty, example }) {
   const [starts, setStarts] = useState([""]);
   const { data, error } = useData(
-    `recipes/${kind}?${new URLSearchParams({ name, after: starts.at(-1) })}`,
+    `recipes/${kind}?${new URLSearchParams({ name, prefix, after: starts.at(-1) })}`,
   );
   const content = () => {
-    if (error?.status === 404) {
-      return html`
-        <p
-          class="empty">The cluster does not host this recipe. Start the nodes with <code>--recipes</code>.</p>
-      `;
-    }
+    if (error?.status === 404) return NOT_HOSTED;
     if (!data) return !error && html`<p class="empty">Reading…</p>`;
     if (data.rows.length) {
       return html`<${parts.Table} label="Table: ${title}" head=${head}>${data.rows.map(row)}<//>`;
@@ -118,12 +130,7 @@ export function Queues() {
         <td class="number">${job.attempts}</td>
         <td class="wide"><code>${job.body ?? HIDDEN}</code></td>
         <td class="wide">
-          ${job.error ?? HIDDEN} ${job.traceback && html`
-            <details class="traceback">
-              <summary>Traceback</summary>
-              <pre>${job.traceback}</pre>
-            </details>
-          `}
+          <${LastError} failed=${job} />
         </td>
       </tr>
     `;
@@ -185,7 +192,7 @@ export function Keys() {
       Keys that begin with
       <input type="search" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} />
     </label>
-    <${List} key=${prefix} title="Keys" kind="keys" name=${prefix} row=${row}
+    <${List} key=${prefix} title="Keys" kind="keys" prefix=${prefix} row=${row}
       head=${["Key", "Value", "#Size", "#Version", "#Revision"]}
       empty="There is no such key." example=${!prefix && "liferaft kv put color blue"} />
   `;

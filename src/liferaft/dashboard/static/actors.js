@@ -1,0 +1,264 @@
+// Actors: their classes and workers, and for one class its dead letters, keys and states.
+
+import { useContext, useState } from "preact/hooks";
+import { useData } from "./api.js";
+import * as parts from "./parts.js";
+import { HIDDEN, LastError, List, NOT_HOSTED } from "./recipes.js";
+
+const { Card, ChangeButton, date, duration, html, NONE, number, Permissions, Table } = parts;
+
+/** Seconds after which a running method or a waiting mail is marked, as in the terminal. */
+const STUCK_AFTER = 60;
+/** A busy cluster runs hundreds of methods, and only the longest matter. */
+const RUNNING_SHOWN = 10;
+
+export function Actors() {
+  const { data: status, error } = useData("recipes/actors");
+  const [name, setName] = useState();
+  if (error?.status === 404) return html`<${Card} title="Actors">${NOT_HOSTED}<//>`;
+  const chosen = status?.classes.find((each) => each.name === name) ?? status?.classes[0];
+  return html`
+    <${parts.Failure} error=${error} />
+    ${status && !chosen && html`
+      <${Card} title="Actors">
+        <div class="empty">
+          <p>There are no actors and no workers.</p>
+          <${parts.Command} text="liferaft worker MODULE:CLASS" />
+        </div>
+        <//>
+    `}
+    ${chosen && html`
+      <${Classes} status=${status} chosen=${chosen} onChoose=${setName} />
+      ${chosen.dead_letters > 0 && html`<${DeadLetters} figures=${chosen} />`}
+      <${Instances} key=${chosen.name} name=${chosen.name} />
+      <div class="columns even">
+        <${Workers} workers=${status.workers} />
+        <${Running} running=${status.running} />
+      </div>
+    `}
+  `;
+}
+
+function marked(text, isMarked) {
+  return isMarked ? html`<mark class="bad">${text}</mark>` : text;
+}
+
+function Classes({ status, chosen, onChoose }) {
+  const row = (each) =>
+    html`
+      <tr key=${each.name}>
+        <th scope="row">
+          <button type="button" aria-pressed=${each === chosen}
+            onClick=${() => onChoose(each.name)}>${each.name}</button>
+        </th>
+        ${[
+          number(each.actors),
+          marked(each.workers || "no worker", !each.workers),
+          number(each.mails),
+          marked(duration(each.waiting_seconds || null), each.waiting_seconds >= STUCK_AFTER),
+          number(each.retrying),
+          marked(number(each.dead_letters), each.dead_letters),
+          ...[each.completed, each.failures, each.crashes].map(number),
+        ].map((cell) => html`<td class="number">${cell}</td>`)}
+      </tr>
+    `;
+  const present = ["#Actors", "#Workers", "#Mails", "#Longest wait", "#Retrying", "#Dead letters"];
+  const head = ["Class", ...present, "#Completed", "#Failed", "#Crashed"];
+  const problems = status.classes.flatMap((each) => [...problemsOf(each, status.running)]);
+  return html`
+    <${Card} title="Classes of actors">
+      <${Table} label="Table of the classes" head=${head}>${status.classes.map(row)}<//>
+      <${parts.Problems} problems=${problems} />
+    <//>
+  `;
+}
+
+function* problemsOf({ name, workers, mails, waiting_seconds }, running) {
+  const section = "mail-of-actors-waits";
+  // A due timer waits too, but does not count as mail.
+  if (!workers && (mails || waiting_seconds)) {
+    const command = `liferaft worker ${parts.quoted(`MODULE:${name}`)}`;
+    yield {
+      text: `no worker runs ${name}, so its mail waits`,
+      action: "start one",
+      command,
+      section,
+    };
+  } else if (waiting_seconds >= STUCK_AFTER) {
+    const action = "its workers are busy, or their version is too old";
+    yield { text: `mail of ${name} has waited for ${duration(waiting_seconds)}`, action, section };
+  }
+  const longest = running.find((each) => each.class_name === name);
+  if (longest?.seconds >= STUCK_AFTER) {
+    yield {
+      text: `${subjectOf(longest)} has run for ${duration(longest.seconds)}`,
+      action: `if it is stuck, restart the worker ${longest.worker} with --time-limit`,
+      section: "a-method-of-an-actor-is-stuck",
+    };
+  }
+}
+
+function subjectOf({ class_name, key, method }) {
+  return `${class_name}[${JSON.stringify(key)}].${method}`;
+}
+
+function Workers({ workers }) {
+  const badge = ([name, { version }]) => html`<span class="badge">${name} v${version}</span>`;
+  const row = (worker) =>
+    html`
+      <tr>
+        <th scope="row" class="wide"><code>${worker.name}</code></th>
+        <td>
+          <div class="tools">${Object.entries(worker.classes).map(badge)}</div>
+        </td>
+        <td class="number">${number(worker.turns)}</td>
+        <td class="number">${number(worker.slots)}</td>
+      </tr>
+    `;
+  const head = ["Name", "Classes", "#Turns", "#Slots"];
+  return html`
+    <${Card} title="Workers">
+      ${workers.length
+        ? html`<${Table} label="Table of the workers" head=${head}>${workers.map(row)}<//>`
+        : html`<p class="empty">No worker is running.</p>`}
+    <//>
+  `;
+}
+
+function Running({ running }) {
+  const rows = running.slice(0, RUNNING_SHOWN).map((each) =>
+    html`
+      <tr>
+        <th scope="row" class="wide">
+          <code>${subjectOf(each)}</code>
+          <div class="muted">on ${each.worker}</div>
+        </th>
+        <td class="number">${marked(duration(each.seconds), each.seconds >= STUCK_AFTER)}</td>
+      </tr>
+    `
+  );
+  const head = ["Method", "#Running for"];
+  return html`
+    <${Card} title="Longest running methods">
+      ${rows.length
+        ? html`<${Table} label="Table of the running methods" head=${head}>${rows}<//>`
+        : html`<p class="empty">No method is running.</p>`}
+    <//>
+  `;
+}
+
+function DeadLetters({ figures: { name, dead_letters } }) {
+  const { allowChanges } = useContext(Permissions);
+  const buttons = (id) =>
+    ["Retry", "Drop"].map((verb) => {
+      const label = id ? verb : `${verb} all ${number(dead_letters)}`;
+      return html`<${ChangeButton} label=${label} change=${letterChange(verb, name, id)} />`;
+    });
+  const row = (letter) =>
+    html`
+      <tr key=${letter.id}>
+        <th scope="row">${letter.id}</th>
+        <td>${date(letter.failed_wall)}</td>
+        <td class="wide"><code><b>${letter.key}</b></code></td>
+        <td class="wide"><code>${letter.method}(${letter.arguments ?? HIDDEN})</code></td>
+        <td class="wide"><${LastError} failed=${letter} /></td>
+        ${allowChanges && html`<td class="number">${buttons(letter.id)}</td>`}
+      </tr>
+    `;
+  const head = ["Id", "Failed", "Key", "Call", "Last error", ...allowChanges ? ["#Change"] : []];
+  return html`
+    <${List} title="First dead letters of ${name}" kind="actor-letters" name=${name}
+      head=${head}
+      row=${row} tools=${buttons()} empty="There are none." />
+  `;
+}
+
+/** Return the change for one dead letter, or without `id` for all of the class. */
+function letterChange(verb, name, id) {
+  const action = verb.toLowerCase();
+  return {
+    title: `${verb} ${id ? `dead letter ${id}` : "all dead letters"} of ${name}`,
+    text: action === "retry"
+      ? "The mail runs again, and can repeat its effects outside of the cluster."
+      : "The mail never runs. This cannot be undone.",
+    path: `changes/${action}-dead`,
+    body: () => JSON.stringify({ name, id }),
+    command: () => id ? command(action, name, `${id}`) : command(`${action} --all`, name),
+  };
+}
+
+function command(action, ...words) {
+  const separator = words.some((word) => word[0] === "-") ? "-- " : "";
+  return `liferaft actors ${action} ${separator}${words.map(parts.quoted).join(" ")}`;
+}
+
+function Instances({ name }) {
+  const [prefix, setPrefix] = useState("");
+  const [chosen, setChosen] = useState();
+  const row = (key) =>
+    html`
+      <tr key=${key}>
+        <td class="wide">
+          <button type="button" aria-pressed=${key === chosen}
+            onClick=${() => setChosen(key)}><code>${key}</code></button>
+        </td>
+      </tr>
+    `;
+  return html`
+    <label class="search">
+      Keys that begin with
+      <input type="search" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} />
+    </label>
+    <div class="columns instances">
+      <${List} key=${prefix} title="Actors of ${name}" kind="actor-keys" name=${name}
+        prefix=${prefix} head=${["Key"]} row=${row} empty="There is no such actor." />
+      ${chosen ? html`<${Actor} name=${name} actorKey=${chosen} />` : html`
+        <${Card} title="State">
+          <p class="empty">Choose a key.</p>
+          <//>
+      `}
+    </div>
+  `;
+}
+
+function Actor({ name, actorKey: key }) {
+  const { data, error } = useData(`recipes/actor?${new URLSearchParams({ name, key })}`);
+  const attribute = ([label, text]) =>
+    html`
+      <tr>
+        <th scope="row"><code><b>${label}</b></code></th>
+        <td class="wide"><code>${text ?? HIDDEN}</code></td>
+      </tr>
+    `;
+  const timer = (each) =>
+    html`
+      <tr>
+        <th scope="row" class="wide"><code>${each.method}(${each.arguments ?? HIDDEN})</code></th>
+        <td>${date(each.due_wall)}</td>
+        <td class="wide">${(each.error ?? HIDDEN) || NONE}</td>
+      </tr>
+    `;
+  const table = (label, head, rows) =>
+    rows.length > 0 && html`<${Table} label="Table of the ${label}" head=${head}>${rows}<//>`;
+  const deletion = {
+    title: `Delete ${name}[${JSON.stringify(key)}]`,
+    text: "This deletes its state, timers, mail and dead letters, and cannot be undone.",
+    path: "changes/delete-actor",
+    body: () => JSON.stringify({ name, key }),
+    command: () => command("delete", name, key),
+  };
+  const tools = data && html`
+    <span class="muted">version ${data.version}; mails: ${number(data.mails)}; timers: ${number(
+      data.timer_count,
+    )}</span>
+    <${ChangeButton} label="Delete" change=${deletion} />
+  `;
+  return html`
+    <${Card} title="State of ${key}" tools=${tools}>
+      <${parts.Failure} error=${error} />
+      ${data === null && html`<p class="empty">This actor does not exist.</p>`}
+      ${data && table("attributes", ["Attribute", "Value"], data.attributes.map(attribute))}
+      ${data && table("timers", ["Next timers", "Due", "Last error"], data.timers.map(timer))}
+    <//>
+  `;
+}

@@ -1,0 +1,139 @@
+"""The view Actors, with a real node and a real worker."""
+
+import json
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Route, expect
+
+import liferaft
+from liferaft.dashboard import Dashboard
+from liferaft.testing.processes import free_addresses
+from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
+from tests.cli.harness import DEADLINE
+from tests.cli.recipes import LIFERAFT, line_of
+from tests.docs.pages import wait_until
+from tests.http.test_gateway import client_of
+from tests.running import running
+
+pytestmark = IN_CHROMIUM
+
+KEY = f"-/&#{MARKUP}"
+SECRET = f"secret {MARKUP}"
+
+# With all attempts, a dead letter would take ten minutes.
+WITH_ONE_ATTEMPT = """
+import runpy, liferaft.recipes.actors
+liferaft.recipes.actors.ATTEMPTS_MAX = 1
+runpy.run_module("liferaft", run_name="__main__")
+"""
+
+may_end = threading.Event()
+
+
+class Cart:
+    def __init__(self) -> None:
+        self.items: dict[str, int] = {}
+
+    def add(self, item: str) -> None:
+        self.items[item] = 2**53 + 1
+        liferaft.after(3600, self.pay, item)
+
+    def pay(self, card: str) -> None:
+        raise OSError(card)
+
+    def hang(self) -> None:
+        may_end.wait()
+
+
+@pytest.fixture
+def address(tmp_path: Path) -> Iterator[str]:
+    """Yield a node with 61 carts, three dead letters, a stuck method and mail without a worker."""
+    (address,) = free_addresses(1)
+    may_end.clear()
+    with ExitStack() as stack:
+        options = ["--id=n1", f"--peers=n1={address}", f"--data={tmp_path / 'n1'}"]
+        stack.enter_context(running(sys.executable, "-c", WITH_ONE_ATTEMPT, "node", *options))
+        carts = stack.enter_context(closing(liferaft.Actors(Cart, cluster=address)))
+        stack.enter_context(liferaft.Worker([Cart], cluster=address))
+        stack.callback(may_end.set)
+        for key in (KEY, *(f"user{number:02}" for number in range(60))):
+            with liferaft.deadline(DEADLINE):
+                carts[key].add(SECRET)
+        for _ in range(3):
+            liferaft.send(carts[KEY].pay, SECRET)
+        liferaft.send(carts[MARKUP].hang)
+        liferaft.send(liferaft.Actors(Cart, cluster=address, name="Order")["a"].hang)
+        assert wait_until(lambda: len(list(carts.dead_letters())) == 3)
+        yield address
+
+
+async def test_without_show_data_no_value_no_argument_and_no_error_leaves(address: str) -> None:
+    app, query = Dashboard(address), {"name": "Cart", "key": KEY}
+    async with client_of(app) as client:
+        client.headers["Authorization"] = f"Bearer {app.token}"
+        kinds = ("actor", "actor-letters", "actor-keys", "actors")
+        pages = [await client.get(f"/api/recipes/{each}", params=query) for each in kinds]
+    await app.aclose()
+
+    assert not any("secret" in each.raise_for_status().text for each in pages)
+    assert [["items", None]] == pages[0].json()["attributes"]
+    assert [3, 50] == [len(each.json()["rows"]) for each in pages[1:3]]
+
+
+def five_minutes_later(route: Route) -> None:
+    status = route.fetch().json()
+    for method in status["running"]:
+        method["seconds"] += 300
+    route.fulfill(json=status)
+
+
+def test_the_page_shows_problems_and_states_as_text_and_changes_after_asking(address: str) -> None:
+    options = [address, "--listen=127.0.0.1:0", "--json", "--show-data", "--allow-changes"]
+    carts = liferaft.Actors(Cart, cluster=address)
+    with running(*LIFERAFT, "dashboard", *options) as dashboard, open_page() as page:
+        main, dialog = page.get_by_role("main"), page.get_by_role("dialog")
+
+        def confirm(title: str, command: str) -> None:
+            page.get_by_role("button", name=title).click()
+            expect(dialog).to_contain_text(f"liferaft actors {command}")
+            dialog.get_by_role("button", name="Confirm").click()
+            expect(dialog).to_have_count(0)
+
+        page.route("**/api/recipes/actors", five_minutes_later)
+        page.goto(json.loads(line_of(dashboard))["url"])
+        page.get_by_role("link", name="Actors").click()
+        expect(main).to_contain_text("No worker runs Order")
+        expect(main).to_contain_text(f'Cart["{MARKUP}"].hang has run for')
+        expect(page.get_by_label("Table of the workers")).to_contain_text("Cart v1")
+        expect(main).to_contain_text(f"OSError: {SECRET}")
+        main.get_by_text("Traceback", exact=True).first.click()
+        expect(main.get_by_text("raise OSError(card)").first).to_be_visible()
+        page.get_by_role("button", name=KEY).click()
+        expect(page.get_by_label("the attributes")).to_contain_text(f"{SECRET}': 9007199254740993")
+        expect(page.get_by_label("the timers")).to_contain_text(f"pay(card='{SECRET}')")
+        check_view(page, in_all_forms=True)
+        page.unroute_all(behavior="wait")
+
+        keys = page.get_by_label("Table: Actors of Cart").get_by_role("button")
+        page.get_by_role("button", name="Next").click()
+        expect(keys).to_have_count(11)
+        page.get_by_label("Keys that begin with").fill("user0")
+        expect(keys).to_have_count(10)
+
+        first, second, third = (each.id for each in carts.dead_letters())
+        confirm(f"Drop dead letter {first} ", f"drop Cart {first}")
+        confirm(f"Retry dead letter {second} ", f"retry Cart {second}")
+        assert wait_until(lambda: len(list(carts.dead_letters())) == 2)
+        assert third == next(carts.dead_letters()).id
+        confirm("Drop all dead letters", "drop --all Cart")
+        assert [] == list(carts.dead_letters())
+        confirm("Delete Cart", f"delete -- Cart '{KEY}'")
+        expect(main).to_contain_text("This actor does not exist")
+
+        page.get_by_role("button", name="Order").click()
+        expect(main).to_contain_text("There is no such actor")
