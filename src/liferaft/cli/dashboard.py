@@ -43,10 +43,11 @@ def dashboard(
     open_browser
         Open the page in this machine's browser.
     allow_changes
-        Offer to change the leader and the members, to release locks, and to call methods.
+        Offer to change the leader and the members, to release locks, to call methods, to delete
+        actors, and to retry or drop their dead letters.
     show_data
-        Show values, jobs and the state of the objects. By default the page has only names and
-        counts.
+        Show values, jobs and the state of objects and actors. By default the page has only
+        names and counts.
     certificate
         File with the certificate for HTTPS (PEM).
     key
