@@ -3,8 +3,8 @@ PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
 PIP    := $(BIN)/python -m pip install -q --no-compile -c constraints.txt
-PYTEST := $(BIN)/python -m pytest -q -n 2 --dist worksteal
-JS     := $(shell find clients examples src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
+PYTEST := $(BIN)/python -m pytest -q --dist worksteal
+JS     := $(shell find clients src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
 GROUPS := test slow style bench docs fuzz
 
 # Unset it, or each of the many test processes would compile all modules again.
@@ -27,10 +27,11 @@ demo: $(VENV)/.cli $(if $(DASHBOARD),$(VENV)/.http) ## Run three nodes and four 
 	  'The tutorial takes five minutes: docs/tutorial/remote-object.md'
 
 test: lint-quick ## Quick static checks, the fast tests, and a sample of the slow ones
-	@$(PYTEST) -m 'not slow or sample' $(ARGS)
+	@$(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)
 
+# Many slow tests wait for real processes, so two cores need three workers to stay busy.
 test-slow: setup ## All other tests; .ci/run lists the programs that they need
-	@$(PYTEST) -m 'slow and not sample' $(ARGS)
+	@$(PYTEST) -n 3 -m 'slow and not sample' $(ARGS)
 
 lint-quick: $(VENV)/.test
 	@$(BIN)/ruff check --quiet .
