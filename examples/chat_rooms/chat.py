@@ -1,7 +1,6 @@
 """Chat rooms: each room is an actor, and each copy of this application is also a worker."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
 from fastapi.sse import EventSourceResponse
@@ -15,22 +14,15 @@ class Room:
         self.lines: list[tuple[str, str]] = []
 
     async def say(self, name: str, text: str) -> None:
-        # The state of an actor has at most 1 MiB, so the room keeps 100 short lines.
-        self.lines = [*self.lines[-99:], (name[:30], text[:500])]
+        self.lines = [*self.lines[-99:], (name[:30], text[:500])]  # A state has at most 1 MiB.
 
     @liferaft.query
     async def recent(self) -> list[tuple[str, str]]:
         return self.lines
 
 
-@asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    async with liferaft.Worker([Room]):
-        yield
-
-
 rooms = liferaft.Actors(Room)
-app = FastAPI(lifespan=lifespan)
+app = FastAPI(lifespan=lambda _: liferaft.Worker([Room]))
 
 
 @app.post("/rooms/{room}")

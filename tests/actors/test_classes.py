@@ -11,7 +11,7 @@ import pytest
 import liferaft
 from liferaft import acall
 from liferaft.testing import SimulatedCluster
-from tests.actors.harness import Probe, probes, simulated
+from tests.actors.harness import Probe, effects, notes, probes, scripted, simulated
 
 
 @dataclasses.dataclass
@@ -204,3 +204,31 @@ class WithRole(Probe):
 def test_a_worker_refuses_a_class_that_cannot_be_an_actor(classes: list[type], advice: str) -> None:
     with pytest.raises((liferaft.ConfigurationError, liferaft.InterfaceError), match=advice):
         liferaft.Worker(classes)
+
+
+class OtherDefault(Probe):
+    liferaft_name = "Probe"
+
+    def _ring(self, text: str = "other") -> None: ...
+
+
+@simulated
+async def test_a_timer_keeps_its_identity_when_a_default_changes(cluster: SimulatedCluster) -> None:
+    arm = scripted(lambda probe: liferaft.after(100, probe._ring, "ring"))
+    cancel = scripted(lambda probe: liferaft.cancel_timer(probe._ring, "ring"))
+    await on_worker(cluster, Probe, probes["a"].do, arm)
+
+    assert "True" == await on_worker(cluster, OtherDefault, probes["a"].do, cancel)
+
+
+class Larger(Probe):
+    def unknown(self) -> None: ...
+
+
+@simulated
+async def test_the_mail_behind_an_unfit_one_runs_once(cluster: SimulatedCluster) -> None:
+    await liferaft.asend(liferaft.Actors(Larger, name="Probe")["a"].unknown)
+    await liferaft.asend(probes["a"].note, "behind")
+    cluster.worker([Probe])
+
+    assert ["behind"] == await notes("a", 1) == effects

@@ -9,7 +9,7 @@ import pytest
 
 import liferaft
 from liferaft import acall, asend
-from liferaft.recipes import LimitReached
+from liferaft.recipes import ActorStore, LimitReached
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Declined, Probe, do, effects, notes, probes, scripted, simulated
 
@@ -214,3 +214,18 @@ async def test_a_task_that_outlives_its_method_cannot_send(cluster: SimulatedClu
 
     with pytest.raises(liferaft.UsageError, match="after its method had ended"):
         await tasks[0]
+
+
+@simulated
+async def test_a_flood_of_messages_ends_at_twice_the_quota(cluster: SimulatedCluster) -> None:
+    def flood(probe: Probe) -> None:
+        liferaft.send(liferaft.Actors(Probe, name="NoWorker")["a"].note, "x" * 10_000)
+        liferaft.after(0.1, probe.do, 0)
+
+    store = cluster.stub(ActorStore)
+    await acall(store.set_quota, 50_000)
+    cluster.worker([Probe])
+    await do(flood)
+    await asyncio.sleep(5)
+
+    assert 100_000 < (await acall(store.quota)).used_bytes < 120_000

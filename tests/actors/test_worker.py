@@ -165,3 +165,64 @@ async def test_large_states_are_committed_in_several_calls(cluster: SimulatedClu
         await asyncio.gather(*(do(lambda p: p.notes.append("x" * 10**6), key) for key in "abcde"))
 
     assert 10**6 < max(sizes) < 4 * 10**6
+
+
+@simulated
+async def test_the_time_limit_counts_for_each_method(cluster: SimulatedCluster) -> None:
+    for text in "abc":
+        await asend(probes["a"].slow, text, 0.8)
+    cluster.worker([Probe], time_limit=1)
+
+    assert ["a", "b", "c"] == await notes("a", 3) == effects
+
+
+@simulated
+async def test_a_worker_without_its_lease_begins_no_further_mail(cluster: SimulatedCluster) -> None:
+    await asend(probes["a"].slow, "slow", 9)
+    await asend(probes["a"].note, "next")
+    worker = cluster.worker([Probe])
+    await asyncio.sleep(1)
+    worker.pause()
+    await asyncio.sleep(6)
+    worker.resume()
+    await asyncio.sleep(20)
+
+    assert ["slow", "slow", "next"] == effects
+
+
+@simulated
+async def test_a_repetition_waits_for_the_old_thread_of_its_worker(
+    cluster: SimulatedCluster,
+) -> None:
+    def wait_for_gate(probe: Probe) -> None:
+        probe.note("begin")
+        next(liferaft.watch(probes["gate"].read, 1))
+        probe.note("end")
+
+    worker = cluster.worker([Probe])
+    await asend(probes["a"].do, scripted(wait_for_gate))
+    await asyncio.sleep(1)
+    worker.pause()
+    await asyncio.sleep(6)
+    worker.resume()
+    await asyncio.sleep(2)
+    await acall(probes["gate"].note, "open")
+    await notes("a", 2)
+
+    assert ["begin", "open", "end", "begin", "end"] == effects
+
+
+class Hanging:
+    @liferaft.query
+    async def wait(self) -> None:
+        await asyncio.Event().wait()
+
+
+@simulated
+async def test_a_query_whose_caller_has_left_is_cancelled(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe, Hanging], concurrency=1)
+    with pytest.raises(liferaft.DeadlineExceeded), liferaft.deadline(1):
+        await liferaft.Actors(Hanging)["a"].wait()
+
+    assert [] == await notes()
+    assert [] == (await liferaft.Actors(Hanging).astatus()).running

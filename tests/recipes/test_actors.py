@@ -427,6 +427,51 @@ def test_a_query_reads_no_state_under_the_revision_of_a_missing_actor(bench: Ben
     assert b"" == reader.turn().state
 
 
+def test_timers_of_newer_actors_do_not_hold_back_the_others(bench: Bench) -> None:
+    new = Hand(bench, version=2)
+    for key in map(str, range(300)):
+        new.run(key, effects=timer(6, key))
+    new.die()
+    bench.advance(2)
+    old = Hand(bench)
+    old.run(effects=timer(1))
+    bench.advance(2)
+
+    assert "A/a" == old.turn().actor
+
+
+def test_a_poison_query_gets_an_error_that_ends_its_watch(bench: Bench) -> None:
+    bench.submit(mail(kind="query"))
+    for _ in range(5):
+        Hand(bench).die()
+
+    assert ["limit"] == [kind for kind, _ in bench.answers()]
+
+
+def test_a_wait_that_is_replaced_is_answered(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "WAITS_MAX", 1)
+
+    assert ["limit"] == bench.submit(mail("a", "wait"), mail("a", "wait"), mail("b", "wait"))
+    assert [("done", b"")] == bench.answers()
+
+
+def test_a_worker_of_the_backup_gets_no_new_turn(bench: Bench) -> None:
+    worker = Hand(bench)
+    bench.restore()
+    bench.client = bench.store.add_client()
+    bench.submit(mail())
+
+    assert [] == worker.turns()
+
+
+def test_a_deletion_does_not_report_a_crashed_call_as_never_begun(bench: Bench) -> None:
+    bench.submit(call := mail(), call)
+    Hand(bench).die()
+    bench.store.delete("A/a")
+
+    assert (["unknown"], 0) == ([kind for kind, _ in bench.answers()], bench.figures.mails)
+
+
 def test_turns_go_to_the_least_busy_worker(bench: Bench) -> None:
     workers = [Hand(bench), Hand(bench)]
     bench.submit(*map(mail, "abc"))
@@ -510,7 +555,7 @@ def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) ->
 
     store, figures = bench.instance, bench.figures
     assert ({}, {}, {}, []) == (store._mailboxes, store._lines, store._turns, store._alarms)
-    assert (0, 0, 0) == (figures.mails, figures.retrying, store._classes["A"].alarms_waiting)
+    assert (0, 0) == (figures.mails, figures.retrying)
     answered = Counter(each.number for each in store._clients[bench.client].answers)
     assert {1} == {answered[each.number] for each in requests[1:] if each.kind in ("call", "query")}
 

@@ -95,13 +95,17 @@ def _check_method(class_name: str, method: MethodSignature) -> None:
     raise InterfaceError(f"{class_name}.{method.name} cannot run in an actor, because it {problem}")
 
 
-def encode_arguments(method: MethodSignature, values: tuple[Any, ...]) -> bytes:
-    """Encode the values of all parameters by name; raises `InvalidArgument`."""
+def encode_arguments(method: MethodSignature, values: tuple[Any, ...], given: int = 0) -> bytes:
+    """Encode the values of all parameters by name; raises `InvalidArgument`.
+
+    The first `given` values never count as defaults, even if they equal them.
+    """
     arguments, encoded = _Arguments({}, {}), _decode_array(method.arguments.encode(values))
     for each, value, data in zip(
         method.signature.parameters.values(), values, encoded, strict=True
     ):
-        (arguments.defaults if value is each.default else arguments.given)[each.name] = data
+        is_default = value is each.default and len(arguments.given) >= given
+        (arguments.defaults if is_default else arguments.given)[each.name] = data
     return encode(arguments)
 
 

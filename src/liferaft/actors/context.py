@@ -100,7 +100,7 @@ class Attempt:
         """Return a timer's method, arguments and identity, and index the timers of that method."""
         try:
             signature = owner.code.timer_method(self.instance, method)
-            encoded = encode_arguments(signature, signature.flatten(arguments, {}))
+            encoded = encode_arguments(signature, signature.flatten(arguments, {}), len(arguments))
             identity = timer_identity(signature, encoded)
         except TypeError as error:  # includes `InterfaceError` and `InvalidArgument`
             raise _invalid_timer(str(error)) from error
@@ -152,7 +152,8 @@ def _attempt_for(function: str, replacement: str) -> Attempt:
     if attempt is None:
         raise UsageError(
             f"liferaft.{function}() was called outside of an actor. In a served or replicated"
-            f" object, {replacement}. In a test, use the fixture `local_actors`"
+            f" object, {replacement}. A thread that a method has started is outside too. In a test,"
+            " use the fixture `local_actors`"
         )
     return attempt
 

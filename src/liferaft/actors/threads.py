@@ -10,16 +10,22 @@ import contextvars
 import functools
 import random
 import sys
+import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from liferaft.client.client import Client
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.threads import ThreadPool
 
 ResultT = TypeVar("ResultT")
+
+THREADS_MIN: Final = 4
+"""This many methods begin at once, however busy the interpreter is."""
+GIL_WAIT_MAX: Final = 0.015
+"""Seconds. Each thread that computes makes the others wait about 5 ms for the GIL."""
 
 
 class Threads:
@@ -31,6 +37,8 @@ class Threads:
     def __init__(self) -> None:
         # The worker's slots limit the number of threads.
         self._pool = ThreadPool(sys.maxsize, "liferaft-actor")
+        self._admission = asyncio.Lock()
+        self._gil_wait = 0.0
 
     @contextmanager
     def background_loop(self) -> Iterator[asyncio.AbstractEventLoop]:
@@ -52,6 +60,22 @@ class Threads:
             return bridge.run(work)
         finally:
             bridge.release()
+
+    async def admit(self) -> None:
+        """Wait until another thread would not keep this loop from running.
+
+        Methods that compute gain nothing from more threads. With dozens of them, the loop would
+        get the GIL too seldom to renew the lease, and no method would ever be committed.
+        """
+        async with self._admission:
+            while self._pool.busy >= THREADS_MIN:
+                began = time.perf_counter()
+                time.sleep(0)  # noqa: ASYNC251 - it only releases the GIL
+                # The GIL is not fair, so one short wait proves little.
+                self._gil_wait = max(time.perf_counter() - began, 0.8 * self._gil_wait)
+                if self._gil_wait < GIL_WAIT_MAX:
+                    return
+                await asyncio.sleep(0.005)
 
     def start(self, function: Callable[[], None]) -> None:
         """Call a function, which must not raise, on a thread with a copy of this context."""

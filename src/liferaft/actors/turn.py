@@ -88,6 +88,7 @@ class RunningTurn:
         }
         self._first_timer_due = self._end_of(turn.timers[0]) if turn.timers else math.inf
         self._state, self._version = turn.state, turn.version
+        self._may_send = turn.may_send
         self._loaded: Loaded | None = None
 
     def subject(self, mail: TurnMail) -> str:
@@ -263,6 +264,9 @@ class RunningTurn:
             _check_limit("the messages and new timers of the command", count, MESSAGES_MAX)
             size_bytes = sum(len(each.arguments) for each in effects.messages)
             _check_limit("the bytes of the messages", size_bytes, VALUE_BYTES_MAX)
+            if effects.messages and not self._may_send:
+                text = f"ActorStore uses more than twice its quota. {_UNDONE}"
+                raise _Rejected("failed", "quota", f"{text}. See `liferaft quota ActorStore`")
             if effects.is_deleted:
                 self.is_stopping = True
                 return b""

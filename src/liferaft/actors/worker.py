@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Final, Self
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -28,7 +28,7 @@ from liferaft.actors.session import LOST, RETRIES, client_of, poll, run_together
 from liferaft.actors.threads import Inbox, Threads, threads_for
 from liferaft.actors.turn import RunningTurn, log
 from liferaft.client.client import Client
-from liferaft.errors import ConfigurationError, PermissionDenied, UsageError
+from liferaft.errors import ConfigurationError, DeadlineExceeded, PermissionDenied, UsageError
 from liferaft.operating_system import new_event_loop
 from liferaft.recipes.actors import ActorStore
 from liferaft.recipes.errors import TimeLimitExceeded, check_range, check_seconds
@@ -52,6 +52,8 @@ CONCURRENCY_MAX: Final = 1000
 """The limit for `concurrency`, and for the further slots of methods that wait for a query."""
 
 RENEWAL_INTERVAL: Final = 1.0
+OVERTIME: Final = 1.0
+"""Seconds after its deadline at which a query is cancelled."""
 
 
 class Worker:
@@ -124,26 +126,25 @@ class Worker:
         if session := self._session:
             session.inbox.post(session.stop)
 
-    def __enter__(self) -> Self:
+    def __enter__(self) -> None:
         self._is_stopped, self._ended = False, Future[None]()
         self._ended.add_done_callback(_log_failure)
         self._thread = threading.Thread(
             target=complete, args=(self.run, self._ended), name="liferaft-worker", daemon=True
         )
         self._thread.start()
-        return self
 
     def __exit__(self, *_: object) -> None:
         self.stop()
         self._thread.join()
         self._ended.result()
 
-    async def __aenter__(self) -> Self:
+    async def __aenter__(self) -> None:
+        # Without a result, a worker can be the lifespan of a FastAPI application.
         # Signals are left to the application, which ends the block.
         self._is_stopped = False
         self._task = asyncio.create_task(self._work(client_of(self._cluster)))
         self._task.add_done_callback(_log_failure)
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         self.stop()
@@ -207,6 +208,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         self._concurrency, self._time_limit = concurrency, time_limit
         self._id = 0
         self._turns: dict[RunningTurn, asyncio.Task[None]] = {}
+        # The commands that still run after their lease has ended, by actor.
+        self._lost: dict[str, list[asyncio.Task[None]]] = {}
         # The number of queries for which each turn waits.
         self._waiting = Counter[RunningTurn]()
         # The turns that were running at the stop; None before it.
@@ -326,6 +329,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         for turn, task in self._turns.items():
             turn.is_stopping = True
             task.cancel()
+            if not turn.is_query:
+                self._lost.setdefault(turn.actor, []).append(task)
         self._id = 0
         self._turns.clear()
         self._outbox.clear()
@@ -418,9 +423,23 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             self._add_report(turn, MailReport(turn.number, "", "returned"))
             return
         task = self._turns[turn] = self._pool.start(self._run_turn(turn, len(given.mails)))
-        task.add_done_callback(lambda _: self._end(turn))
+        task.add_done_callback(partial(self._end, turn))
+        if turn.is_query and (seconds := given.mails[0].seconds) is not None:
+            expiry = task.get_loop().call_later(
+                max(seconds, 0) + OVERTIME, self._expire, turn, task
+            )
+            task.add_done_callback(lambda _: expiry.cancel())
 
-    def _end(self, turn: RunningTurn) -> None:
+    def _expire(self, turn: RunningTurn, task: asyncio.Task[None]) -> None:
+        """End a query whose caller has left. A thread may continue, but without its slot."""
+        turn.interruption = DeadlineExceeded("the query has run beyond the deadline of its caller")
+        task.cancel()
+        self._note_waiting(turn, 1)
+        task.add_done_callback(lambda _: self._note_waiting(turn, -1))
+
+    def _end(self, turn: RunningTurn, task: asyncio.Task[None]) -> None:
+        if others := [each for each in self._lost.pop(turn.actor, ()) if each is not task]:
+            self._lost[turn.actor] = others
         if turn.needs_return:
             self._note_report(turn, MailReport(turn.number, "", "returned"))
         self._turns.pop(turn, None)
@@ -428,8 +447,12 @@ class _WorkerSession(AsyncHelper[ActorStore]):
     async def _run_turn(self, turn: RunningTurn, count: int) -> None:
         dropping = asyncio.create_task(_drop_late_calls(turn)) if count > 1 else None
         try:
+            if not turn.is_query and (earlier := self._lost.get(turn.actor)):
+                await asyncio.wait(earlier)
             while mail := turn.next_mail():
                 is_async = turn.is_async(mail)
+                if not is_async:
+                    await self._threads.admit()
                 run = partial(self._run_async if is_async else self._run_blocking, turn)
                 give_up = partial(self._give_up, turn, mail)
                 with suppress(TimeLimitExceeded):  # The turn has reported it.
@@ -487,7 +510,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
                 await ended.wait()
             except asyncio.CancelledError as error:
                 turn.is_stopping = True
-                turn.interruption = self._pool.exceeded_limit() or error
+                turn.interruption = self._pool.exceeded_limit() or turn.interruption or error
                 cancel()
 
     async def _give_up(self, turn: RunningTurn, mail: TurnMail, error: Exception | None) -> None:

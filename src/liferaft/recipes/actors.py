@@ -208,7 +208,7 @@ class _Class(Struct):
     retrying: int = 0
     dead_letters: int = 0
     query_bytes: int = 0
-    alarms_waiting: int = 0
+    are_alarms_held: bool = False
     completed: int = 0
     failures: int = 0
     crashes: int = 0
@@ -432,7 +432,10 @@ class ActorStore:
         waits, actor = self._clients[client_id].waits, request.actor
         if self._row(actor).revision != request.revision:
             return "done", ""
-        if actor not in waits:
+        if actor in waits:
+            # `_wake` has not yet reached the wait for an earlier revision.
+            self._append_answer(client_id, MailAnswer(waits[actor], "done"))
+        else:
             if len(waits) >= WAITS_MAX:
                 return "limit", f"one client can wait for at most {WAITS_MAX:,} actors"
             self._quota.used_bytes += _wait_bytes(actor)
@@ -485,6 +488,7 @@ class ActorStore:
             if all(each.version <= code.version for each in others):
                 found.description = descriptions[class_name]
             found.workers.append(worker.id)
+            self._release_alarms(class_name)
         return worker.id
 
     @role(WORKER_ROLE)
@@ -537,6 +541,7 @@ class ActorStore:
             changed(worker_id)
             for name in worker.classes:
                 self._classes[name].workers.remove(worker_id)
+                self._release_alarms(name)
         # Each turn can have hundreds of mails or timers.
         for number in list(islice(worker.turns, _SLICE // 16)):
             turn = self._turns[number]
@@ -563,7 +568,9 @@ class ActorStore:
         row = self._row(actor) if turn.revision or not turn.is_query else _NO_ROW
         mails = () if turn.is_void else [sent(self._mail(turn, each)) for each in turn.call_ids]
         timers = () if turn.is_query else tuple(map(sent, row.timers))
-        return Turn(turn.number, actor, row.state, row.version, timers, tuple(mails))
+        # A commit is never refused, so the worker must end a flood of messages between actors.
+        may_send = self._quota.used_bytes <= 2 * self._quota.limit_bytes
+        return Turn(turn.number, actor, row.state, row.version, timers, tuple(mails), may_send)
 
     # Reports.
 
@@ -663,7 +670,9 @@ class ActorStore:
                 continue
             self._take(turn, call_id)
             error = f"{CRASHES_MAX} workers died or lost their lease while they had this mail"
-            self._answer(mail, "unknown", f"{error}. The actor is unchanged".encode())
+            # A watch would repeat its query after an unknown outcome, and kill further workers.
+            kind: AnswerKind = "limit" if turn.is_query else "unknown"
+            self._answer(mail, kind, f"{error}. The actor is unchanged".encode())
             if not turn.is_query:
                 self._give_up(replace(mail, error=error))
 
@@ -826,7 +835,6 @@ class ActorStore:
             if line not in self._lines:
                 self._lines[line] = _Line(*needs)
             self._lines[line].mailboxes[mailbox.name] = mail.ready_wall
-            self._classes[name].alarms_waiting += mail.kind == "timer"
             mailbox.line = line
 
     def _leave_line(self, mailbox: _Mailbox) -> None:
@@ -836,10 +844,7 @@ class ActorStore:
                 self._lines[mailbox.line] = line  # It is now the last of the rotation.
             mailbox.line = ""
             if line.kind == "timer":
-                found = self._classes[line.class_name]
-                if found.alarms_waiting == ALARMS_WAITING_MAX:
-                    self._sweep_by(monotonic())
-                found.alarms_waiting -= 1
+                self._release_alarms(line.class_name)
 
     # Turns.
 
@@ -1020,7 +1025,8 @@ class ActorStore:
     def _ring(self, name: str, count: int) -> None:
         """Handle up to `count` due alarms of a class, and plan the sweep for the next one."""
         # A mailbox needs more memory than an alarm, so alarms wait until workers have caught up.
-        while self._classes[name].alarms_waiting < ALARMS_WAITING_MAX:
+        self._classes[name].are_alarms_held = False
+        for _ in range(ALARMS_WAITING_MAX - self._waiting_alarms(name)):
             alarm = next(table.rows(self._alarms, (name,), (name, math.inf)), None)
             if alarm is None:
                 return
@@ -1037,6 +1043,21 @@ class ActorStore:
             mailbox = self._mailboxes.setdefault(alarm.actor, _Mailbox(alarm.actor, alarm.actor))
             if not mailbox.turn:
                 self._line_up(mailbox)
+        if self._waiting_alarms(name) < ALARMS_WAITING_MAX:
+            self._sweep_by(monotonic())
+        else:
+            self._classes[name].are_alarms_held = True
+
+    def _waiting_alarms(self, name: str) -> int:
+        """Count the due timers in lines. After a rollback, those of newer actors hold back none."""
+        lines = [e for e in self._lines.values() if e.kind == "timer" and e.class_name == name]
+        if self._classes[name].workers:
+            lines = [each for each in lines if self._able(name, each.version, ())]
+        return sum(len(each.mailboxes) for each in lines)
+
+    def _release_alarms(self, name: str) -> None:
+        if self._classes[name].are_alarms_held:
+            self._sweep_by(monotonic())
 
     def _next_id(self) -> int:
         """Return a new id or revision. A restored state must not reuse those after its backup."""

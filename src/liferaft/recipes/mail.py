@@ -114,7 +114,8 @@ class TurnMail(Struct, frozen=True, gc=False, array_like=True):
 class Turn(Struct, frozen=True, gc=False, array_like=True):
     """The right to run the next mails of an actor. `number` is the fencing token.
 
-    A new actor has an empty `state`. `timers` are the pending ones, the earliest first.
+    A new actor has an empty `state`. `timers` are the pending ones, the earliest first. Unless
+    `may_send`, the store is so full that a command which sends a message must fail.
     """
 
     number: int
@@ -123,6 +124,7 @@ class Turn(Struct, frozen=True, gc=False, array_like=True):
     version: int
     timers: tuple[TurnMail, ...]
     mails: tuple[TurnMail, ...]
+    may_send: bool
 
 
 class SentMail(Struct, frozen=True, gc=False, array_like=True):

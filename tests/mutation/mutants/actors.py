@@ -147,9 +147,9 @@ MUTANTS = (
     rule(
         12,
         "ring_all_alarms",
-        "ActorStore._ring",
-        "ALARMS_WAITING_MAX",
-        "math.inf",
+        "ActorStore._waiting_alarms",
+        "len(each.mailboxes)",
+        "0",
         "test_a_call_does_not_wait_behind_many_alarms",
     ),
     rule(

@@ -6,7 +6,7 @@ from itertools import chain
 from liferaft.recipes.mail import class_of, mail_bytes
 from liferaft.sim.checks.violation import PropertyViolated
 
-_COUNTERS = ("actors", "mails", "retrying", "dead_letters", "query_bytes", "alarms_waiting")
+_COUNTERS = ("actors", "mails", "retrying", "dead_letters", "query_bytes")
 
 
 def check_counters(node_id: str, store: object) -> None:
@@ -24,8 +24,6 @@ def check_counters(node_id: str, store: object) -> None:
     for mail in chain(*(each.mails.values() for each in state["_mailboxes"].values())):
         recount[class_of(mail.actor), "mails"] += 1
         recount[class_of(mail.actor), "query_bytes"] += mail_bytes(mail) * (mail.kind == "query")
-    for line in state["_lines"].values():
-        recount[line.class_name, "alarms_waiting"] += len(line.mailboxes) * (line.kind == "timer")
     counted.subtract(recount)
     if wrong := {key: excess for key, excess in counted.items() if excess}:
         raise PropertyViolated("counters of actors", f"those of {node_id} are off by {wrong}")

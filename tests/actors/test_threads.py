@@ -1,0 +1,36 @@
+"""The admission of threads, with a clock that shows how long the GIL was away."""
+
+import asyncio
+import itertools
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from liferaft.actors.threads import Threads
+
+
+@pytest.mark.looptime
+async def test_no_fifth_thread_begins_while_the_gil_is_scarce(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = SimpleNamespace(perf_counter=itertools.count(0, 0.05).__next__, sleep=lambda _: None)
+    monkeypatch.setattr("liferaft.actors.threads.time", clock)
+    threads, released = Threads(), threading.Event()
+
+    def method() -> None:
+        released.wait()
+
+    try:
+        for _ in range(4):
+            await threads.admit()
+            threads.start(method)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(threads.admit(), 1)
+
+        clock.perf_counter = lambda: 0.0
+        await asyncio.wait_for(threads.admit(), 1)
+    finally:
+        released.set()
+        threads.close()
+        threads._pool.join()
