@@ -249,7 +249,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
 
     def _stop_with_notice(self) -> None:
         if self._turns:
-            log.warning("finishing the running methods; a second Ctrl-C interrupts them")
+            log.info("finishing the running methods; a second Ctrl-C interrupts them")
         self.stop()
 
     def abort(self) -> None:

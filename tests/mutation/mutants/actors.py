@@ -324,8 +324,8 @@ MUTANTS = (
     rule(
         25,
         "keep_a_worker_with_a_stuck_thread",
-        "_WorkerSession._run_turn",
-        "not is_async",
+        "Pool.call",
+        "is_blocking or self._is_blocking",
         "False",
         "test_a_stuck_thread_ends_its_worker",
     ),

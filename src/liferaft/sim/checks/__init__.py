@@ -6,6 +6,7 @@
 - `releases`: tracks which code and environment each machine has, and checks their use.
 - `membership`: tracks the committed configuration and the program version of each member.
 - `quotas`: recounts the memory of the recipes.
+- `actors`: recounts the figures of `ActorStore`, and finds mail that has not finished.
 - `violation`: the exception of a failed check, with the name of the property.
 - `coverage`: counts the rare situations that a run reached.
 
