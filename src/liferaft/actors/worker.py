@@ -110,7 +110,7 @@ class Worker:
             except KeyboardInterrupt:
                 # After the second Ctrl-C, the runner would wait for a `def` method without end.
                 if session := self._session:
-                    session.inbox.post(session.abort)
+                    session.abort()
                 raise
 
     async def arun(self) -> None:
@@ -185,7 +185,7 @@ def _log_failure(ended: Future[None] | asyncio.Task[None]) -> None:
 
 
 class _WorkerSession(AsyncHelper[ActorStore]):
-    """One run of a worker. It is made on the application's loop, where only `run` is called."""
+    """One run of a worker. It is made on the application's loop, which calls `run` and `abort`."""
 
     _pool: Pool
     _main: asyncio.Task[None]
@@ -254,8 +254,12 @@ class _WorkerSession(AsyncHelper[ActorStore]):
 
     def abort(self) -> None:
         """Interrupt the methods, and exit as after Ctrl-C if a `def` method continues."""
-        if self._turns:
-            self._pool.abort(128 + signal.SIGINT)
+        turns = self._turns.copy()
+        # Mark them on this thread: it cancels their tasks next, which must not look like failures.
+        for turn in turns:
+            turn.is_stopping, turn.interruption = True, asyncio.CancelledError()
+        if turns:
+            self.inbox.post(self._pool.abort, 128 + signal.SIGINT)
 
     def _interrupt(self) -> None:
         self._main.cancel()
