@@ -50,6 +50,8 @@ ActorT = TypeVar("ActorT")
 ResultT = TypeVar("ResultT")
 Params = ParamSpec("Params")
 
+_NO_METHODS: Final = Interface("object", object, {})
+
 _ERRORS: Final[dict[str, Callable[[str], LiferaftError]]] = {
     "not_started": NotStarted,
     "unknown": OutcomeUnknown,
@@ -106,7 +108,8 @@ class Actors(Generic[ActorT]):
     have. The methods of this class itself need no worker, and those with an `a` are for asyncio.
 
     Args:
-        cls: the class, or an interface with some of its methods. Raises `InterfaceError`.
+        cls: the class, or an interface with some of its methods; raises `InterfaceError`. With
+            `object` and a `name`, the actors can be listed and deleted, but not called.
         cluster: the addresses of the nodes, or a `liferaft.Client`. The default is the configured
             cluster, and inside an actor that of its worker.
         name: the name of the stored class; by default `cls.liferaft_name`, or else `cls.__name__`.
@@ -115,7 +118,7 @@ class Actors(Generic[ActorT]):
     def __init__(
         self, cls: TypeForm[ActorT], *, cluster: str | Client = "", name: str = ""
     ) -> None:
-        self._interface = classes.interface_of(Interface.of(cls))
+        self._interface = classes.interface_of(_NO_METHODS if cls is object else Interface.of(cls))
         self.name: Final = classes.name_of(self._interface.cls, name)
         self._runner = _Runner(cluster)
 

@@ -205,17 +205,10 @@ def drop(
     return ExitStatus.OK if count or is_all else ExitStatus.NEGATIVE
 
 
-class _Undescribed:
-    """Stands for any class. `Actors.named` would need a worker's description of it."""
-
-    def unused(self) -> None:
-        """Do nothing; an interface must have a method."""
-
-
-def _stored(name: str, connection: ConnectionOptions) -> closing[Actors[_Undescribed]]:
+def _stored(name: str, connection: ConnectionOptions) -> closing[Actors[object]]:
     if not name:
         raise BadInput("the name of the class is empty. Nothing was changed")
-    return closing(Actors(_Undescribed, cluster=connection.client(), name=name))
+    return closing(Actors(object, cluster=connection.client(), name=name))
 
 
 def _check_choice(letter: int | None, *, is_all: bool) -> None:
@@ -248,7 +241,7 @@ def status_text(found: ActorsStatus) -> str:
 def _warnings(found: ActorsStatus) -> Iterator[str]:
     for each in found.classes:
         name, waited = each.name, f"has waited for {each.waiting_seconds:,.0f} s"
-        if not each.workers and (each.mails or each.retrying):
+        if not each.workers and (each.mails or each.retrying or each.waiting_seconds):
             yield f"no worker runs {name}, whose mail {waited}: run `liferaft worker MODULE:{name}`"
         elif each.waiting_seconds >= STUCK_SECONDS:
             yield f"mail of {name} {waited}: its workers are busy, or their version is too old"

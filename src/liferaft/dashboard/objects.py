@@ -16,13 +16,6 @@ TEXT_CHARACTERS_MAX: Final = 200
 ATTRIBUTE_CHARACTERS_MAX: Final = 2000
 
 
-class _AnyActor:
-    """Stands for any class. `Actors.named` would fail for a class that has never had a worker."""
-
-    def unused(self) -> None:
-        """Do nothing; an interface must have a method."""
-
-
 class Objects:
     """Reads the objects of one cluster. All methods raise the errors of their calls.
 
@@ -44,7 +37,7 @@ class Objects:
         """Close all stubs."""
         for stub in (*self._readers.values(), *self._hosted.values()):
             await liferaft.aclose(stub)
-        await liferaft.Actors(_AnyActor, cluster=self._client).aclose()
+        await liferaft.Actors(object, cluster=self._client).aclose()
         self.gateway.close()
 
     async def methods(self, nodes: Collection[NodeView]) -> list[dict[str, Any]]:
@@ -157,7 +150,7 @@ class Objects:
 
     def actors(self, name: str) -> liferaft.Actors[Any]:
         """Return the actors of a class. All classes share one connection."""
-        return liferaft.Actors(_AnyActor, cluster=self._client, name=name)
+        return liferaft.Actors(object, cluster=self._client, name=name)
 
     async def actors_status(self) -> recipes.ActorsStatus:
         """Return the classes of actors, their workers, and the running methods."""
