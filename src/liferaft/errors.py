@@ -164,7 +164,8 @@ class OutcomeUnknown(LiferaftError):
 
     For an actor, whose method can also have run more than once without being committed:
 
-    - A worker had the call at its deadline, or the client lost its lease (`actors.session`).
+    - A submitted call or message had no answer by its deadline, or the client lost its lease
+      (`actors.session`).
     - The actor was deleted during the call, or its workers died (`recipes.actors`).
     """
 

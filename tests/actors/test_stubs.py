@@ -38,6 +38,7 @@ def test_the_todo_list_runs_served_replicated_and_as_an_actor(
         use(lists["home"])
         use(liferaft.Actors(Todo, cluster=cluster.address, name="TodoList")["work"])
     assert ["home", "work"] == list(lists)
+    assert ("home" in lists, "ho" in lists) == (True, False)
     lists.close()
 
 

@@ -11,7 +11,7 @@ from liferaft.actors.threads import Threads
 
 
 @pytest.mark.looptime
-async def test_no_fifth_thread_begins_while_the_gil_is_scarce(
+async def test_a_fifth_thread_is_delayed_while_the_gil_is_scarce(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock = SimpleNamespace(perf_counter=itertools.count(0, 0.05).__next__, sleep=lambda _: None)
@@ -27,6 +27,7 @@ async def test_no_fifth_thread_begins_while_the_gil_is_scarce(
             threads.start(method)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(threads.admit(), 1)
+        await asyncio.wait_for(threads.admit(), 3)
 
         clock.perf_counter = lambda: 0.0
         await asyncio.wait_for(threads.admit(), 1)

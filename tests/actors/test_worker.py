@@ -226,3 +226,12 @@ async def test_a_query_whose_caller_has_left_is_cancelled(cluster: SimulatedClus
 
     assert [] == await notes()
     assert [] == (await liferaft.Actors(Hanging).astatus()).running
+
+
+@simulated
+async def test_the_query_of_a_cancelled_watch_is_cancelled(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe, Hanging], concurrency=1)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(anext(liferaft.watch(liferaft.Actors(Hanging)["a"].wait)), 1)
+
+    assert [] == await notes()

@@ -120,9 +120,10 @@ class Attempt:
         return found is not None
 
     def _new_mail(self, actor: str, method: str, arguments: bytes, delay: float = 0.0) -> SentMail:
-        # The id is derived, so a command that runs again after a restore sends the same ids.
+        # The id is derived, so a command that runs again after a restore sends the same ids. The
+        # arguments are left out, because a timestamp among them would differ.
         self._count += 1
-        origin = encode((self.call_id, self._count, actor, method, arguments))
+        origin = encode((self.call_id, self._count, actor, method))
         new_id = hashlib.blake2b(origin, digest_size=12).hexdigest()
         return SentMail(new_id, actor, method, arguments, delay)
 

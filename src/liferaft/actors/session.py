@@ -316,8 +316,8 @@ class Session(AsyncHelper[ActorStore]):
 
     async def _submit(self, store: ActorStore, client_id: int) -> None:
         for batch in itertools.count(1):
-            requests = self._next_requests()
-            for answer in await self._send(store, client_id, batch, requests):
+            requests, refusals = await self._send(store, client_id, batch, self._next_requests())
+            for answer in refusals:
                 self._resolve(answer.number, answer)
             for request in requests:
                 if request.kind == "message":
@@ -337,8 +337,8 @@ class Session(AsyncHelper[ActorStore]):
 
     async def _send(
         self, store: ActorStore, client_id: int, batch: int, requests: list[MailRequest]
-    ) -> list[MailAnswer]:
-        """Repeat a batch until it is answered. The store recognizes it by its number."""
+    ) -> tuple[list[MailRequest], list[MailAnswer]]:
+        """Repeat a batch until it is answered. Return what is left of it, and the refusals."""
         withdrawals = [each for each in requests if each.kind == "withdraw"]
         new = [self._pending[each.number] for each in requests if each.kind != "withdraw"]
         may_be_accepted = False
@@ -355,7 +355,7 @@ class Session(AsyncHelper[ActorStore]):
             try:
                 with deadline(min(max(first, MARGIN_MAX), POLL_SECONDS)):
                     sent = withdrawals + timed
-                    return await acall(store.submit, client_id, batch, self._received, sent)
+                    return sent, await acall(store.submit, client_id, batch, self._received, sent)
             except LiferaftError as error:
                 may_be_accepted |= not isinstance(error, Lost | Refused | Unreachable)
                 for pending in new:
@@ -364,7 +364,7 @@ class Session(AsyncHelper[ActorStore]):
                     raise
                 if not may_be_accepted:
                     self._put_back(new)
-                    new, requests[:] = [], withdrawals
+                    new = []
                 await RETRIES.asleep(error)
 
     def _put_back(self, unsent: list[_Pending]) -> None:

@@ -33,7 +33,7 @@ from liferaft.errors import (
 )
 from liferaft.recipes.actors import ActorStore, check_request
 from liferaft.recipes.errors import BadInput, LimitReached, QuotaExceeded, check_name
-from liferaft.recipes.mail import ActorsStatus, Mail, MailAnswer, MailRequest, key_of
+from liferaft.recipes.mail import ActorsStatus, Mail, MailAnswer, MailRequest, key_of, subject_of
 from liferaft.rpc.context import deadline, replica
 from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.runtime.bridge import LoopRunner
@@ -154,6 +154,9 @@ class Actors(Generic[ActorT]):
     def __iter__(self) -> Iterator[str]:
         return self.keys()
 
+    def __contains__(self, key: str) -> bool:
+        return next(self.keys(key), None) == key
+
     def keys(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
         """Yield the keys that begin with `prefix` and follow `after`, in order, page by page."""
         while page := self._runner.run(self._keys(prefix, after)):
@@ -265,6 +268,7 @@ class Actors(Generic[ActorT]):
                     return total
                 total += count
 
+        _refuse_in_actor("retry or drop dead letters", "Do it in a client")
         return await self._runner.use(remove)
 
 
@@ -456,8 +460,7 @@ class _ActorConnection(Connection):
         await self.ask(MailRequest(0, "wait", self.actor, revision=revision), end, mail.method)
 
     def _subject(self, method: str) -> str:
-        name, _, key = self.actor.partition("/")
-        return f"{name}[{key!r}].{method}"
+        return subject_of(self.actor, method)
 
     @override
     def start_streaming(self, request: CallRequest) -> NoReturn:

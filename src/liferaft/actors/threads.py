@@ -26,6 +26,8 @@ THREADS_MIN: Final = 4
 """This many methods begin at once, however busy the interpreter is."""
 GIL_WAIT_MAX: Final = 0.015
 """Seconds. Each thread that computes makes the others wait about 5 ms for the GIL."""
+ADMISSION_WAIT_MAX: Final = 2.0
+"""Seconds after which one more method begins anyway, because the others may never end."""
 
 
 class Threads:
@@ -68,7 +70,9 @@ class Threads:
         get the GIL too seldom to renew the lease, and no method would ever be committed.
         """
         async with self._admission:
-            while self._pool.busy >= THREADS_MIN:
+            clock = asyncio.get_running_loop().time
+            end = clock() + ADMISSION_WAIT_MAX
+            while self._pool.busy >= THREADS_MIN and clock() < end:
                 began = time.perf_counter()
                 time.sleep(0)  # noqa: ASYNC251 - it only releases the GIL
                 # The GIL is not fair, so one short wait proves little.

@@ -3,8 +3,8 @@
 The state is encoded after each command. If a command fails, its instance is dropped, and the next
 mail loads the last encoded state. That undoes the command, and keeps the earlier ones.
 
-One thread or task at a time runs the methods. The worker's loop may meanwhile call `drop_late`, and
-set `is_stopping` or `interruption`.
+One thread or task at a time runs the methods. The worker's loop may meanwhile call `drop_late` and
+`interrupt`, and set `is_stopping`.
 """
 
 import inspect
@@ -33,7 +33,7 @@ from liferaft.recipes.mail import (
     SentMail,
     Turn,
     TurnMail,
-    key_of,
+    subject_of,
 )
 from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.replicated.object_api import actor_context
@@ -93,7 +93,7 @@ class RunningTurn:
 
     def subject(self, mail: TurnMail) -> str:
         """Return the name of a mail for messages, such as `Cart['ann'].add`."""
-        return f"{self.code.name}[{key_of(self.actor)!r}].{mail.method}"
+        return subject_of(self.actor, mail.method)
 
     @property
     def needs_return(self) -> bool:
@@ -109,6 +109,13 @@ class RunningTurn:
             return None
         return self._mails[self._position]
 
+    def interrupt(self, reason: BaseException) -> None:
+        """End the turn, and undo its running method, from any thread. The first reason counts.
+
+        With an `Exception`, the attempt has failed. With a cancellation, it counts as a crash.
+        """
+        self.is_stopping, self.interruption = True, self.interruption or reason
+
     def is_async(self, mail: TurnMail) -> bool:
         """Return whether the mail needs `arun`."""
         try:
@@ -120,7 +127,7 @@ class RunningTurn:
         """Report the calls that can no longer begin, and return the seconds until the next one."""
         now, first = self.client.monotonic(), math.inf
         for mail in self._unbegun.copy().values():
-            if mail.kind == "call":
+            if mail.kind in ("call", "query"):
                 if self._end_of(mail) > now:
                     first = min(first, self._end_of(mail))
                 elif self._unbegun.pop(mail.call_id, None):

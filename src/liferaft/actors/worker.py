@@ -210,7 +210,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         self._turns: dict[RunningTurn, asyncio.Task[None]] = {}
         # The commands that still run after their lease has ended, by actor.
         self._lost: dict[str, list[asyncio.Task[None]]] = {}
-        # The number of queries for which each turn waits.
+        self._drop_timers: dict[RunningTurn, asyncio.TimerHandle] = {}
+        # The turns that use no slot: they wait for this many queries, or are abandoned queries.
         self._waiting = Counter[RunningTurn]()
         # The turns that were running at the stop; None before it.
         self._last_turns: list[RunningTurn] | None = None
@@ -257,7 +258,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         turns = self._turns.copy()
         # Mark them on this thread: it cancels their tasks next, which must not look like failures.
         for turn in turns:
-            turn.is_stopping, turn.interruption = True, asyncio.CancelledError()
+            turn.interrupt(asyncio.CancelledError())
         if turns:
             self.inbox.post(self._pool.abort, 128 + signal.SIGINT)
 
@@ -357,7 +358,10 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             if void := await RETRIES.arepeat(call):
                 for turn, task in self._turns.items():
                     if turn.number in void and turn.interruption is None:
-                        task.cancel()
+                        if turn.is_query:
+                            self._expire(turn, task)
+                        else:
+                            task.cancel()
             if not self._outbox:
                 self._is_committed.set()
                 await self._needs_commit.wait()
@@ -371,6 +375,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             turn, report = self._outbox[0]
             sent = (*report.effects.messages, *report.effects.timers) if report.effects else ()
             # The store's work for a report grows with its messages, and with the actor's timers.
+            # Moving an alarm costs about as much as two plain reports.
             items += 1 + len(sent) + len(turn.timers) // 8 + 2 * bool(turn.timers or report.error)
             if reports and items > BATCH_ITEMS_MAX:
                 break
@@ -426,7 +431,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         if self._last_turns is not None and not self._slots()[turn.is_query]:
             self._add_report(turn, MailReport(turn.number, "", "returned"))
             return
-        task = self._turns[turn] = self._pool.start(self._run_turn(turn, len(given.mails)))
+        task = self._turns[turn] = self._pool.start(self._run_turn(turn))
         task.add_done_callback(partial(self._end, turn))
         if turn.is_query and (seconds := given.mails[0].seconds) is not None:
             expiry = task.get_loop().call_later(
@@ -436,38 +441,41 @@ class _WorkerSession(AsyncHelper[ActorStore]):
 
     def _expire(self, turn: RunningTurn, task: asyncio.Task[None]) -> None:
         """End a query whose caller has left. A thread may continue, but without its slot."""
-        turn.interruption = DeadlineExceeded("the query has run beyond the deadline of its caller")
+        turn.interrupt(DeadlineExceeded("the caller no longer waits for this query"))
         task.cancel()
         self._note_waiting(turn, 1)
         task.add_done_callback(lambda _: self._note_waiting(turn, -1))
 
     def _end(self, turn: RunningTurn, task: asyncio.Task[None]) -> None:
+        if timer := self._drop_timers.pop(turn, None):
+            timer.cancel()
+        self.inbox.flush()  # It may still have the report on a late call.
         if others := [each for each in self._lost.pop(turn.actor, ()) if each is not task]:
             self._lost[turn.actor] = others
         if turn.needs_return:
             self._note_report(turn, MailReport(turn.number, "", "returned"))
         self._turns.pop(turn, None)
 
-    async def _run_turn(self, turn: RunningTurn, count: int) -> None:
-        dropping = asyncio.create_task(_drop_late_calls(turn)) if count > 1 else None
-        try:
-            if not turn.is_query and (earlier := self._lost.get(turn.actor)):
-                await asyncio.wait(earlier)
-            while mail := turn.next_mail():
-                is_async = turn.is_async(mail)
-                if not is_async:
-                    await self._threads.admit()
-                run = partial(self._run_async if is_async else self._run_blocking, turn)
-                give_up = partial(self._give_up, turn, mail)
-                with suppress(TimeLimitExceeded):  # The turn has reported it.
-                    await self._pool.call(
-                        run, mail, turn.subject(mail), give_up, is_blocking=not is_async
-                    )
-        finally:
-            if dropping is not None:
-                dropping.cancel()
-                # Its last reports may still be in the inbox.
-                self.inbox.flush()
+    def _drop_late(self, turn: RunningTurn) -> None:
+        """Tell the callers whose calls wait in this worker, in time, that they will not run."""
+        if (seconds := turn.drop_late()) < math.inf:
+            later = asyncio.get_running_loop().call_later
+            self._drop_timers[turn] = later(max(seconds, 0.001), self._drop_late, turn)
+
+    async def _run_turn(self, turn: RunningTurn) -> None:
+        self._drop_late(turn)
+        if not turn.is_query and (earlier := self._lost.get(turn.actor)):
+            await asyncio.wait(earlier)
+        while mail := turn.next_mail():
+            is_async = turn.is_async(mail)
+            if not is_async:
+                await self._threads.admit()
+            run = partial(self._run_async if is_async else self._run_blocking, turn)
+            give_up = partial(self._give_up, turn, mail)
+            with suppress(TimeLimitExceeded):  # The turn has reported it.
+                await self._pool.call(
+                    run, mail, turn.subject(mail), give_up, is_blocking=not is_async
+                )
 
     def _following(self, turn: RunningTurn, *, is_async: bool) -> TurnMail | None:
         """Return the next mail if it can run in the same place, which saves two thread switches."""
@@ -513,8 +521,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             try:
                 await ended.wait()
             except asyncio.CancelledError as error:
-                turn.is_stopping = True
-                turn.interruption = self._pool.exceeded_limit() or turn.interruption or error
+                turn.interrupt(self._pool.exceeded_limit() or error)
                 cancel()
 
     async def _give_up(self, turn: RunningTurn, mail: TurnMail, error: Exception | None) -> None:
@@ -522,9 +529,3 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         if error is not None:
             self._note_report(turn, turn.failure(mail, error, "stuck"))
         await self._is_committed.wait()
-
-
-async def _drop_late_calls(turn: RunningTurn) -> None:
-    """Tell the callers behind a slow method in time that their calls will not run."""
-    while (seconds := turn.drop_late()) < math.inf:  # noqa: ASYNC110 - it waits for a deadline
-        await asyncio.sleep(max(seconds, 0.001))

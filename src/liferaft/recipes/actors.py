@@ -109,6 +109,8 @@ _SLICE: Final = 128
 """The turns that one method assigns, and the items of each kind that one `_sweep` handles."""
 _RENEWAL_SECONDS_MIN: Final = 0.25
 """Moving a timer costs as much as a mail, so a busy client's lease is not renewed in each call."""
+_EARLY_SECONDS: Final = 3600.0
+"""A caller that withdraws a query this long before its deadline has left."""
 _JITTER: Final = 0.25
 
 _ROW_BYTES: Final = 260
@@ -167,7 +169,8 @@ class _Turn(Struct, array_like=True):
     revision: int
     given: float
     began_wall: float
-    # The actor was deleted. The turn remains, so that the next one does not overlap its method.
+    # The actor was deleted, or the query withdrawn. The turn remains until its method has ended, so
+    # that the next one does not overlap it.
     is_void: bool = False
     stuck: MailReport | None = None
 
@@ -392,6 +395,10 @@ class ActorStore:
             self._answer_late(self._remove_mail(mailbox, call_id))
             if not mailbox.turn:
                 self._line_up(mailbox)
+        elif mailbox.name == call_id and mailbox.mails[call_id].due > monotonic() + _EARLY_SECONDS:
+            # The worker ends a query after its deadline, but that of a watch has none.
+            self._remove_mail(mailbox, call_id)
+            self._turns[mailbox.turn].is_void = True
 
     def _answer_late(self, mail: Mail) -> None:
         if mail.crashes and mail.kind == "call":
@@ -510,7 +517,7 @@ class ActorStore:
         """Apply a worker's reports, and renew its lease. The call may be repeated.
 
         The worker can hold `slots` turns for commands, and for queries. The result has its turns
-        whose actors were deleted.
+        whose actors were deleted, or whose queries were withdrawn.
         """
         worker = _current(self._workers.get(worker_id))
         for report in reports:
@@ -628,9 +635,11 @@ class ActorStore:
 
     def _new_mail(self, sent: SentMail, kind: MailKind) -> Mail:
         # The delay counts from the commit, because the worker does not know log time.
-        times = now() + sent.delay, monotonic() + sent.delay if kind == "timer" else 0.0
+        due = monotonic() + sent.delay if kind == "timer" else 0.0
         call = sent.method, sent.arguments, sent.call_id
-        return Mail(self._next_id(), sent.actor, kind, *call, *times)
+        return Mail(
+            self._next_id(), sent.actor, kind, *call, ready_wall=now() + sent.delay, due=due
+        )
 
     def _pass_on(self, turn: _Turn, call_id: str) -> bool:
         """Keep a mail for a worker with other code, and return whether there is such a worker."""
@@ -861,9 +870,9 @@ class ActorStore:
 
     def _serve(self, line: _Line) -> Iterator[int]:
         """Give out a slice of a line's mailboxes, and yield the work of each step."""
-        name, kind = line.class_name, line.kind == "query"
+        name, is_query = line.class_name, line.kind == "query"
         workers = map(self._workers.__getitem__, self._classes[name].workers)
-        if all(each.busy[kind] >= each.slots[kind] for each in workers):
+        if all(each.busy[is_query] >= each.slots[is_query] for each in workers):
             return
         # If the workers with other code have left, an unfit one lets the mail fail.
         able = self._able(name, line.version, line.unfit) or self._able(name, line.version, ())
@@ -885,11 +894,12 @@ class ActorStore:
         ]
 
     def _least_busy(self, line: _Line, able: list[_Worker]) -> _Worker | None:
-        kind = line.kind == "query"
+        is_query = line.kind == "query"
         free = [
             each
             for each in able
-            if each.busy[kind] < each.slots[kind] and not (line.is_suspect and each.suspect_turn)
+            if each.busy[is_query] < each.slots[is_query]
+            and not (line.is_suspect and each.suspect_turn)
         ]
         return min(free, key=lambda each: len(each.turns), default=None)
 
@@ -1133,7 +1143,7 @@ class ActorStore:
         running = []
         for turn in islice(self._turns.values(), 10 * RUNNING_MAX):
             actor, worker = self._mailboxes[turn.mailbox].actor, self._workers[turn.worker].name
-            method = "(deleted)" if turn.is_void else self._mail(turn, turn.call_ids[0]).method
+            method = "(cancelled)" if turn.is_void else self._mail(turn, turn.call_ids[0]).method
             seconds = max(0.0, now() - turn.began_wall)
             running.append(RunningMethod(class_of(actor), key_of(actor), method, worker, seconds))
         return sorted(running, key=attrgetter("seconds"), reverse=True)

@@ -17,10 +17,10 @@ command."""
 TIMERS_MAX: Final = 1000
 """The pending timers of one actor."""
 MESSAGES_MAX: Final = 500
-"""The messages of one command. The store delivers them in one step."""
+"""The messages and new timers of one command. The store adds them in one step."""
 BATCH_ITEMS_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 2 * MIB
-"""A turn, a `submit`, a `commit` and a page each end with the item that reaches a limit."""
+"""A turn, a `submit`, a `commit` and a page end at these limits, give or take one item."""
 
 _MAIL_BYTES: Final = 900
 """The memory of a mail besides its texts, with a mailbox of its own."""
@@ -242,6 +242,11 @@ def class_of(actor: str) -> str:
 def key_of(actor: str) -> str:
     """Return "key" for "Class/key"."""
     return actor.partition("/")[2]
+
+
+def subject_of(actor: str, method: str) -> str:
+    """Return `Class['key'].method`, which names a mail in errors and logs."""
+    return f"{class_of(actor)}[{key_of(actor)!r}].{method}"
 
 
 def mail_bytes(mail: Mail) -> int:

@@ -24,7 +24,15 @@ from liferaft.client.client import Client
 from liferaft.errors import NotYet, UsageError
 from liferaft.recipes.actors import ActorStore, _Turn
 from liferaft.recipes.errors import check_seconds
-from liferaft.recipes.mail import AnswerKind, Mail, MailKind, MailReport, SentMail, class_of, key_of
+from liferaft.recipes.mail import (
+    AnswerKind,
+    Mail,
+    MailKind,
+    MailReport,
+    SentMail,
+    class_of,
+    subject_of,
+)
 from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.timers import TIMER_SECONDS_MAX
@@ -221,7 +229,7 @@ class _LocalStore(ActorStore):
 
 
 def _subject(mail: Mail) -> str:
-    return f"{class_of(mail.actor)}[{key_of(mail.actor)!r}].{mail.method}"
+    return subject_of(mail.actor, mail.method)
 
 
 class _LocalClient(Client):

@@ -195,17 +195,17 @@ MUTANTS = (
     rule(
         15,
         "begin_after_the_deadline",
-        "RunningTurn._begin",
-        "seconds <= 0",
-        "False",
+        "RunningTurn._end_of",
+        "mail.seconds is None",
+        "True",
         "test_the_call_of_a_paused_client_is_dropped_late",
     ),
     rule(
         15,
         "leave_a_late_caller_in_doubt",
         "_WorkerSession._run_turn",
-        "count > 1",
-        "False",
+        "self._drop_late(turn)",
+        "pass",
         "test_at_the_deadline_only_a_begun_call_continues",
     ),
     rule(
