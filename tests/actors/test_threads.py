@@ -14,7 +14,7 @@ from liferaft.actors.threads import Threads
 async def test_a_fifth_thread_is_delayed_while_the_gil_is_scarce(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    clock = SimpleNamespace(perf_counter=itertools.count(0, 0.05).__next__, sleep=lambda _: None)
+    clock = SimpleNamespace(perf_counter=itertools.count(0, 0.05).__next__, sleep=lambda _: None, thread_time=float)
     monkeypatch.setattr("liferaft.actors.threads.time", clock)
     threads, released = Threads(), threading.Event()
 
@@ -23,14 +23,14 @@ async def test_a_fifth_thread_is_delayed_while_the_gil_is_scarce(
 
     try:
         for _ in range(4):
-            await threads.admit()
-            threads.start(method)
+            await threads.admit("method")
+            threads.start("method", method)
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(threads.admit(), 1)
-        await asyncio.wait_for(threads.admit(), 3)
+            await asyncio.wait_for(threads.admit("method"), 1)
+        await asyncio.wait_for(threads.admit("method"), 3)
 
         clock.perf_counter = lambda: 0.0
-        await asyncio.wait_for(threads.admit(), 1)
+        await asyncio.wait_for(threads.admit("method"), 1)
     finally:
         released.set()
         threads.close()

@@ -12,7 +12,7 @@ import random
 import sys
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
@@ -26,6 +26,8 @@ THREADS_MIN: Final = 4
 """This many methods begin at once, however busy the interpreter is."""
 GIL_WAIT_MAX: Final = 0.015
 """Seconds. Each thread that computes makes the others wait about 5 ms for the GIL."""
+QUICK_SECONDS: Final = 0.002
+"""A method counts as quick if its last run needed less CPU time."""
 ADMISSION_WAIT_MAX: Final = 2.0
 """Seconds after which one more method begins anyway, because the others may never end."""
 
@@ -41,6 +43,7 @@ class Threads:
         self._pool = ThreadPool(sys.maxsize, "liferaft-actor")
         self._admission = asyncio.Lock()
         self._gil_wait = 0.0
+        self._quick: set[Hashable] = set()
 
     @contextmanager
     def background_loop(self) -> Iterator[asyncio.AbstractEventLoop]:
@@ -63,12 +66,14 @@ class Threads:
         finally:
             bridge.release()
 
-    async def admit(self) -> None:
+    async def admit(self, method: Hashable) -> None:
         """Wait until another thread would not keep this loop from running.
 
         Methods that compute gain nothing from more threads. With dozens of them, the loop would
         get the GIL too seldom to renew the lease, and no method would ever be committed.
         """
+        if method in self._quick and self._gil_wait < GIL_WAIT_MAX:
+            return  # The check costs more than such a method.
         async with self._admission:
             clock = asyncio.get_running_loop().time
             end = clock() + ADMISSION_WAIT_MAX
@@ -81,9 +86,20 @@ class Threads:
                     return
                 await asyncio.sleep(0.005)
 
-    def start(self, function: Callable[[], None]) -> None:
+    def start(self, method: Hashable, function: Callable[[], None]) -> None:
         """Call a function, which must not raise, on a thread with a copy of this context."""
-        self._pool.submit(functools.partial(contextvars.copy_context().run, function))
+        began = time.perf_counter()
+        self._pool.submit(functools.partial(contextvars.copy_context().run, self._run, method, function))
+        # Starting a new thread also waits for the GIL.
+        self._gil_wait = max(time.perf_counter() - began, self._gil_wait)
+
+    def _run(self, method: Hashable, function: Callable[[], None]) -> None:
+        began = time.thread_time()
+        function()
+        if time.thread_time() - began < QUICK_SECONDS:
+            self._quick.add(method)
+        else:
+            self._quick.discard(method)
 
     def close(self) -> None:
         """End the threads once their functions have returned."""

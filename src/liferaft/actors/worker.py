@@ -52,6 +52,8 @@ CONCURRENCY_MAX: Final = 1000
 """The limit for `concurrency`, and for the further slots of methods that wait for a query."""
 
 RENEWAL_INTERVAL: Final = 1.0
+GATHER_INTERVAL: Final = 0.001
+GATHER_STEPS: Final = 5
 OVERTIME: Final = 1.0
 """Seconds after its deadline at which a query is cancelled."""
 
@@ -366,6 +368,17 @@ class _WorkerSession(AsyncHelper[ActorStore]):
                 self._is_committed.set()
                 await self._needs_commit.wait()
             renewal.cancel()
+            await self._gather_reports()
+
+    async def _gather_reports(self) -> None:
+        """Wait while further reports keep arriving: a commit costs as much as a dozen of them."""
+        for _ in range(GATHER_STEPS):
+            count = len(self._outbox)
+            if not 0 < count < BATCH_ITEMS_MAX or not any(each.needs_return for each in self._turns):
+                return
+            await asyncio.sleep(GATHER_INTERVAL)
+            if len(self._outbox) == count:
+                return
 
     def _next_reports(self) -> list[MailReport]:
         reports: list[MailReport] = []
@@ -469,7 +482,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         while mail := turn.next_mail():
             is_async = turn.is_async(mail)
             if not is_async:
-                await self._threads.admit()
+                await self._threads.admit((turn.code.name, mail.method))
             run = partial(self._run_async if is_async else self._run_blocking, turn)
             give_up = partial(self._give_up, turn, mail)
             with suppress(TimeLimitExceeded):  # The turn has reported it.
@@ -495,7 +508,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             finally:
                 self.inbox.post(ended.set)
 
-        self._threads.start(run)
+        self._threads.start((turn.code.name, first.method), run)
         return self._wait_for_method(turn, ended, lambda: None)
 
     def _run_async(self, turn: RunningTurn, first: TurnMail) -> Awaitable[None]:

@@ -8,7 +8,7 @@ import asyncio
 import contextvars
 import queue
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager
 from random import Random
 from typing import Any, Final, TypeVar
@@ -86,7 +86,7 @@ class SimulatedThreads(Threads):
         return thread.wait(work)
 
     @override
-    def start(self, function: Callable[[], None]) -> None:
+    def start(self, method: Hashable, function: Callable[[], None]) -> None:
         thread = _Thread(function)
         thread.start()
         thread.loop.call_soon(thread.proceed)
