@@ -145,3 +145,19 @@ async def test_an_idle_session_closes_its_connection(cluster: SimulatedCluster) 
 
     assert {} == client.connections
     assert not await liferaft.asend_once("event", stub.note, "x")
+
+
+@simulated
+async def test_the_first_call_after_a_restore_raises(cluster: SimulatedCluster) -> None:
+    async def replaced(*_: object) -> None:
+        raise liferaft.ClusterReplaced("restored")
+
+    cluster.worker([Probe])
+    await notes()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("liferaft.actors.session.Session._send", replaced)
+        await asyncio.sleep(6)  # The session renews its lease.
+
+    with pytest.raises(liferaft.ClusterReplaced):
+        await acall(probes["a"].note, "first")
+    assert ["second"] == await acall(probes["a"].note, "second")

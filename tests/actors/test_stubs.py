@@ -117,3 +117,22 @@ async def test_dead_letters_of_actors_are_retried_and_dropped(cluster: Simulated
     assert [1, 0] == [await probes.adrop_dead(second.id), await probes.aretry_dead(second.id)]
     assert 2 == await probes.aretry_dead()
     assert (["repaired"], []) == (await notes("c", 1), await notes("b"))
+
+
+@simulated
+async def test_failing_timers_and_messages_are_visible(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    number = scripted(lambda _: effects[0])
+    await do(lambda probe: liferaft.after(0, probe.do, number), "timer")
+    await asend(probes["message"].do, number)
+    await asyncio.sleep(2)
+
+    status, state = await probes.astatus(), await probes.astate("message")
+    assert {("timer", 2), ("message", 2)} == {(each.key, each.attempts) for each in status.failing}
+    assert state is not None
+    assert state.failing[0].error.startswith("IndexError")
+
+    effects.append("repaired")
+    await asyncio.sleep(3)
+    status = await probes.astatus()
+    assert (0, []) == (status.classes[0].retrying, status.failing)

@@ -14,7 +14,9 @@ from liferaft.actors.threads import Threads
 async def test_a_fifth_thread_is_delayed_while_the_gil_is_scarce(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    clock = SimpleNamespace(perf_counter=itertools.count(0, 0.05).__next__, sleep=lambda _: None, thread_time=float)
+    clock = SimpleNamespace(
+        perf_counter=itertools.count(0, 0.05).__next__, sleep=lambda _: None, thread_time=float
+    )
     monkeypatch.setattr("liferaft.actors.threads.time", clock)
     threads, released = Threads(), threading.Event()
 

@@ -163,7 +163,7 @@ def test_the_status_warns_of_a_stuck_method() -> None:
         RunningMethod("Cart", "ann", "pay", "w1", 90),
         RunningMethod("Cart", "bo", "add", "w2", 1),
     ]
-    tables, warning = status_text(ActorsStatus([], [], running)).split("Warning: ")
+    tables, warning = status_text(ActorsStatus([], [], running, [])).split("Warning: ")
 
     assert "1.0 s Cart bo add w2" in " ".join(tables.split())
     assert warning.startswith("Cart['ann'].pay has run for 90 s on w1")

@@ -30,7 +30,7 @@ from liferaft.errors import (
 )
 from liferaft.recipes.actors import ActorStore
 from liferaft.recipes.errors import SECONDS_MAX, Lost
-from liferaft.recipes.helpers.base import AsyncHelper, persist
+from liferaft.recipes.helpers.base import AsyncHelper
 from liferaft.recipes.mail import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, MailAnswer, MailRequest
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline
@@ -40,8 +40,6 @@ from liferaft.rpc.runtime.typed_calls import acall
 ResultT = TypeVar("ResultT")
 
 RETRIES: Final = RetryPolicy()
-LOST: Final = (Lost, ClusterReplaced)
-"""The errors after which a client or a worker needs a new id."""
 
 RENEWAL_INTERVAL: Final = 5.0
 IDLE_SECONDS: Final = 20.0
@@ -127,6 +125,7 @@ class Session(AsyncHelper[ActorStore]):
         self._pending: dict[int, _Pending] = {}
         self._shared: dict[MailRequest, _Pending] = {}
         self._outbox: dict[int, MailRequest] = {}
+        self._unreported: ClusterReplaced | None = None
         self._needs_submit = asyncio.Event()
         self._last_number = self._received = self._users = 0
         self._last_use = self._clock()
@@ -148,6 +147,9 @@ class Session(AsyncHelper[ActorStore]):
         Raises `Unreachable` if the request was not sent, and `TimeoutError` if it may have been.
         """
         with self._in_use():
+            if error := self._unreported:
+                self._unreported = None
+                raise error
             if self._stub is None:
                 await self._connected(None if end == math.inf else max(end - self._clock(), 1e-3))
             seconds = end - self._clock()
@@ -284,11 +286,18 @@ class Session(AsyncHelper[ActorStore]):
                 self._needs_submit.clear()
                 await self._needs_submit.wait()
             store = await self._connected()
-            client_id, self._received = await persist(partial(acall, store.add_client)), 0
             try:
+                client_id = await RETRIES.arepeat(partial(acall, store.add_client))
+                self._received = 0
                 await run_together(self._submit(store, client_id), self._receive(store, client_id))
-            except LOST as error:
+            except Lost as error:
                 self._forget_client(error)
+            except ClusterReplaced as error:
+                # Acknowledged calls may be missing, so at least one caller must learn of this.
+                self._unreported = None if self._pending else error
+                self._outbox.clear()
+                for number in list(self._pending):
+                    self._resolve(number, error)
 
     def _forget_client(self, error: Exception) -> None:
         """Give up the commands that the store may have, and queue the other requests again."""

@@ -33,7 +33,15 @@ from liferaft.errors import (
 )
 from liferaft.recipes.actors import ActorStore, check_request
 from liferaft.recipes.errors import BadInput, LimitReached, QuotaExceeded, check_name
-from liferaft.recipes.mail import ActorsStatus, Mail, MailAnswer, MailRequest, key_of, subject_of
+from liferaft.recipes.mail import (
+    ActorsStatus,
+    FailingMail,
+    Mail,
+    MailAnswer,
+    MailRequest,
+    key_of,
+    subject_of,
+)
 from liferaft.rpc.context import deadline, replica
 from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.runtime.bridge import LoopRunner
@@ -76,12 +84,14 @@ class ActorState(msgspec.Struct, frozen=True):
     """The committed state of an actor, decoded without its class: a record is a dict.
 
     `version` is the `liferaft_version` that wrote it, and `mails` counts those that wait or run.
+    `failing` has its first failed timers, failed messages and dead letters.
     """
 
     attributes: dict[str, Any]
     version: int
     timers: list[PendingTimer]
     mails: int
+    failing: list[FailingMail]
 
 
 class DeadLetter(msgspec.Struct, frozen=True):
@@ -184,7 +194,9 @@ class Actors(Generic[ActorT]):
             PendingTimer(t.method, classes.plain_arguments(t.arguments), t.ready_wall, t.error)
             for t in found.timers
         ]
-        return ActorState(classes.plain_attributes(found.state), found.version, timers, found.mails)
+        return ActorState(
+            classes.plain_attributes(found.state), found.version, timers, found.mails, found.failing
+        )
 
     def delete(self, key: str) -> bool:
         """Delete an actor with its timers, mail and dead letters; return whether it had any.
@@ -444,7 +456,10 @@ class _ActorConnection(Connection):
                 f"{subject} has not answered by its deadline. If it has begun, it runs to its end"
                 " and is committed. Allow more time with liferaft.deadline, or use liferaft.send"
             )
-        return DeadlineExceeded(f"{subject} had no new result by its deadline. Nothing was changed")
+        return DeadlineExceeded(
+            f"{subject} had no new result by its deadline. Nothing was changed. `liferaft actors"
+            " show` prints the actor's state, timers and failures"
+        )
 
     async def _next_result(self, mail: MailRequest, seen: str | None, end: float) -> MailAnswer:
         if self._watched is not None and self._watched[:2] == (mail, seen):

@@ -89,7 +89,9 @@ class Threads:
     def start(self, method: Hashable, function: Callable[[], None]) -> None:
         """Call a function, which must not raise, on a thread with a copy of this context."""
         began = time.perf_counter()
-        self._pool.submit(functools.partial(contextvars.copy_context().run, self._run, method, function))
+        self._pool.submit(
+            functools.partial(contextvars.copy_context().run, self._run, method, function)
+        )
         # Starting a new thread also waits for the GIL.
         self._gil_wait = max(time.perf_counter() - began, self._gil_wait)
 

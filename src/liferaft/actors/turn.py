@@ -10,9 +10,12 @@ One thread or task at a time runs the methods. The worker's loop may meanwhile c
 import inspect
 import logging
 import math
+import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from random import Random
+from traceback import format_stack
 from typing import Any, Final, Literal
 
 from msgspec.structs import replace
@@ -88,6 +91,7 @@ class RunningTurn:
         }
         self._first_timer_due = self._end_of(turn.timers[0]) if turn.timers else math.inf
         self._state, self._version = turn.state, turn.version
+        self._thread_id = 0
         self._may_send = turn.may_send
         self._loaded: Loaded | None = None
 
@@ -115,6 +119,11 @@ class RunningTurn:
         With an `Exception`, the attempt has failed. With a cancellation, it counts as a crash.
         """
         self.is_stopping, self.interruption = True, self.interruption or reason
+
+    def stack(self) -> str:
+        """Return the innermost frames of a `def` method that is still running."""
+        frame = sys._current_frames().get(self._thread_id)  # noqa: SLF001 - it is documented
+        return f"The method is at:\n{''.join(format_stack(frame, 8))}" if frame else ""
 
     def is_async(self, mail: TurnMail) -> bool:
         """Return whether the mail needs `arun`."""
@@ -145,6 +154,7 @@ class RunningTurn:
 
     def run(self, mail: TurnMail) -> None:
         """Run the next mail, in a context of its own, and report it."""
+        self._thread_id = threading.get_ident()
         if attempt := self._begin(mail):
             with self._reporting_failure(mail, attempt):
                 method, call = self._prepare(mail, attempt)

@@ -24,14 +24,20 @@ from msgspec.structs import replace
 
 from liferaft.actors.classes import ActorClass
 from liferaft.actors.context import Attempt
-from liferaft.actors.session import LOST, RETRIES, client_of, poll, run_together
+from liferaft.actors.session import RETRIES, client_of, poll, run_together
 from liferaft.actors.threads import Inbox, Threads, threads_for
 from liferaft.actors.turn import RunningTurn, log
 from liferaft.client.client import Client
-from liferaft.errors import ConfigurationError, DeadlineExceeded, PermissionDenied, UsageError
+from liferaft.errors import (
+    ClusterReplaced,
+    ConfigurationError,
+    DeadlineExceeded,
+    PermissionDenied,
+    UsageError,
+)
 from liferaft.operating_system import new_event_loop
 from liferaft.recipes.actors import ActorStore
-from liferaft.recipes.errors import TimeLimitExceeded, check_range, check_seconds
+from liferaft.recipes.errors import Lost, TimeLimitExceeded, check_range, check_seconds
 from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, persist
 from liferaft.recipes.helpers.worker import Pool
 from liferaft.recipes.mail import (
@@ -186,6 +192,18 @@ def _log_failure(ended: Future[None] | asyncio.Task[None]) -> None:
         log.error("the worker has stopped: %s", error)
 
 
+async def _repeat_through_outage(commit: Callable[[], Awaitable[list[int]]]) -> list[int]:
+    """Log the first failure: an expired certificate looks like an outage that never ends."""
+    try:
+        return await commit()
+    except RETRIES.errors as error:
+        log.warning("the cluster accepts no commit of this worker, which keeps trying: %s", error)
+        await RETRIES.asleep(error)
+    void = await RETRIES.arepeat(commit)
+    log.info("the cluster accepts commits again")
+    return void
+
+
 class _WorkerSession(AsyncHelper[ActorStore]):
     """One run of a worker. It is made on the application's loop, which calls `run` and `abort`."""
 
@@ -324,7 +342,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
                 )
                 log.info("worker %s runs %s", name, ", ".join(codes))
                 await run_together(self._take_turns(store), self._commit(store))
-            except LOST as error:
+            except (Lost, ClusterReplaced) as error:
                 log.warning("this worker has lost its turns, and registers again: %s", error)
             except PermissionDenied as error:
                 advice = "Use the credentials from `liferaft init --worker NAME`"
@@ -357,7 +375,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             renewal = loop.call_later(RENEWAL_INTERVAL, self._needs_commit.set)
             self._offered = self._slots()
             call = partial(acall, store.commit, self._id, self._offered, self._next_reports())
-            if void := await RETRIES.arepeat(call):
+            if void := await _repeat_through_outage(call):
                 for turn, task in self._turns.items():
                     if turn.number in void and turn.interruption is None:
                         if turn.is_query:
@@ -374,7 +392,9 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         """Wait while further reports keep arriving: a commit costs as much as a dozen of them."""
         for _ in range(GATHER_STEPS):
             count = len(self._outbox)
-            if not 0 < count < BATCH_ITEMS_MAX or not any(each.needs_return for each in self._turns):
+            if not 0 < count < BATCH_ITEMS_MAX or not any(
+                each.needs_return for each in self._turns
+            ):
                 return
             await asyncio.sleep(GATHER_INTERVAL)
             if len(self._outbox) == count:
@@ -540,5 +560,6 @@ class _WorkerSession(AsyncHelper[ActorStore]):
     async def _give_up(self, turn: RunningTurn, mail: TurnMail, error: Exception | None) -> None:
         """Report a stuck method. Its turn moves when the lease ends, after the process has."""
         if error is not None:
+            error.add_note(turn.stack())
             self._note_report(turn, turn.failure(mail, error, "stuck"))
         await self._is_committed.wait()

@@ -17,7 +17,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, details, local_time, printable, report, table
 from liferaft.cli.remote import RemoteObject, check_arguments
 from liferaft.recipes import ActorStore, BadInput
-from liferaft.recipes.mail import ActorsStatus
+from liferaft.recipes.mail import ActorsStatus, FailingMail
 from liferaft.rpc.runtime.stub import method_of_stub
 
 STUCK_SECONDS: Final = 60.0
@@ -39,14 +39,18 @@ def status(
 ) -> int:
     """Show the classes, their workers, and the methods that have run longest.
 
-    Warnings name mail without a worker, methods that have run for a minute, and dead letters.
+    TURNS are the actors and queries that a worker runs now, and SLOTS is its concurrency. Warnings
+    name mail without a worker, methods that have run for a minute, dead letters and a full quota.
     """
     store = connection.client().connect(ActorStore)
     try:
-        found = store.status(name)
+        found, quota = store.status(name), store.quota()
     finally:
         liferaft.close(store)
-    report(json, found, status_text(found))
+    text = status_text(found)
+    if quota.used_bytes >= 0.9 * quota.limit_bytes:
+        text += "\nWarning: the quota is full or nearly full: see `liferaft quota ActorStore`"
+    report(json, found, text)
     return ExitStatus.OK
 
 
@@ -222,7 +226,12 @@ def status_text(found: ActorsStatus) -> str:
         (c.name, c.actors, c.workers, c.mails, c.retrying, c.dead_letters) for c in found.classes
     ]
     workers = [
-        (w.name, w.turns, w.slots, ", ".join(f"{n} v{c.version}" for n, c in w.classes.items()))
+        (
+            w.name,
+            w.turns,
+            w.slots,
+            ", ".join(f"{n} v{c.version} ({c.fingerprint[:4]})" for n, c in w.classes.items()),
+        )
         for w in found.workers
     ]
     running = [
@@ -232,10 +241,19 @@ def status_text(found: ActorsStatus) -> str:
         [("CLASS", "ACTORS", "WORKERS", "MAILS", "RETRYING", "DEAD"), *classes],
         [("WORKER", "TURNS", "SLOTS", "CLASSES"), *workers],
         [("RUNNING FOR", "CLASS", "KEY", "METHOD", "WORKER"), *running],
+        _failing_rows(found.failing),
     ]
     warnings = "\n".join(f"Warning: {printable(each)}" for each in _warnings(found))
     text = "\n\n".join([*(table(rows) for rows in tables if rows[1:]), warnings]).strip()
     return text or "there are no actors and no workers: run `liferaft worker MODULE:CLASS`"
+
+
+def _failing_rows(failing: list[FailingMail]) -> list[tuple[object, ...]]:
+    rows: list[tuple[object, ...]] = [("NEXT ATTEMPT", "FAILED", "CLASS", "KEY", "METHOD", "ERROR")]
+    for each in failing:
+        when = local_time(each.next_wall) if each.next_wall else "none: dead letter"
+        rows.append((when, each.attempts, each.class_name, each.key, each.method, each.error[:80]))
+    return rows
 
 
 def _warnings(found: ActorsStatus) -> Iterator[str]:
@@ -251,8 +269,8 @@ def _warnings(found: ActorsStatus) -> Iterator[str]:
         if method.seconds >= STUCK_SECONDS:
             yield (
                 f"{method.class_name}[{method.key!r}].{method.method} has run for"
-                f" {method.seconds:,.0f} s on {method.worker}: if it is stuck, restart that worker"
-                " with --time-limit"
+                f" {method.seconds:,.0f} s on {method.worker}: if it is stuck, kill that worker,"
+                " and start it with --time-limit and --processes 2"
             )
 
 
@@ -263,7 +281,8 @@ def _state_text(state: ActorState) -> str:
         for t in state.timers
     ]
     attributes = [printable(f"{name} = {value!r}") for name, value in state.attributes.items()]
-    return "\n".join([table([*rows, *timers]), "", *attributes]).rstrip()
+    failing = table(_failing_rows(state.failing)) if state.failing else ""
+    return "\n".join([table([*rows, *timers]), "", *attributes, "", failing]).rstrip()
 
 
 def _letter_text(letter: DeadLetter) -> str:

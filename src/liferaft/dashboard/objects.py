@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Collection
 from typing import Any, Final, TypeVar
 
+from msgspec.structs import replace
+
 import liferaft
 from liferaft import recipes
 from liferaft.dashboard.history import NodeView
@@ -154,7 +156,12 @@ class Objects:
 
     async def actors_status(self) -> recipes.ActorsStatus:
         """Return the classes of actors, their workers, and the running methods."""
-        return await liferaft.acall((await self._reader(recipes.ActorStore)).status)
+        status = await liferaft.acall((await self._reader(recipes.ActorStore)).status)
+        return replace(status, failing=self._shown(status.failing))
+
+    def _shown(self, failing: list[recipes.FailingMail]) -> list[recipes.FailingMail]:
+        # The text of an error can contain data.
+        return [replace(each, error=self._data(each.error) or "") for each in failing]
 
     async def actor_keys(self, name: str, prefix: str, after: str) -> dict[str, Any]:
         """Return a page of the keys of a class."""
@@ -177,7 +184,8 @@ class Objects:
             self._mail_row(each) | {"due_wall": each.due_wall} for each in state.timers[:ROWS_MAX]
         ]
         counts = {"version": state.version, "mails": state.mails, "timer_count": len(state.timers)}
-        return counts | {"attributes": attributes, "timers": timers}
+        failing = self._shown(state.failing)
+        return counts | {"attributes": attributes, "timers": timers, "failing": failing}
 
     async def actor_letters(self, name: str) -> dict[str, Any]:
         """Return the first dead letters of a class."""

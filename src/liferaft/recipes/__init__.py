@@ -88,6 +88,7 @@ if TYPE_CHECKING:
     from liferaft.recipes.mail import ActorClassStatus as ActorClassStatus
     from liferaft.recipes.mail import ActorCode as ActorCode
     from liferaft.recipes.mail import ActorsStatus as ActorsStatus
+    from liferaft.recipes.mail import FailingMail as FailingMail
     from liferaft.recipes.mail import Mail as Mail
     from liferaft.recipes.mail import MailAnswer as MailAnswer
     from liferaft.recipes.mail import MailEffects as MailEffects
@@ -133,8 +134,8 @@ else:
         """,
         "limiter": "RateLimiter Share",
         "mail": """
-            ActorClassStatus ActorCode ActorsStatus Mail MailAnswer MailEffects MailReport
-            MailRequest RunningMethod SentMail StoredActor Turn TurnMail WorkerStatus
+            ActorClassStatus ActorCode ActorsStatus FailingMail Mail MailAnswer MailEffects
+            MailReport MailRequest RunningMethod SentMail StoredActor Turn TurnMail WorkerStatus
         """,
         "queue": "Counts Job JobQueue",
         "quota": "Quota",

@@ -63,6 +63,7 @@ from liferaft.recipes.mail import (
     ActorCode,
     ActorsStatus,
     AnswerKind,
+    FailingMail,
     Mail,
     MailAnswer,
     MailEffects,
@@ -96,6 +97,8 @@ WAITS_MAX: Final = 100_000
 KEYS_PER_PAGE: Final = 1000
 RUNNING_MAX: Final = 100
 """The running methods that the status lists."""
+FAILING_MAX: Final = 20
+"""The failing actors that the status lists, and the failures that one actor shows."""
 
 ATTEMPTS_MAX: Final = 10
 """The back-off begins with a second and doubles, so the attempts span about ten minutes."""
@@ -209,6 +212,7 @@ class _Class(Struct):
     actors: int = 0
     mails: int = 0
     retrying: int = 0
+    retrying_by_actor: dict[str, int] = {}
     dead_letters: int = 0
     query_bytes: int = 0
     are_alarms_held: bool = False
@@ -419,7 +423,10 @@ class ActorStore:
             return f"no worker runs {name}. Start one with `liferaft worker MODULE:{name}`"
         if all(self._workers[each].classes[name].version < version for each in workers):
             return f"no worker runs {name} in version {version}, which has written this actor"
-        return "the actor or its workers are busy. `liferaft actors status` shows what they run"
+        return (
+            "the actor or its workers are busy, or the cluster was unavailable. See `liferaft"
+            " actors status`"
+        )
 
     def _answer(self, mail: Mail, kind: AnswerKind, body: bytes, revision: int = 0) -> None:
         self._append_answer(mail.client, MailAnswer(mail.number, kind, body, revision))
@@ -492,7 +499,8 @@ class ActorStore:
         for class_name, code in classes.items():
             found = self._class(class_name)
             others = (self._workers[each].classes[class_name] for each in found.workers)
-            if all(each.version <= code.version for each in others):
+            # A worker that is restarted during a deployment must not bring back its description.
+            if all(each.version <= code.version and each != code for each in others):
                 found.description = descriptions[class_name]
             found.workers.append(worker.id)
             self._release_alarms(class_name)
@@ -728,6 +736,8 @@ class ActorStore:
             self._quota.used_bytes += len(new.state) - len(old.state)
         else:
             self._quota.used_bytes += _row_bytes(new) - _row_bytes(old)
+            if change := len(_failed_timers(new)) - len(_failed_timers(old)):
+                self._count_retrying(actor, change)
             if old.timers:
                 table.remove(self._alarms, _Alarm(old.timers[0].due, actor).key)
             if new.timers:
@@ -953,7 +963,7 @@ class ActorStore:
         table.store(self._failed, mail)
         self._quota.used_bytes += mail_bytes(mail)
         if mail.due:
-            self._classes[class_of(mail.actor)].retrying += 1
+            self._count_retrying(mail.actor, 1)
             self._add_alarm(_Alarm(mail.due, *mail.key))
         else:
             self._classes[class_of(mail.actor)].dead_letters += 1
@@ -963,11 +973,32 @@ class ActorStore:
         table.remove(self._failed, mail.key)
         self._quota.used_bytes -= mail_bytes(mail)
         if mail.due:
-            self._classes[class_of(mail.actor)].retrying -= 1
+            self._count_retrying(mail.actor, -1)
             table.remove(self._alarms, _Alarm(mail.due, *mail.key).key)
         else:
             self._classes[class_of(mail.actor)].dead_letters -= 1
             table.remove(self._letters, _Letter(*mail.key).key)
+
+    def _count_retrying(self, actor: str, change: int) -> None:
+        found = self._classes[class_of(actor)]
+        found.retrying += change
+        if count := found.retrying_by_actor.pop(actor, 0) + change:
+            found.retrying_by_actor[actor] = count
+
+    def _failing(self, actor: str) -> list[FailingMail]:
+        """Return the first failed timers, failed messages and dead letters of an actor."""
+        others = islice(table.rows(self._failed, (actor,), (actor, math.inf)), FAILING_MAX)
+        return [
+            FailingMail(
+                class_of(actor),
+                key_of(actor),
+                each.method,
+                attempts=each.failures + each.crashes,
+                next_wall=each.ready_wall if each.due else None,
+                error=each.error,
+            )
+            for each in [*_failed_timers(self._row(actor)), *others][:FAILING_MAX]
+        ]
 
     def _repeat(self, mail: Mail) -> None:
         """Put a mail that has failed at the end of its mailbox, unless its actor was deleted."""
@@ -1100,7 +1131,8 @@ class ActorStore:
         """Return the actor "Class/key", or None if it has neither a state nor mail."""
         row, mailbox = self._row(actor), self._mailbox_of(actor)
         mails = len(mailbox.mails) if mailbox else 0
-        return StoredActor(row.state, row.version, row.timers, mails) if row.key or mails else None
+        found = StoredActor(row.state, row.version, row.timers, mails, self._failing(actor))
+        return found if row.key or mails or found.failing else None
 
     @query
     def description(self, class_name: str) -> bytes:
@@ -1118,7 +1150,10 @@ class ActorStore:
         ]
         running = [each for each in self._running() if class_name in ("", each.class_name)]
         classes = [self._class_status(name) for name in ([class_name] if class_name else used)]
-        return ActorsStatus(classes, workers, running[:RUNNING_MAX])
+        shown = [self._classes[name] for name in used if class_name in ("", name)]
+        actors = islice((actor for each in shown for actor in each.retrying_by_actor), FAILING_MAX)
+        failing = [max(self._failing(each), key=lambda m: bool(m.next_wall)) for each in actors]
+        return ActorsStatus(classes, workers, running[:RUNNING_MAX], failing)
 
     def _class_status(self, name: str) -> ActorClassStatus:
         found = self._classes.get(name) or _Class()
@@ -1168,7 +1203,7 @@ class ActorStore:
                 ("instances", "Actors that have a state.", each.actors),
                 ("workers", "Workers that run a class.", each.workers),
                 ("mails", "Mails that wait or run.", each.mails),
-                ("retrying_mails", "Failed messages in their back-off.", each.retrying),
+                ("retrying_mails", "Failed messages and timers.", each.retrying),
                 ("dead_letters", "Mails that were given up.", each.dead_letters),
                 ("waiting_seconds", "Wait of a mail for a worker.", each.waiting_seconds),
                 ("running_seconds", "Duration of a running method.", longest.get(name, 0.0)),
@@ -1247,6 +1282,10 @@ def _page(items: Iterable[ItemT], size_of: Callable[[ItemT], int]) -> list[ItemT
         if size_bytes >= BATCH_BYTES_MAX:
             break
     return page
+
+
+def _failed_timers(row: _Row) -> list[Mail]:
+    return list(filter(attrgetter("failures"), row.timers))
 
 
 def _by_due(timers: list[Mail]) -> tuple[Mail, ...]:

@@ -179,7 +179,7 @@ class ActorCode(Struct, frozen=True):
 class ActorClassStatus(Struct, frozen=True):
     """The figures of one class of actors.
 
-    `mails` counts those that wait or run, and `retrying` the failed messages in their back-off.
+    `mails` counts those that wait or run, and `retrying` the messages and timers that have failed.
     `waiting_seconds` is the age of the oldest mail that is next in line for a worker. `failures`
     counts the attempts that were undone, `crashes` the turns that lost their worker, and `raised`
     the declared exceptions of messages and timers.
@@ -217,21 +217,34 @@ class RunningMethod(Struct, frozen=True):
     seconds: float
 
 
+class FailingMail(Struct, frozen=True):
+    """A message or timer whose `attempts` have failed. A dead letter has no `next_wall`."""
+
+    class_name: str
+    key: str
+    method: str
+    attempts: int
+    next_wall: float | None
+    error: str
+
+
 class ActorsStatus(Struct, frozen=True):
-    """Classes, workers, and the methods that have run longest, the longest first."""
+    """Classes, workers, the methods that have run longest, and a sample of the failing actors."""
 
     classes: list[ActorClassStatus]
     workers: list[WorkerStatus]
     running: list[RunningMethod]
+    failing: list[FailingMail]
 
 
 class StoredActor(Struct, frozen=True):
-    """The encoded state of an actor, its timers, and the number of mails in its mailbox."""
+    """The encoded state of an actor, its timers, its number of mails, and its first failures."""
 
     state: bytes
     version: int
     timers: tuple[Mail, ...]
     mails: int
+    failing: list[FailingMail]
 
 
 def class_of(actor: str) -> str:

@@ -174,7 +174,9 @@ class ActorCalls(Scenario):
     @override
     async def run(self, client: SimulatedClient) -> None:
         self._clients.append(client)
-        self._start(self._watch(client, self._random.choice(JOURNALS)))
+        key = self._random.choice(JOURNALS)
+        after_restore = liferaft.RetryPolicy(errors=(liferaft.ClusterReplaced,))
+        self._start(after_restore.arepeat(lambda: self._watch(client, key)))
         if self._has_poison and client is self._clients[0]:
             self._start(self._send_poison(client))
         async with asyncio.TaskGroup() as tasks:

@@ -29,6 +29,11 @@ export function Actors() {
     `}
     ${chosen && html`
       <${Classes} status=${status} chosen=${chosen} onChoose=${setName} />
+      ${status.failing.length > 0 && html`
+        <${Card} title="Failing actors">
+          <${Failing} mails=${status.failing} of="all classes" />
+          <//>
+      `}
       ${chosen.dead_letters > 0 && html`<${DeadLetters} figures=${chosen} />`}
       <${Instances} key=${chosen.name} name=${chosen.name} />
       <div class="columns even">
@@ -92,7 +97,8 @@ function* problemsOf({ name, workers, mails, waiting_seconds }, running) {
   if (longest?.seconds >= STUCK_AFTER) {
     yield {
       text: `${subjectOf(longest)} has run for ${duration(longest.seconds)}`,
-      action: `if it is stuck, restart the worker ${longest.worker} with --time-limit`,
+      action:
+        `if it is stuck, kill ${longest.worker}, and start it with --time-limit and --processes 2`,
       section: "a-method-of-an-actor-is-stuck",
     };
   }
@@ -145,6 +151,20 @@ function Running({ running }) {
         : html`<p class="empty">No method is running.</p>`}
     <//>
   `;
+}
+
+function Failing({ mails, of }) {
+  const row = (each) =>
+    html`
+      <tr>
+        <th scope="row" class="wide"><code>${subjectOf(each)}</code></th>
+        <td class="number">${each.attempts}</td>
+        <td>${each.next_wall ? date(each.next_wall) : marked("dead letter", true)}</td>
+        <td class="wide">${each.error || HIDDEN}</td>
+      </tr>
+    `;
+  const head = ["Failed mail", "#Attempts", "Next attempt", "Last error"];
+  return html`<${Table} label="Table of the failures of ${of}" head=${head}>${mails.map(row)}<//>`;
 }
 
 function DeadLetters({ figures: { name, dead_letters } }) {
@@ -259,6 +279,7 @@ function Actor({ name, actorKey: key }) {
       ${data === null && html`<p class="empty">This actor does not exist.</p>`}
       ${data && table("attributes", ["Attribute", "Value"], data.attributes.map(attribute))}
       ${data && table("timers", ["Next timers", "Due", "Last error"], data.timers.map(timer))}
+      ${data?.failing.length > 0 && html`<${Failing} mails=${data.failing} of="this actor" />`}
     <//>
   `;
 }

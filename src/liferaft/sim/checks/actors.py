@@ -19,6 +19,8 @@ def check_counters(node_id: str, store: object) -> None:
         counted.update({(worker.id, kind): count for kind, count in enumerate(worker.busy)})
     recount.update((turn.worker, int(turn.is_query)) for turn in state["_turns"].values())
     recount.update((class_of(row.key), "actors") for row in chain(*state["_rows"]))
+    for timer in chain(*(row.timers for row in chain(*state["_rows"]))):
+        recount[class_of(timer.actor), "retrying"] += bool(timer.failures)
     for mail in chain(*state["_failed"]):
         recount[class_of(mail.actor), "retrying" if mail.due else "dead_letters"] += 1
     for mail in chain(*(each.mails.values() for each in state["_mailboxes"].values())):
