@@ -325,6 +325,24 @@ async def test_a_gateway_follows_a_changed_interface_and_drops_no_field() -> Non
     assert [new.Item(1, 7)] == new.seen
 
 
+def test_objects_may_have_different_classes_of_the_same_name() -> None:
+    def make(field: str) -> Any:
+        class Owner:
+            def get(self) -> Any: ...
+
+        Owner.get.__annotations__["return"] = dataclasses.make_dataclass("Quota", [(field, int)])
+        return Owner()
+
+    with contextlib.closing(Gateway()) as gateway:
+        for name, field in {"a": "size", "b": "size", "c": "count"}.items():
+            gateway.host(owner := make(field), type(owner), name=name)
+        document = gateway.openapi()
+
+    validate(document)
+    schemas = document["components"]["schemas"]
+    assert [["size"], ["count"]] == [schemas[each]["required"] for each in ("Quota", "c.Quota")]
+
+
 def test_the_openapi_document_describes_the_interface(gateway: Gateway) -> None:
     document = gateway.openapi()
 

@@ -185,8 +185,9 @@ class ActorClass:
         self._defaults = frozenset().union(*(field_defaults(each.hint) for each in codecs.values()))
         self._timer_methods = _private_methods(cls) | self._interface.methods
         self._method_names = {id(inspect.getattr_static(cls, n, None)): n for n in dir(cls)}
-        methods = sorted((each.text, each.is_query) for each in self._timer_methods.values())
-        outline = encode((self.version, methods, sorted(self._state.shapes.items())))
+        methods = sorted(each.text for each in self._timer_methods.values())
+        shapes = sorted(self._state.shapes.items())
+        outline = encode((self.version, self.description, methods, shapes))
         self.code: Final = ActorCode(self.version, hashlib.sha256(outline).hexdigest()[:12])
 
     def method(self, name: str, kind: MailKind) -> MethodSignature:

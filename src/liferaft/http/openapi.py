@@ -1,7 +1,9 @@
 """The OpenAPI 3.1 document of a gateway, generated from the interfaces of its objects."""
 
+import re
 from collections.abc import Mapping, Sequence
 from inspect import cleandoc
+from itertools import groupby
 from typing import Any, Final
 
 import msgspec
@@ -15,19 +17,20 @@ from liferaft.rpc.wire.values import PublicTypes
 LINES: Final = "application/x-ndjson"
 TIMEOUT_HEADER: Final = "Liferaft-Timeout"
 _STATUSES: Final = (400, 403, 404, 405, 409, 413, 415, 422, 500, 502, 503, 504, 507)
-_REF: Final = "#/components/schemas/{name}"
+_REF: Final = "#/components/schemas/"
 
 
 def describe(
     routes: Sequence[Route], *, title: str, version: str, root_path: str
 ) -> dict[str, Any]:
     """Return the OpenAPI document of the routes."""
-    types: list[Any] = [Problem]
+    components: dict[str, Any] = {}
+    (problem,), rest = _schemas([Problem], "", components), list[Any]()
     public = PublicTypes()
-    for route in routes:
-        types += [public.of(route.body_type), public.of(route.result_type)]
-    schemas, components = msgspec.json.schema_components(types, ref_template=_REF)
-    problem, *rest = schemas
+    # msgspec fails for two classes with the same module and name, as described objects have them.
+    for name, group in groupby(routes, lambda route: route.object_name):
+        types = [public.of(hint) for each in group for hint in (each.body_type, each.result_type)]
+        rest += _schemas(types, name, components)
     document: dict[str, Any] = {
         "openapi": "3.1.0",
         "info": {"title": title, "version": version},
@@ -43,6 +46,22 @@ def describe(
     if root_path:
         document["servers"] = [{"url": root_path}]
     return document
+
+
+def _schemas(types: list[Any], object_name: str, components: dict[str, Any]) -> Sequence[Any]:
+    """Return the schemas of an object's types, and add their classes to `components`.
+
+    If another object has a different class of the same name, the classes get a prefix.
+    """
+    for prefix in ("", re.sub(r"[^a-zA-Z0-9._-]", "_", object_name) + "."):
+        schemas, found = msgspec.json.schema_components(
+            types, ref_template=_REF + prefix + "{name}"
+        )
+        named = {prefix + name: each for name, each in found.items()}
+        if all(components.get(name, each) == each for name, each in named.items()):
+            break
+    components.update(named)
+    return schemas
 
 
 def _operation(route: Route, body: Any, result: Any) -> dict[str, Any]:

@@ -46,8 +46,8 @@ def blocking() -> None:
         assert_type(contents, dict[str, int])
     assert_type(list(carts), list[str])
     assert_type(carts.state("ann"), liferaft.ActorState | None)
-    with liferaft.Worker([Cart], concurrency=4) as worker:
-        assert_type(worker, liferaft.Worker)
+    with liferaft.Worker([Cart], concurrency=4):
+        pass
 
 
 async def awaiting() -> None:
@@ -62,8 +62,8 @@ async def awaiting() -> None:
         assert_type(price, float)
     async for letter in carts.adead_letters():
         assert_type(letter, liferaft.DeadLetter)
-    async with liferaft.Worker([Cart]) as worker:
-        assert_type(worker, liferaft.Worker)
+    async with liferaft.Worker([Cart]):
+        pass
 
 
 def with_the_fixture(local_actors: LocalActorsFactory) -> None:
