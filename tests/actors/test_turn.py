@@ -217,7 +217,7 @@ async def test_a_task_that_outlives_its_method_cannot_send(cluster: SimulatedClu
 
 
 @simulated
-async def test_a_flood_of_messages_ends_at_twice_the_quota(cluster: SimulatedCluster) -> None:
+async def test_a_flood_of_messages_ends_beyond_the_quota(cluster: SimulatedCluster) -> None:
     def flood(probe: Probe) -> None:
         liferaft.send(liferaft.Actors(Probe, name="NoWorker")["a"].note, "x" * 10_000)
         liferaft.after(0.1, probe.do, 0)
@@ -225,7 +225,9 @@ async def test_a_flood_of_messages_ends_at_twice_the_quota(cluster: SimulatedClu
     store = cluster.stub(ActorStore)
     await acall(store.set_quota, 50_000)
     cluster.worker([Probe])
-    await do(flood)
-    await asyncio.sleep(5)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("liferaft.recipes.actors.EXCESS_BYTES_MAX", 50_000)
+        await do(flood)
+        await asyncio.sleep(5)
 
     assert 100_000 < (await acall(store.quota)).used_bytes < 120_000

@@ -282,8 +282,8 @@ class RunningTurn:
             size_bytes = sum(len(each.arguments) for each in effects.messages)
             _check_limit("the bytes of the messages", size_bytes, VALUE_BYTES_MAX)
             if effects.messages and not self._may_send:
-                text = f"ActorStore uses more than twice its quota. {_UNDONE}"
-                raise _Rejected("failed", "quota", f"{text}. See `liferaft quota ActorStore`")
+                text = f"ActorStore is far beyond its quota. {_UNDONE}"
+                raise _Rejected("failed", "limit", f"{text}. See `liferaft quota ActorStore`")
             if effects.is_deleted:
                 self.is_stopping = True
                 return b""

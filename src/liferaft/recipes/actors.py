@@ -85,6 +85,8 @@ from liferaft.recipes.quota import MIB, Quota, text_bytes
 ItemT = TypeVar("ItemT")
 
 QUOTA_BYTES: Final = 256 * MIB
+EXCESS_BYTES_MAX: Final = 256 * MIB
+"""How far the messages of actors may exceed the quota. A low quota must not fail stored mail."""
 QUERY_BYTES_MAX: Final = 64 * MIB
 """The queries of one class. They have their own limit, because a full quota admits them."""
 MAILBOX_MAX: Final = 10_000
@@ -584,7 +586,7 @@ class ActorStore:
         mails = () if turn.is_void else [sent(self._mail(turn, each)) for each in turn.call_ids]
         timers = () if turn.is_query else tuple(map(sent, row.timers))
         # A commit is never refused, so the worker must end a flood of messages between actors.
-        may_send = self._quota.used_bytes <= 2 * self._quota.limit_bytes
+        may_send = self._quota.used_bytes <= self._quota.limit_bytes + EXCESS_BYTES_MAX
         return Turn(turn.number, actor, row.state, row.version, timers, tuple(mails), may_send)
 
     # Reports.
