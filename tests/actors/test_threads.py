@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import threading
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -26,7 +27,8 @@ async def test_a_fifth_thread_is_delayed_while_the_gil_is_scarce(
     try:
         for _ in range(4):
             await threads.admit("method")
-            threads.start("method", method)
+            threads.start("method", partial(method))
+        await asyncio.wait_for(threads.admit("other"), 1)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(threads.admit("method"), 1)
         await asyncio.wait_for(threads.admit("method"), 3)

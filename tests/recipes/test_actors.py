@@ -472,6 +472,15 @@ def test_a_deletion_does_not_report_a_crashed_call_as_never_begun(bench: Bench) 
     assert (["unknown"], 0) == ([kind for kind, _ in bench.answers()], bench.figures.mails)
 
 
+def test_a_crashed_call_that_fits_no_other_worker_may_have_run(bench: Bench) -> None:
+    bench.submit(mail())
+    Hand(bench, code="new").die()
+    old = Hand(bench)
+    old.commit(report(old.turn(), "unfit", answer="state"))
+
+    assert ["unknown"] == [kind for kind, _ in bench.answers()]
+
+
 def test_turns_go_to_the_least_busy_worker(bench: Bench) -> None:
     workers = [Hand(bench), Hand(bench)]
     bench.submit(*map(mail, "abc"))

@@ -164,8 +164,8 @@ class Actors(Generic[ActorT]):
     def __iter__(self) -> Iterator[str]:
         return self.keys()
 
-    def __contains__(self, key: str) -> bool:
-        return next(self.keys(key), None) == key
+    def __contains__(self, key: object) -> bool:
+        return next(self.keys(key), None) == key if isinstance(key, str) else False
 
     def keys(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
         """Yield the keys that begin with `prefix` and follow `after`, in order, page by page."""

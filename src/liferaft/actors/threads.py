@@ -11,7 +11,7 @@ import functools
 import random
 import sys
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
@@ -23,13 +23,28 @@ from liferaft.rpc.runtime.threads import ThreadPool
 ResultT = TypeVar("ResultT")
 
 THREADS_MIN: Final = 4
-"""This many methods begin at once, however busy the interpreter is."""
+"""This many calls of each method begin at once, however busy the interpreter is."""
 GIL_WAIT_MAX: Final = 0.015
 """Seconds. Each thread that computes makes the others wait about 5 ms for the GIL."""
 QUICK_SECONDS: Final = 0.002
 """A method counts as quick if its last run needed less CPU time."""
 ADMISSION_WAIT_MAX: Final = 2.0
 """Seconds after which one more method begins anyway, because the others may never end."""
+
+
+class _Method:
+    """The runs of one method. Each method has its own line, so a costly one delays no other."""
+
+    def __init__(self) -> None:
+        self.admission = asyncio.Lock()
+        self.running: set[object] = set()
+        self.is_quick = False
+
+    def run(self, function: Callable[[], None]) -> None:
+        began = time.thread_time()
+        function()
+        self.is_quick = time.thread_time() - began < QUICK_SECONDS
+        self.running.discard(function)
 
 
 class Threads:
@@ -41,9 +56,8 @@ class Threads:
     def __init__(self) -> None:
         # The worker's slots limit the number of threads.
         self._pool = ThreadPool(sys.maxsize, "liferaft-actor")
-        self._admission = asyncio.Lock()
         self._gil_wait = 0.0
-        self._quick: set[Hashable] = set()
+        self._methods = defaultdict[Hashable, _Method](_Method)
 
     @contextmanager
     def background_loop(self) -> Iterator[asyncio.AbstractEventLoop]:
@@ -72,12 +86,13 @@ class Threads:
         Methods that compute gain nothing from more threads. With dozens of them, the loop would
         get the GIL too seldom to renew the lease, and no method would ever be committed.
         """
-        if method in self._quick and self._gil_wait < GIL_WAIT_MAX:
+        found = self._methods[method]
+        if found.is_quick and self._gil_wait < GIL_WAIT_MAX:
             return  # The check costs more than such a method.
-        async with self._admission:
+        async with found.admission:
             clock = asyncio.get_running_loop().time
             end = clock() + ADMISSION_WAIT_MAX
-            while self._pool.busy >= THREADS_MIN and clock() < end:
+            while len(found.running) >= THREADS_MIN and clock() < end:
                 began = time.perf_counter()
                 time.sleep(0)  # noqa: ASYNC251 - it only releases the GIL
                 # The GIL is not fair, so one short wait proves little.
@@ -88,20 +103,11 @@ class Threads:
 
     def start(self, method: Hashable, function: Callable[[], None]) -> None:
         """Call a function, which must not raise, on a thread with a copy of this context."""
-        began = time.perf_counter()
-        self._pool.submit(
-            functools.partial(contextvars.copy_context().run, self._run, method, function)
-        )
+        found, began = self._methods[method], time.perf_counter()
+        found.running.add(function)
+        self._pool.submit(functools.partial(contextvars.copy_context().run, found.run, function))
         # Starting a new thread also waits for the GIL.
         self._gil_wait = max(time.perf_counter() - began, self._gil_wait)
-
-    def _run(self, method: Hashable, function: Callable[[], None]) -> None:
-        began = time.thread_time()
-        function()
-        if time.thread_time() - began < QUICK_SECONDS:
-            self._quick.add(method)
-        else:
-            self._quick.discard(method)
 
     def close(self) -> None:
         """End the threads once their functions have returned."""

@@ -307,6 +307,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             await self._is_stop_requested.wait()
         finally:  # The pool cancels this at SIGTERM.
             self._last_turns = list(self._turns)
+            if actors := [turn.actor for turn in self._last_turns]:
+                log.info("waiting for %d running methods, such as of %r", len(actors), actors[0])
             for turn in self._turns:
                 turn.is_stopping = True
             self._needs_commit.set()

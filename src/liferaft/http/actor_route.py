@@ -88,4 +88,7 @@ class ActorRoute(Route):
         await self.method.prepare(send, arguments)()
 
     def _bound(self, key: str) -> Callable[..., Any]:
+        if "\N{REPLACEMENT CHARACTER}" in key:
+            # The web server has replaced invalid bytes, so different keys would share an actor.
+            raise InvalidArgument("the key of the actor is not valid UTF-8. Nothing was executed")
         return method_of_stub(self._actors[key], self.method.name)

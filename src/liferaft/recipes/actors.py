@@ -114,9 +114,11 @@ _SLICE: Final = 128
 """The turns that one method assigns, and the items of each kind that one `_sweep` handles."""
 _RENEWAL_SECONDS_MIN: Final = 0.25
 """Moving a timer costs as much as a mail, so a busy client's lease is not renewed in each call."""
-_EARLY_SECONDS: Final = 3600.0
+_EARLY_SECONDS: Final = 1.0
 """A caller that withdraws a query this long before its deadline has left."""
 _JITTER: Final = 0.25
+
+_MAY_HAVE_RUN: Final = "The actor is unchanged, but the method may have had outside effects"
 
 _ROW_BYTES: Final = 260
 _KEY_BYTES: Final = 450
@@ -408,11 +410,8 @@ class ActorStore:
 
     def _answer_late(self, mail: Mail) -> None:
         if mail.crashes and mail.kind == "call":
-            text = (
-                "its worker was lost, and the deadline passed before the next attempt. The actor is"
-                " unchanged, but the method may have had effects outside of the cluster"
-            )
-            self._answer(mail, "unknown", f"{text}; {self._cause(mail)}".encode())
+            text = "its worker was lost, and the deadline passed before the next attempt"
+            self._answer(mail, "unknown", f"{text}. {_MAY_HAVE_RUN}; {self._cause(mail)}".encode())
         else:
             text = f"it could not begin in time. Nothing was executed: {self._cause(mail)}"
             self._answer(mail, "not_started", text.encode())
@@ -501,8 +500,7 @@ class ActorStore:
         for class_name, code in classes.items():
             found = self._class(class_name)
             others = (self._workers[each].classes[class_name] for each in found.workers)
-            # A worker that is restarted during a deployment must not bring back its description.
-            if all(each.version <= code.version and each != code for each in others):
+            if all(each.version <= code.version for each in others):
                 found.description = descriptions[class_name]
             found.workers.append(worker.id)
             self._release_alarms(class_name)
@@ -664,6 +662,11 @@ class ActorStore:
     def _fail(self, turn: _Turn, report: MailReport) -> None:
         mail = self._take(turn, report.call_id)
         self._classes[class_of(mail.actor)].failures += 1
+        if mail.crashes and mail.kind == "call" and report.outcome == "unfit":
+            # The report says that nothing was executed, but knows only of its own attempt.
+            text = "its worker was lost, and no other has a class that fits it"
+            self._answer(mail, "unknown", f"{text}. {_MAY_HAVE_RUN}".encode())
+            return
         if mail.client:
             self._answer(mail, report.answer, report.body)
             return

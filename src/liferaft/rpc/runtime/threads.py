@@ -37,11 +37,6 @@ class ThreadPool:
         self._unfinished: set[Future[Any]] = set()
 
     @property
-    def busy(self) -> int:
-        """The number of functions that have not finished."""
-        return len(self._unfinished)
-
-    @property
     def is_full(self) -> bool:
         """Whether the next function would have to wait for a thread."""
         return len(self._unfinished) >= self._size
