@@ -232,6 +232,7 @@ async def test_the_openapi_document_has_the_key(web: httpx.AsyncClient) -> None:
     ("path", "body", "headers", "status", "text"),
     [
         ("/Cart//add", {"item": "a"}, {}, 422, "key of an actor"),
+        ("/Cart/%FF/add", {"item": "a"}, {}, 422, "not valid UTF-8"),
         ("/Cart/a/add", {"item": "a"}, {"Idempotency-Key": "k"}, 422, "respond-async"),
         ("/Cart/a/add", {"item": "a", "count": -1}, {}, 409, "negative"),
         ("/Cart/a/spoil", {}, {}, 500, "is unchanged"),

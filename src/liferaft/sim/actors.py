@@ -100,6 +100,7 @@ class ActorCalls(Scenario):
         self._watched: dict[SimulatedClient, tuple[str, str]] = {}
         self._release = self._random.choice((0, 0, 1, 2))
         self._has_poison = self._random.random() < 0.15
+        self._is_poison_unsent = self._has_poison
         self._backup_at = self._restored_at = math.inf
         self._start(self._keep_workers())
 
@@ -279,6 +280,7 @@ class ActorCalls(Scenario):
         send = partial(liferaft.asend_once, "poison", poison, self._random.random() < 0.4)
         # The innocent message shares the first turn of the poison.
         await asyncio.gather(persist(send), self._call(client, self._send))
+        self._is_poison_unsent = False
 
     async def _watch(self, client: SimulatedClient, key: str) -> None:
         self._watched[client] = key, ""
@@ -342,6 +344,8 @@ class ActorCalls(Scenario):
     async def _unfinished(self, judge: SimulatedClient) -> object:
         if (leader := self._world.leader()) is None:
             return "an election"
+        if self._is_poison_unsent:  # Its client was paused until the end of the calls.
+            return "sending the poison"
         return unfinished_work(self._world.instances[leader]["ActorStore"]) or [
             f"a watch of {key} at {text!r}"
             for key, text in self._watched.values()
