@@ -29,16 +29,21 @@ async def test_a_node_that_ends_for_no_reason_is_a_violation(tmp_path: Path) -> 
 
 @pytest.mark.usefixtures("strace", "loop_devices")
 async def test_nodes_that_reply_before_syncing_are_detected(tmp_path: Path) -> None:
-    options = ChaosOptions(seconds=0.0, faults=("power-late",))
     objects = [
         "Todo=tests.tools.chaos.early_reply:TodoList",
         "KeyValue=liferaft.recipes.kv:KeyValue",
     ]
-    async with chaos_cluster(options, tmp_path, objects=objects) as (cluster, disks):
-        report = await ChaosRound(options, cluster, disks, SilentProgress()).run()
+    # A power cut loses only the calls of the last sync. These are few, and may not include an item.
+    for seed in range(5):
+        options = ChaosOptions(seconds=0.0, faults=("power-late",), seed=seed)
+        (directory := tmp_path / str(seed)).mkdir()
+        async with chaos_cluster(options, directory, objects=objects) as (cluster, disks):
+            report = await ChaosRound(options, cluster, disks, SilentProgress()).run()
 
-    assert {"power-late": 1} == report.faults
-    assert any("has the acknowledged item" in problem for problem in report.problems)
+        assert {"power-late": 1} == report.faults
+        if any("has the acknowledged item" in problem for problem in report.problems):
+            return
+    pytest.fail(f"five power cuts lost no item; the last round found {report.problems}")
 
 
 async def test_an_acknowledged_item_that_no_node_has_is_detected(tmp_path: Path) -> None:
