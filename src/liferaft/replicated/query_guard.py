@@ -118,7 +118,8 @@ class QueryGuard:
             self._seconds += elapsed
             # One frame is enough for all calls of a client.
             for request in {each.session: each for each in self.requests}.values():
-                request.working_now()
+                request.working()
+                request.flush()
             if is_in_call and self._seconds >= self._seconds_max():
                 self._has_interrupted = True
                 error = ctypes.py_object(QueryInterrupted)

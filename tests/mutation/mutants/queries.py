@@ -9,7 +9,7 @@ SIMULATION = {"profile": "process", "changes": "no", "seconds": 1.0}
 MUTANTS = (
     Mutant(
         "stay_silent_during_a_slow_query",
-        Edit("QueryGuard.check", "request.working_now()", "pass"),
+        Edit("QueryGuard.check", "request.working()", "pass"),
         test=SLOW,
         simulation=SIMULATION,
     ),

@@ -85,7 +85,7 @@ class FakeRequest:
     def is_connected(self) -> bool:
         return True
 
-    def working_now(self) -> None:
+    def flush(self) -> None:
         self.working()
 
     def stop_waiting(self) -> None:

@@ -57,7 +57,7 @@ from liferaft.rpc.protocol.dispatch import (
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode, encode_failure, is_by_name
-from liferaft.rpc.wire.frames import Call, Failure
+from liferaft.rpc.wire.frames import Call, Failure, is_poll
 
 LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election. Most elections take less."""
@@ -175,6 +175,8 @@ class ReplicatedDispatcher(BatchDispatcher):
             self._commands.append(request)
         elif request.is_beyond_limit:
             request.refuse(too_many_in_flight())
+        elif is_poll(request.call) and self._driver.core.role == "leader":
+            self._queue.run(request, self._execute)
         else:
             self._queries.append(request)
 

@@ -34,8 +34,8 @@ from liferaft.replicated.wakeups import Keys, named_keys
 from liferaft.rpc.context.reads import READ_MODE_MARK, SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.wire.buffers import CallFrame, renumbered
-from liferaft.rpc.wire.codec import encode_failure
-from liferaft.rpc.wire.frames import Call, Failure, Reply
+from liferaft.rpc.wire.codec import encode, encode_failure
+from liferaft.rpc.wire.frames import Call, Failure, Reply, Working, is_poll
 from liferaft.transport.frames import joined
 
 QUERIES_MAX: Final = 100_000
@@ -201,6 +201,9 @@ class WaitingQueries:
         if len(self._waiters) >= QUERIES_MAX or size_bytes > STORED_BYTES_MAX:
             request.refuse(_too_many())
         elif request.wait(partial(self._abandon, waiter)):
+            # Most polls are answered before their clients resend them, and need no such notice.
+            if earlier is not None or not is_poll(call):
+                request.push(encode(Working(call.number, is_waiting=True)))
             group = self._groups.setdefault((query, seen), _Group(query, seen))
             self._set_keys(group, keys)
             self._keep(waiter, group, needs_leader=needs_leader)
@@ -305,7 +308,8 @@ class WaitingQueries:
                 self._answers.extend((waiter, None) for waiter in self._waiters.values())
             elif driver.core.role != "leader":
                 self._answers.extend((waiter, None) for waiter in self._needing_leader)
-        self._schedule_slice()
+        if self._woken or self._answers:
+            self._queue.run_work(self._run_slice)
 
     def _is_cut_off(self) -> bool:
         """Return whether the cluster may apply commands that this node does not apply."""
@@ -360,6 +364,8 @@ class WaitingQueries:
         request, leader = waiter.request, self._driver.core.leader
         if reply is not None:
             request.answer(renumbered(reply, request.call.number))
+            if is_poll(request.call):
+                request.flush()  # A client has one poll, so no further reply would join this one.
         elif leader is None or self._is_cut_off():
             request.redirect(None)
         else:

@@ -317,8 +317,7 @@ class _Request(msgspec.Struct, eq=False):
     def working(self) -> None:
         self.push(encode(wire.Working(self.call.number)))
 
-    def working_now(self) -> None:
-        self.working()
+    def flush(self) -> None:
         self.protocol.flush()
 
     def wait(self, on_abandoned: Callable[[], None]) -> bool:
@@ -331,7 +330,6 @@ class _Request(msgspec.Struct, eq=False):
             return False
         protocol.in_flight.pop(number, None)
         protocol.waiting[number] = on_abandoned
-        protocol.send(encode(wire.Working(number, is_waiting=True)))
         return True
 
     def stop_waiting(self) -> None:

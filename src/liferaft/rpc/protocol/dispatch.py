@@ -108,7 +108,7 @@ class Request(Protocol):
         """Tell the client to send this call and all its other calls to a different server."""
 
     def push(self, frame: bytes) -> None:
-        """Send a frame of one of the call's streams. The request must still be answered."""
+        """Send a frame that is not the answer, such as a chunk of one of the call's streams."""
 
     def working(self) -> None:
         """Tell the client that the call is running, so that the client resends it less often.
@@ -116,10 +116,11 @@ class Request(Protocol):
         The request must still be answered.
         """
 
-    def working_now(self) -> None:
-        """Do the same as `working`, and write the frame at once, because the event loop is blocked.
+    def flush(self) -> None:
+        """Write the frames for this client now, and not in the next iteration of the event loop.
 
-        Another thread may call this method, if it keeps the loop's thread from continuing.
+        Another thread may call `working` and this method, if it keeps the loop's thread from
+        continuing.
         """
 
     def wait(self, on_abandoned: Callable[[], None]) -> bool:
@@ -128,7 +129,7 @@ class Request(Protocol):
         `on_abandoned` is called if the client cancels the query or its connection ends. Returns
         False if the connection has ended already, or if the call was refused because the connection
         has too many waiting queries. If `wait` returns True, call `stop_waiting` once when the wait
-        ends.
+        ends. The client resends the call until it gets `Working(is_waiting=True)`.
         """
 
     def stop_waiting(self) -> None:

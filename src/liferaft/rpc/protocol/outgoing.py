@@ -55,6 +55,7 @@ from liferaft.rpc.protocol.handshake import Handshake, check_version, refusal_of
 from liferaft.rpc.protocol.liveness import Liveness, Timing
 from liferaft.rpc.protocol.retransmission import (
     BACKOFF_MAX,
+    POLL_RESEND,
     RESENT_CALLS_MAX,
     WORKING_INTERVAL,
     RoundTripTime,
@@ -276,6 +277,7 @@ class OutgoingCalls(Generic[WaiterT]):
         is_first = not session.pending
         call = session.add(method, frame, deadline, waiter)
         call.exported, call.object_name, call.made_at = exported, object_name, now
+        call.is_poll = metadata is not None and wire.POLL_KEY in metadata
         if is_first and not is_sent:
             self._suspended_before = self._suspended()
         due = deadline
@@ -288,7 +290,7 @@ class OutgoingCalls(Generic[WaiterT]):
                     self._effects.append(frame)
                 call.sent_count = 1
                 call.sent_at = call.begun_at = now
-                call.interval = self.round_trip.interval
+                call.interval = POLL_RESEND if call.is_poll else self.round_trip.interval
                 call.resend_at = now + call.interval + travel_time(frame)
             if is_first:
                 self._liveness.ask(now)
@@ -556,7 +558,7 @@ class OutgoingCalls(Generic[WaiterT]):
         del self.session.pending[frame.number]
         # One sample of the round-trip time per socket read is enough. The first reply is usually
         # that of the oldest call.
-        if call.sent_count == 1 and not self._effects:
+        if call.sent_count == 1 and not self._effects and not call.is_poll:
             self.round_trip.measured(now - call.sent_at)
         self._effects.append(Answered(call, frame))
         if self.state is _LEAVING:

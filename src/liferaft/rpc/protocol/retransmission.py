@@ -17,6 +17,8 @@ ESTIMATE_MAX: Final = 1.0
 """The longest wait before the first repetition of a call, in seconds."""
 RESEND_FIRST: Final = 0.25
 """The resend interval in seconds before the first round trip has been measured."""
+POLL_RESEND: Final = 0.25
+"""Seconds before a poll is sent again. Only then does the server confirm that the poll waits."""
 BACKOFF_MAX: Final = 0.5
 """The longest wait between later repetitions of one call, in seconds.
 

@@ -51,6 +51,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     object_name: str | None = None
     # Whether a server has reported the call as a waiting query. Queries are safe to repeat.
     has_waited: bool = False
+    # Whether the server lets the call wait without a notice; see `frames.POLL_KEY`.
+    is_poll: bool = False
     # Whether the call is a query, and the client has left a silent server while it was unanswered.
     has_left_silent: bool = False
     # Whether the server has refused a copy of the call.

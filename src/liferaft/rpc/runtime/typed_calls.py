@@ -4,10 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, ParamSpec, TypeVar, overload
 
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import call_from_any_loop, core_of, is_stub, method_of_stub
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
 from liferaft.rpc.runtime.workers import awaited
 from liferaft.rpc.schema.members import SETTER_MARK
+from liferaft.rpc.wire.frames import POLL_KEY
 
 ResultT = TypeVar("ResultT")
 Params = ParamSpec("Params")
@@ -49,3 +51,14 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
     if signature.result_items is None:
         return result
     return ThreadIterator(result, CallThread.new("liferaft-stream"))
+
+
+def call_as_poll(
+    query: Callable[..., ResultT], values: tuple[Any, ...], seconds: float
+) -> Awaitable[ResultT]:
+    """Call a query of an async stub as a poll (`frames.POLL_KEY`), with all its parameters."""
+    if not is_stub(stub := getattr(query, "__self__", None)):
+        return acall(query, *values)
+    connection = core_of(stub).connection
+    method = connection.interface.methods[query.__name__]
+    return connection.call(CallRequest(method, values, seconds, metadata={POLL_KEY: ""}))

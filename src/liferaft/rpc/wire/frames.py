@@ -24,6 +24,14 @@ NAME_CHARACTERS_MAX: Final = 255
 """Maximum length of the object name in a `Bind`. The server echoes the name in its answer, so the
 length must be limited."""
 
+POLL_KEY: Final = "liferaft.poll"
+"""Metadata key of a *poll*: a query with which a busy client waits for the next items of a feed.
+
+The leader answers a poll from its own state, without a round of heartbeats. That state has all that
+the client has seen, because the handshake of a connection waits for a linearizable read. It may
+lack the newest commands of others, if the leader was replaced and does not know that yet.
+"""
+
 WAITING_MAX: Final = 16_384
 """The maximum number of waiting queries on one connection."""
 
@@ -284,3 +292,8 @@ Frame = (
     | Chunk
     | Credit
 )
+
+
+def is_poll(call: Call) -> bool:
+    """Return whether a query is a poll; see `POLL_KEY`."""
+    return call.metadata is not None and POLL_KEY in call.metadata
