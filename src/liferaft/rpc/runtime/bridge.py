@@ -9,6 +9,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import logging
+import queue
 import sys
 import threading
 from collections.abc import Callable, Coroutine
@@ -16,7 +17,7 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from typing_extensions import override
 
-from liferaft.errors import ConfigurationError, StubClosed, UsageError
+from liferaft.errors import ConfigurationError, LiferaftError, StubClosed, UsageError
 from liferaft.operating_system import after_fork, new_event_loop
 from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.threads import complete
@@ -116,17 +117,35 @@ class LoopRunner:
 
     def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Run a coroutine on the loop and wait for its result. An interrupt cancels it."""
+        # `run_coroutine_threadsafe` with its two futures would take twice as long.
+        started: list[asyncio.Task[ResultT]] = []
+        ended = queue.SimpleQueue[asyncio.Task[ResultT]]()
+
+        def start() -> None:
+            started.append(self.loop.create_task(_carrying(work)))
+            started[0].add_done_callback(ended.put)
+
         try:
-            future = self.submit(_carrying(work))
-        except (StubClosed, ConfigurationError, UsageError):
+            self.check()
+            self.loop.call_soon_threadsafe(start)
+        except (RuntimeError, LiferaftError) as refusal:
             work.close()
-            raise
+            if isinstance(refusal, LiferaftError):
+                raise
+            raise StubClosed(_CLOSED) from refusal
         try:
-            return future.result()
+            self._check_not_ending()
+            task = ended.get()
+        except BaseException:
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                self.loop.call_soon_threadsafe(lambda: started[0].cancel())  # noqa: PLW0108
+            raise
+        if task.cancelled():
+            raise concurrent.futures.CancelledError
+        try:
+            return task.result()
         except Raised as raised:
             error = raised.error
-        finally:
-            future.cancel()  # has an effect only after a KeyboardInterrupt in this thread
         raise error
 
     async def arun(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:

@@ -30,11 +30,9 @@ class ThreadPool:
     def __init__(self, size: int, name: str) -> None:
         self._size = size
         self._name = name
-        self._queue: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = (
-            queue.SimpleQueue()
-        )
+        self._queue = queue.SimpleQueue[Callable[[], object] | None]()
         self._threads: list[threading.Thread] = []
-        self._unfinished: set[Future[Any]] = set()
+        self._unfinished: set[Callable[[], object]] = set()
 
     @property
     def is_full(self) -> bool:
@@ -48,14 +46,18 @@ class ThreadPool:
 
     def submit(self, function: Callable[[], ResultT]) -> Future[ResultT]:
         """Queue a function for the pool. Always call this method from the same thread."""
+        future: Future[ResultT] = Future()
+        self.start(functools.partial(complete, function, future))
+        return future
+
+    def start(self, function: Callable[[], object]) -> None:
+        """Do the same without a future, for a new function object that raises no exception."""
         if len(self._threads) < min(len(self._unfinished) + 1, self._size):
             thread = threading.Thread(target=self._work, name=self._name, daemon=True)
             thread.start()
             self._threads.append(thread)
-        future: Future[ResultT] = Future()
-        self._unfinished.add(future)
-        self._queue.put((function, future))
-        return future
+        self._unfinished.add(function)
+        self._queue.put(function)
 
     def close(self) -> None:
         """End the threads once the submitted functions have run. Does not wait."""
@@ -71,8 +73,8 @@ class ThreadPool:
 
     def _work(self) -> None:
         while (work := self._queue.get()) is not None:
-            complete(*work)
-            self._unfinished.discard(work[1])
+            work()
+            self._unfinished.discard(work)
             del work  # an idle thread must not keep the arguments of its last call alive
 
 

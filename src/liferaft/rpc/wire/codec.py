@@ -96,7 +96,7 @@ class ArgumentsCodec:
         defaults: Mapping[str, Any] | None = None,
     ) -> None:
         self._method = method
-        self._defaults = defaults or {}
+        self.defaults = defaults or {}
         self.names = tuple(names)
         self._types = tuple(types)
         self.hint: Any = tuple.__class_getitem__(tuple(types))
@@ -170,9 +170,9 @@ class ArgumentsCodec:
         name = self.names[place]
         if name in given:
             return given.pop(name)
-        if name not in self._defaults:
+        if name not in self.defaults:
             raise ValueError(f"the argument {name!r} is missing")
-        return self._codec.parts[place].pack(self._defaults[name])
+        return self._codec.parts[place].pack(self.defaults[name])
 
     @functools.cached_property
     def _strict_decoder(self) -> msgspec.msgpack.Decoder[Any]:

@@ -330,7 +330,8 @@ class _Items(Converter):
             if not is_allowed or isinstance(value, (str, bytes, abc.Mapping)):
                 raise self._mismatch(value, self._cls)
             value = tuple(value)
-        if not self._item.are_plain(value):
+        # For a single record, a check field by field takes three times as long as `pack`.
+        if len(value) == 1 or not self._item.are_plain(value):
             value = _convert_items(repeat(self._item.pack), value)
         # Sort sets. Their iteration order differs between processes, but replicas must store the
         # same bytes.
