@@ -54,7 +54,7 @@ async def test_calls_that_failed_in_an_outage_do_not_run_after_it(
     cluster.worker([Probe])
     await notes()
     cluster.kill("n1")
-    await asyncio.sleep(1)
+    await asyncio.sleep(6)  # An idle client notices that at its next ping.
     for _ in range(2):
         with pytest.raises(liferaft.Unreachable, match="Nothing was executed"):
             await acall(probes["a"].note, "call")

@@ -100,12 +100,12 @@ def encode_arguments(method: MethodSignature, values: tuple[Any, ...], given: in
 
     The first `given` values never count as defaults, even if they equal them.
     """
-    arguments, encoded = _Arguments({}, {}), _decode_array(method.arguments.encode(values))
-    for each, value, data in zip(
-        method.signature.parameters.values(), values, encoded, strict=True
-    ):
-        is_default = value is each.default and len(arguments.given) >= given
-        (arguments.defaults if is_default else arguments.given)[each.name] = data
+    codec, arguments = method.arguments, _Arguments({}, {})
+    encoded = _decode_array(codec.encode(values))
+    for name, value, data in zip(codec.names, values, encoded, strict=True):
+        has_default = name in codec.defaults and len(arguments.given) >= given
+        is_default = has_default and value is codec.defaults[name]
+        (arguments.defaults if is_default else arguments.given)[name] = data
     return encode(arguments)
 
 

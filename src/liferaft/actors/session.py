@@ -35,7 +35,7 @@ from liferaft.recipes.mail import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, MailAnswer, 
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import Bridge
-from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.rpc.runtime.typed_calls import acall, call_as_poll
 
 ResultT = TypeVar("ResultT")
 
@@ -67,9 +67,9 @@ def client_of(cluster: str | Client) -> Client:
 def session_for(client: Client) -> "Session":
     """Return the session of the running event loop, and begin it if necessary."""
     key = os.getpid(), asyncio.get_running_loop(), identity_of(client)
-    if key not in _sessions:
-        _sessions[key] = Session(client, partial(_sessions.pop, key))
-    return _sessions[key]
+    if (session := _sessions.get(key)) is None:
+        session = _sessions[key] = Session(client, partial(_sessions.pop, key))
+    return session
 
 
 async def close_if_idle(client: Client) -> None:
@@ -82,8 +82,7 @@ async def poll(query: Callable[[int, int], ResultT], holder: int, position: int)
     """Wait for the result of a query of the store, through all outages."""
     while True:
         try:
-            with deadline(POLL_SECONDS):
-                return await acall(query, holder, position)
+            return await call_as_poll(query, (holder, position), POLL_SECONDS)
         except DeadlineExceeded:
             continue
         except RETRIES.errors as error:
@@ -121,12 +120,14 @@ class Session(AsyncHelper[ActorStore]):
     def __init__(self, client: Client, on_end: Callable[[], object]) -> None:
         super().__init__(ActorStore, client)
         self._on_end: Callable[[], object] | None = on_end
-        self._clock = asyncio.get_running_loop().time
+        self._own_loop = asyncio.get_running_loop()
+        self._clock = self._own_loop.time
         self._pending: dict[int, _Pending] = {}
         self._shared: dict[MailRequest, _Pending] = {}
         self._outbox: dict[int, MailRequest] = {}
         self._unreported: ClusterReplaced | None = None
         self._needs_submit = asyncio.Event()
+        self._has_pending = asyncio.Event()
         self._last_number = self._received = self._users = 0
         self._last_use = self._clock()
         self._main = client.start(self._run())
@@ -146,38 +147,40 @@ class Session(AsyncHelper[ActorStore]):
 
         Raises `Unreachable` if the request was not sent, and `TimeoutError` if it may have been.
         """
-        with self._in_use():
-            if error := self._unreported:
-                self._unreported = None
-                raise error
-            if self._stub is None:
+        if error := self._unreported:
+            self._unreported = None
+            raise error
+        if self._stub is None:
+            with self._in_use():
                 await self._connected(None if end == math.inf else max(end - self._clock(), 1e-3))
-            seconds = end - self._clock()
-            if seconds <= 0:
-                return MailAnswer(0, "not_started", b"the deadline has passed. Nothing was sent")
-            has_margin = request.kind != "wait"
-            begin_by = end - min(MARGIN_PART * seconds, MARGIN_MAX) * has_margin
-            pending, loop = self._add(request, begin_by), asyncio.get_running_loop()
-            waiter: asyncio.Future[MailAnswer] = loop.create_future()
-            pending.waiters[waiter] = None
-            timer: asyncio.TimerHandle | None
+        seconds = end - self._clock()
+        if seconds <= 0:
+            return MailAnswer(0, "not_started", b"the deadline has passed. Nothing was sent")
+        has_margin = request.kind != "wait"
+        begin_by = end - min(MARGIN_PART * seconds, MARGIN_MAX) * has_margin
+        pending, loop = self._add(request, begin_by), self._own_loop
+        waiter: asyncio.Future[MailAnswer] = loop.create_future()
+        pending.waiters[waiter] = None
+        timer: asyncio.TimerHandle | None
 
-            def withdraw() -> None:
-                nonlocal timer
-                timer = loop.call_at(end, self._time_out, pending, waiter)
-                if has_margin and pending.begin_by <= begin_by:
-                    self._withdraw(pending)
+        def withdraw() -> None:
+            nonlocal timer
+            timer = loop.call_at(end, self._time_out, pending, waiter)
+            if has_margin and pending.begin_by <= begin_by:
+                self._withdraw(pending)
 
-            timer = loop.call_at(begin_by, withdraw) if seconds < SECONDS_MAX else None
-            try:
-                return await waiter
-            finally:
-                if timer is not None:
-                    timer.cancel()
-                del pending.waiters[waiter]
-                if not pending.waiters:
-                    self._withdraw(pending)
-                    self._remove(pending)
+        timer = loop.call_at(begin_by, withdraw) if seconds < SECONDS_MAX else None
+        self._users += 1  # as `_in_use` does, which would cost a tenth of a call
+        try:
+            return await waiter
+        finally:
+            self._users, self._last_use = self._users - 1, self._clock()
+            if timer is not None:
+                timer.cancel()
+            del pending.waiters[waiter]
+            if not pending.waiters and pending.request.number in self._pending:
+                self._withdraw(pending)
+                self._remove(pending)
 
     async def end_if_idle(self) -> None:
         """End the session now, unless it is in use."""
@@ -217,6 +220,7 @@ class Session(AsyncHelper[ActorStore]):
         if shared is not None:
             self._shared[shared] = pending
         self._queue(pending.request)
+        self._has_pending.set()
         return pending
 
     def _queue(self, request: MailRequest) -> None:
@@ -312,6 +316,10 @@ class Session(AsyncHelper[ActorStore]):
 
     async def _receive(self, store: ActorStore, client_id: int) -> None:
         while True:
+            # Without this pause, a single caller's poll would need a socket write of its own.
+            while not self._pending:
+                self._has_pending.clear()
+                await self._has_pending.wait()
             try:
                 answers = await poll(store.answers, client_id, self._received)
             except Lost:

@@ -392,7 +392,8 @@ class _ActorConnection(Connection):
         is_watch = name != method.name
         if is_watch and not method.is_query:
             raise UsageError(f"cannot watch {self._subject(name)}: it is not a @liferaft.query")
-        if not method.is_query:
+        attempt = current_attempt()
+        if attempt and not method.is_query:
             advice = "Use liferaft.send(stub.method, ...), which is committed with the method"
             _refuse_in_actor(f"call the command {self._subject(name)}", advice)
         assert isinstance(request.arguments, tuple)
@@ -400,14 +401,17 @@ class _ActorConnection(Connection):
         mail = MailRequest(0, "query" if method.is_query else "call", self.actor, name, arguments)
         check_request(mail)
         # A watch of a node asks again after a while. Here each change wakes it, so it need not.
-        end = self.end(math.inf) if is_watch else self.end(request.time_left)
-        attempt = current_attempt()
-        with attempt.owner.waiting() if attempt and attempt.owner else nullcontext():
-            if is_watch:
-                answer = await self._next_result(mail, (request.metadata or {}).get(SEEN_KEY), end)
-            else:
-                while (answer := await self.ask(mail, end)).kind == "not_yet":
-                    await self._wait_for_change(mail, answer.revision, end)
+        end = self.end(math.inf if is_watch else request.time_left)
+        if not method.is_query:
+            answer = await self.ask(mail, end)
+        else:
+            with attempt.owner.waiting() if attempt and attempt.owner else nullcontext():
+                if is_watch:
+                    seen = (request.metadata or {}).get(SEEN_KEY)
+                    answer = await self._next_result(mail, seen, end)
+                else:
+                    while (answer := await self.ask(mail, end)).kind == "not_yet":
+                        await self._wait_for_change(mail, answer.revision, end)
         if answer.kind == "raised":
             raise decode_failure(msgspec.msgpack.decode(answer.body, type=Failure), method.declared)
         if request.on_reply is not None:
@@ -428,8 +432,11 @@ class _ActorConnection(Connection):
 
     def end(self, seconds: float | None = None) -> float:
         """Return the loop time of the deadline: the earlier of `seconds` and the ambient one."""
-        limits = [each for each in (seconds, deadline.time_left()) if each is not None]
-        return asyncio.get_running_loop().time() + min(limits or [self.runner.client.timeout])
+        if (left := deadline.time_left()) is not None:
+            seconds = left if seconds is None else min(seconds, left)
+        elif seconds is None:
+            seconds = self.runner.client.timeout
+        return asyncio.get_running_loop().time() + seconds
 
     async def ask(self, mail: MailRequest, end: float, method: str = "") -> MailAnswer:
         """Return the answer to a request, or raise the error that it stands for."""

@@ -80,15 +80,22 @@ class Threads:
         finally:
             bridge.release()
 
+    def has_room(self, method: Hashable) -> bool:
+        """Return whether a thread may start without `admit`."""
+        found = self._methods[method]
+        if found.is_quick and self._gil_wait < GIL_WAIT_MAX:
+            return True  # The check of `admit` costs more than such a method.
+        return len(found.running) < THREADS_MIN and not found.admission.locked()
+
     async def admit(self, method: Hashable) -> None:
         """Wait until another thread would not keep this loop from running.
 
         Methods that compute gain nothing from more threads. With dozens of them, the loop would
         get the GIL too seldom to renew the lease, and no method would ever be committed.
         """
+        if self.has_room(method):
+            return
         found = self._methods[method]
-        if found.is_quick and self._gil_wait < GIL_WAIT_MAX:
-            return  # The check costs more than such a method.
         async with found.admission:
             clock = asyncio.get_running_loop().time
             end = clock() + ADMISSION_WAIT_MAX
@@ -105,7 +112,7 @@ class Threads:
         """Call a function, which must not raise, on a thread with a copy of this context."""
         found, began = self._methods[method], time.perf_counter()
         found.running.add(function)
-        self._pool.submit(functools.partial(contextvars.copy_context().run, found.run, function))
+        self._pool.start(functools.partial(contextvars.copy_context().run, found.run, function))
         # Starting a new thread also waits for the GIL.
         self._gil_wait = max(time.perf_counter() - began, self._gil_wait)
 

@@ -18,6 +18,7 @@ from random import Random
 from traceback import format_stack
 from typing import Any, Final, Literal
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from liferaft.actors.classes import ActorClass, Loaded, decode_arguments
@@ -62,34 +63,41 @@ class _Rejected(Exception):
         self.kind: Final = kind
 
 
-class RunningTurn:
-    """A turn in its worker. `on_report` and `on_waiting` are called from the methods' threads."""
+class Host(Struct, frozen=True):
+    """The worker of a turn. `on_report` and `on_waiting` are called from the methods' threads."""
 
-    def __init__(
-        self,
-        turn: Turn,
-        code: ActorClass,
-        client: Client,
-        generator: Random,
-        on_report: Callable[["RunningTurn", MailReport], None],
-        on_waiting: Callable[["RunningTurn", int], None],
-    ) -> None:
+    client: Client
+    generator: Random
+    on_report: Callable[["RunningTurn", MailReport], None]
+    on_waiting: Callable[["RunningTurn", int], None]
+
+
+class RunningTurn:
+    """A turn that its worker has `received` at that time of `Client.monotonic`."""
+
+    def __init__(self, turn: Turn, code: ActorClass, host: Host, received: float) -> None:
         self.number, self.actor = turn.number, turn.actor
-        self.code, self.client, self.generator = code, client, generator
+        self.code, self.client, self.generator = code, host.client, host.generator
         self.is_query: Final = bool(turn.mails) and turn.mails[0].kind == "query"
         self.is_stopping = False
         """Whether no further mail may begin."""
         self.interruption: BaseException | None = None
         """Set if the running method should end; `liferaft.cancelled` reads it."""
-        self._on_report, self._on_waiting = on_report, on_waiting
-        self._received = client.monotonic()
+        self.late_at = math.inf
+        """The earliest time at which `drop_late` can find a call."""
+        self._on_report, self._on_waiting = host.on_report, host.on_waiting
+        self._received = received
         self._mails, self._position = turn.mails, 0
         # Two threads remove mails. `pop` is atomic, so a mail either begins or is dropped as late.
-        self._unbegun = {mail.call_id: mail for mail in turn.mails}
-        self.timers: dict[str, TurnMail | SentMail] = {
-            each.call_id: each for each in turn.timers if each.call_id not in self._unbegun
-        }
-        self._first_timer_due = self._end_of(turn.timers[0]) if turn.timers else math.inf
+        self._unbegun: dict[str, TurnMail] = {}
+        for mail in turn.mails:
+            self._unbegun[mail.call_id] = mail
+            self.late_at = min(self.late_at, self._deadline_of(mail))
+        self.timers: dict[str, TurnMail | SentMail] = {}
+        self._first_timer_due = math.inf
+        if turn.timers:
+            self.timers = {t.call_id: t for t in turn.timers if t.call_id not in self._unbegun}
+            self._first_timer_due = received + (turn.timers[0].seconds or 0.0)
         self._state, self._version = turn.state, turn.version
         self._thread_id = 0
         self._may_send = turn.may_send
@@ -132,16 +140,15 @@ class RunningTurn:
         except InterfaceMismatch:
             return False  # `run` reports it.
 
-    def drop_late(self) -> float:
-        """Report the calls that can no longer begin, and return the seconds until the next one."""
-        now, first = self.client.monotonic(), math.inf
+    def drop_late(self, now: float) -> list[MailReport]:
+        """Remove the calls that can no longer begin, and return their reports."""
+        self.late_at, late = math.inf, []
         for mail in self._unbegun.copy().values():
-            if mail.kind in ("call", "query"):
-                if self._end_of(mail) > now:
-                    first = min(first, self._end_of(mail))
-                elif self._unbegun.pop(mail.call_id, None):
-                    self._on_report(self, MailReport(self.number, mail.call_id, "late"))
-        return first - now
+            if self._deadline_of(mail) > now:
+                self.late_at = min(self.late_at, self._deadline_of(mail))
+            elif self._unbegun.pop(mail.call_id, None):
+                late.append(MailReport(self.number, mail.call_id, "late"))
+        return late
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
@@ -156,7 +163,7 @@ class RunningTurn:
         """Run the next mail, in a context of its own, and report it."""
         self._thread_id = threading.get_ident()
         if attempt := self._begin(mail):
-            with self._reporting_failure(mail, attempt):
+            try:
                 method, call = self._prepare(mail, attempt)
                 try:
                     result = call()
@@ -164,11 +171,13 @@ class RunningTurn:
                     self._finish(mail, attempt, method, *self._raised(mail, method, error))
                 else:
                     self._finish(mail, attempt, method, *self._returned(mail, method, result))
+            except BaseException as error:  # noqa: BLE001 - it ends the mail, never the worker
+                self._undo(mail, attempt, error)
 
     async def arun(self, mail: TurnMail) -> None:
         """Do the same as `run` for an `async def` method."""
         if attempt := self._begin(mail):
-            with self._reporting_failure(mail, attempt):
+            try:
                 method, call = self._prepare(mail, attempt)
                 try:
                     result = await call()
@@ -176,9 +185,16 @@ class RunningTurn:
                     self._finish(mail, attempt, method, *self._raised(mail, method, error))
                 else:
                     self._finish(mail, attempt, method, *self._returned(mail, method, result))
+            except BaseException as error:
+                if actor_context.get() is not attempt:
+                    raise  # The loop has ended, and the garbage collector closes the coroutine.
+                self._undo(mail, attempt, error)
 
-    def _end_of(self, mail: TurnMail) -> float:
-        return math.inf if mail.seconds is None else self._received + mail.seconds
+    def _deadline_of(self, mail: TurnMail) -> float:
+        """Return the time by which a mail must begin. For a timer, `seconds` is no such limit."""
+        if mail.seconds is None or mail.kind == "timer":
+            return math.inf
+        return self._received + mail.seconds
 
     def _begin(self, mail: TurnMail) -> Attempt | None:
         if self.is_stopping:
@@ -186,8 +202,8 @@ class RunningTurn:
         self._position += 1
         if self._unbegun.pop(mail.call_id, None) is None:
             return None
-        seconds = self._end_of(mail) - self.client.monotonic()
-        if mail.kind != "timer" and seconds <= 0:
+        seconds = self._deadline_of(mail) - self.client.monotonic()
+        if seconds <= 0:
             self._on_report(self, MailReport(self.number, mail.call_id, "late"))
             return None
         if self.is_query and mail.seconds is not None:
@@ -297,8 +313,8 @@ class RunningTurn:
         except InvalidState as error:
             text = f"the state cannot be stored. {_UNDONE}. {error}"
             raise _Rejected("failed", "state", text) from error
-        size_bytes = len(state) + sum(len(each.arguments) for each in timers.values())
-        _check_limit("the bytes of the state", size_bytes, VALUE_BYTES_MAX)
+        timer_bytes = sum(len(each.arguments) for each in timers.values()) if timers else 0
+        _check_limit("the bytes of the state", len(state) + timer_bytes, VALUE_BYTES_MAX)
         if effects is not None and effects.timers:
             due = self.client.monotonic() + min(each.delay for each in effects.timers)
             self._first_timer_due = min(self._first_timer_due, due)
@@ -306,15 +322,9 @@ class RunningTurn:
         self._state, self._version, self.timers = state, self.code.version, timers
         return state if is_changed else b""
 
-    @contextmanager
-    def _reporting_failure(self, mail: TurnMail, attempt: Attempt) -> Iterator[None]:
-        try:
-            yield
-        except BaseException as error:  # User code ends its mail, never the worker.
-            if actor_context.get() is not attempt:
-                raise  # The loop has ended, and the garbage collector closes the coroutine.
-            attempt.phase, self._loaded = "ended", None
-            self._on_report(self, self._report_of(mail, error))
+    def _undo(self, mail: TurnMail, attempt: Attempt, error: BaseException) -> None:
+        attempt.phase, self._loaded = "ended", None
+        self._on_report(self, self._report_of(mail, error))
 
     def _report_of(self, mail: TurnMail, error: BaseException) -> MailReport:
         if isinstance(self.interruption, Exception):

@@ -1,8 +1,9 @@
 """`Worker`: runs the methods of actors, as an ordinary client of the cluster.
 
 `_WorkerSession` does the work, on the background loop. It has one waiting query for new turns, and
-one `commit` in flight with all reports since the last one. Each turn is a task of a `Pool`, which
-also serves jobs: it enforces the time limit, and handles SIGTERM.
+one `commit` in flight with all reports since the last one. A `Pool`, which also serves jobs,
+enforces the time limit and handles SIGTERM. A turn is a task of that pool, except while it only
+needs a thread: a task would then cost more than a typical method.
 
 A worker never concludes by its own clock that its lease has ended. In an outage it keeps its
 reports until the store accepts or refuses them, so that no method runs twice.
@@ -14,7 +15,7 @@ import math
 import signal
 import threading
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -26,7 +27,7 @@ from liferaft.actors.classes import ActorClass
 from liferaft.actors.context import Attempt
 from liferaft.actors.session import RETRIES, client_of, poll, run_together
 from liferaft.actors.threads import Inbox, Threads, threads_for
-from liferaft.actors.turn import RunningTurn, log
+from liferaft.actors.turn import Host, RunningTurn, log
 from liferaft.client.client import Client
 from liferaft.errors import (
     ClusterReplaced,
@@ -224,13 +225,23 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         context.run(deadline.clear)
         self.inbox: Final = context.run(Inbox, loop)
         self._application = context.run(Inbox, asyncio.get_running_loop())
+        self._host = Host(
+            client,
+            threads.generator,
+            partial(self.inbox.post, self._note_report),
+            partial(self.inbox.post, self._note_waiting),
+        )
         self._threads, self._classes = threads, classes
         self._concurrency, self._time_limit = concurrency, time_limit
         self._id = 0
-        self._turns: dict[RunningTurn, asyncio.Task[None]] = {}
+        self._turns: dict[RunningTurn, asyncio.Task[None] | None] = {}
+        # The turns that run on a thread without a task, also after their lease has ended.
+        self._without_task: dict[RunningTurn, None] = {}
         # The commands that still run after their lease has ended, by actor.
-        self._lost: dict[str, list[asyncio.Task[None]]] = {}
-        self._drop_timers: dict[RunningTurn, asyncio.TimerHandle] = {}
+        self._lost: dict[str, set[RunningTurn]] = {}
+        # One timer serves the deadlines of all turns, because few calls wait until theirs.
+        self._drop_timer: asyncio.TimerHandle | None = None
+        self._drop_at = math.inf
         # The turns that use no slot: they wait for this many queries, or are abandoned queries.
         self._waiting = Counter[RunningTurn]()
         # The turns that were running at the stop; None before it.
@@ -238,6 +249,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         self._outbox: deque[tuple[RunningTurn, MailReport]] = deque()
         self._offered = 0, 0
         self._is_stop_requested = asyncio.Event()
+        self._has_turn_ended = asyncio.Event()
+        self._may_poll = asyncio.Event()
         self._needs_commit = asyncio.Event()
         self._is_committed = asyncio.Event()
         self._is_committed.set()
@@ -312,6 +325,19 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             for turn in self._turns:
                 turn.is_stopping = True
             self._needs_commit.set()
+            if self._without_task:
+                # This task stands in for theirs, so that the pool awaits or interrupts them.
+                self._pool.begin_work()
+                wait, give_up = self._wait_for_threads, lambda _: self._is_committed.wait()
+                await self._pool.call(wait, self._without_task, "", give_up, is_blocking=True)
+
+    async def _wait_for_threads(self, turns: Collection[RunningTurn]) -> None:
+        while turns:
+            for turn in turns if self._pool.is_interrupted else ():
+                turn.interrupt(asyncio.CancelledError())
+            self._has_turn_ended.clear()
+            with suppress(asyncio.CancelledError):  # The pool has set `is_interrupted`.
+                await self._has_turn_ended.wait()
 
     async def _leave(self, exchange: asyncio.Task[None]) -> None:
         """Commit the last reports, and give back the turns that have not begun."""
@@ -353,22 +379,29 @@ class _WorkerSession(AsyncHelper[ActorStore]):
                 self._forget_turns()
 
     def _forget_turns(self) -> None:
-        for turn, task in self._turns.items():
+        for turn in self._turns:
             turn.is_stopping = True
-            task.cancel()
+            self._cancel(turn)
             if not turn.is_query:
-                self._lost.setdefault(turn.actor, []).append(task)
+                self._lost.setdefault(turn.actor, set()).add(turn)
         self._id = 0
         self._turns.clear()
+        self._plan_drop(math.inf)
         self._outbox.clear()
         self._is_committed.set()
 
     async def _take_turns(self, store: ActorStore) -> None:
-        last = 0
+        loop, last = asyncio.get_running_loop(), 0
         while True:
-            for turn in await poll(store.turns, self._id, last):
-                last = turn.number
-                self._begin(turn)
+            turns = await poll(store.turns, self._id, last)
+            last, received = turns[-1].number, self._client.monotonic()
+            for turn in turns:
+                self._begin(turn, received)
+            # A poll takes longer than a quick method, so it follows the commit of that method.
+            self._may_poll.clear()
+            timer = loop.call_later(GATHER_INTERVAL, self._may_poll.set)
+            await self._may_poll.wait()
+            timer.cancel()
 
     async def _commit(self, store: ActorStore) -> None:
         loop = asyncio.get_running_loop()
@@ -377,13 +410,11 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             renewal = loop.call_later(RENEWAL_INTERVAL, self._needs_commit.set)
             self._offered = self._slots()
             call = partial(acall, store.commit, self._id, self._offered, self._next_reports())
+            loop.call_soon(self._may_poll.set)
             if void := await _repeat_through_outage(call):
-                for turn, task in self._turns.items():
+                for turn in self._turns:
                     if turn.number in void and turn.interruption is None:
-                        if turn.is_query:
-                            self._expire(turn, task)
-                        else:
-                            task.cancel()
+                        (self._expire if turn.is_query else self._cancel)(turn)
             if not self._outbox:
                 self._is_committed.set()
                 await self._needs_commit.wait()
@@ -408,7 +439,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         items = size_bytes = 0
         while self._outbox and size_bytes < BATCH_BYTES_MAX:
             turn, report = self._outbox[0]
-            sent = (*report.effects.messages, *report.effects.timers) if report.effects else ()
+            sent = report.effects.messages + report.effects.timers if report.effects else ()
             # The store's work for a report grows with its messages, and with the actor's timers.
             # Moving an alarm costs about as much as two plain reports.
             items += 1 + len(sent) + len(turn.timers) // 8 + 2 * bool(turn.timers or report.error)
@@ -416,7 +447,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
                 break
             self._outbox.popleft()
             size_bytes += len(report.state) + len(report.body) + len(report.traceback)
-            size_bytes += sum(len(each.arguments) for each in sent)
+            for each in sent:
+                size_bytes += len(each.arguments)
             if report.state:
                 # A commit is atomic, so it needs only the last state of each actor.
                 if (place := last_states.get(report.turn)) is not None:
@@ -454,63 +486,96 @@ class _WorkerSession(AsyncHelper[ActorStore]):
 
     # Running turns.
 
-    def _begin(self, given: Turn) -> None:
-        turn = RunningTurn(
-            given,
-            self._classes[class_of(given.actor)],
-            self._client,
-            self._threads.generator,
-            partial(self.inbox.post, self._note_report),
-            partial(self.inbox.post, self._note_waiting),
-        )
+    def _begin(self, given: Turn, received: float) -> None:
+        turn = RunningTurn(given, self._classes[class_of(given.actor)], self._host, received)
         if self._last_turns is not None and not self._slots()[turn.is_query]:
             self._add_report(turn, MailReport(turn.number, "", "returned"))
             return
+        if turn.late_at < self._drop_at:
+            self._plan_drop(turn.late_at)
+        if (mail := turn.next_mail()) and self._needs_only_thread(turn, mail):
+            self._turns[turn] = self._without_task[turn] = None
+            self._start_thread(turn, mail, partial(self._thread_ended, turn))
+        else:
+            self._start_task(turn)
+
+    def _needs_only_thread(self, turn: RunningTurn, mail: TurnMail) -> bool:
+        """Return whether a mail can begin at once, and runs without a limit on its time."""
+        if self._time_limit is not None or turn.is_query or turn.actor in self._lost:
+            return False
+        return not turn.is_async(mail) and self._threads.has_room((turn.code.name, mail.method))
+
+    def _thread_ended(self, turn: RunningTurn) -> None:
+        del self._without_task[turn]
+        if turn.next_mail():
+            self._start_task(turn)
+        else:
+            self._end(turn)
+
+    def _start_task(self, turn: RunningTurn) -> None:
         task = self._turns[turn] = self._pool.start(self._run_turn(turn))
-        task.add_done_callback(partial(self._end, turn))
-        if turn.is_query and (seconds := given.mails[0].seconds) is not None:
-            expiry = task.get_loop().call_later(
-                max(seconds, 0) + OVERTIME, self._expire, turn, task
-            )
+        task.add_done_callback(lambda _: self._end(turn))
+        if turn.is_query and turn.late_at < math.inf:
+            seconds = max(turn.late_at - self._client.monotonic(), 0) + OVERTIME
+            expiry = task.get_loop().call_later(seconds, self._expire, turn)
             task.add_done_callback(lambda _: expiry.cancel())
 
-    def _expire(self, turn: RunningTurn, task: asyncio.Task[None]) -> None:
-        """End a query whose caller has left. A thread may continue, but without its slot."""
-        turn.interrupt(DeadlineExceeded("the caller no longer waits for this query"))
-        task.cancel()
-        self._note_waiting(turn, 1)
-        task.add_done_callback(lambda _: self._note_waiting(turn, -1))
+    def _cancel(self, turn: RunningTurn) -> None:
+        if task := self._turns[turn]:
+            task.cancel()
+        else:
+            turn.interrupt(asyncio.CancelledError())
 
-    def _end(self, turn: RunningTurn, task: asyncio.Task[None]) -> None:
-        if timer := self._drop_timers.pop(turn, None):
-            timer.cancel()
-        self.inbox.flush()  # It may still have the report on a late call.
-        if others := [each for each in self._lost.pop(turn.actor, ()) if each is not task]:
-            self._lost[turn.actor] = others
+    def _expire(self, turn: RunningTurn) -> None:
+        """End a query whose caller has left. A thread may continue, but without its slot."""
+        if task := self._turns.get(turn):
+            turn.interrupt(DeadlineExceeded("the caller no longer waits for this query"))
+            task.cancel()
+            self._note_waiting(turn, 1)
+            task.add_done_callback(lambda _: self._note_waiting(turn, -1))
+
+    def _end(self, turn: RunningTurn) -> None:
+        if lost := self._lost.get(turn.actor):
+            lost.discard(turn)
+            if not lost:
+                del self._lost[turn.actor]
         if turn.needs_return:
             self._note_report(turn, MailReport(turn.number, "", "returned"))
         self._turns.pop(turn, None)
+        self._has_turn_ended.set()
 
-    def _drop_late(self, turn: RunningTurn) -> None:
+    def _plan_drop(self, at: float) -> None:
+        if self._drop_timer is not None:
+            self._drop_timer.cancel()
+        self._drop_timer, self._drop_at = None, at
+        if at < math.inf:
+            seconds = max(at - self._client.monotonic(), 0.001)
+            self._drop_timer = asyncio.get_running_loop().call_later(seconds, self._drop_late)
+
+    def _drop_late(self) -> None:
         """Tell the callers whose calls wait in this worker, in time, that they will not run."""
-        if (seconds := turn.drop_late()) < math.inf:
-            later = asyncio.get_running_loop().call_later
-            self._drop_timers[turn] = later(max(seconds, 0.001), self._drop_late, turn)
+        now = self._client.monotonic()
+        for turn in self._turns:
+            for report in turn.drop_late(now) if turn.late_at <= now else ():
+                self._add_report(turn, report)
+        self._plan_drop(min((turn.late_at for turn in self._turns), default=math.inf))
 
     async def _run_turn(self, turn: RunningTurn) -> None:
-        self._drop_late(turn)
-        if not turn.is_query and (earlier := self._lost.get(turn.actor)):
-            await asyncio.wait(earlier)
+        while not turn.is_query and turn.actor in self._lost:
+            self._has_turn_ended.clear()
+            await self._has_turn_ended.wait()
         while mail := turn.next_mail():
             is_async = turn.is_async(mail)
             if not is_async:
                 await self._threads.admit((turn.code.name, mail.method))
             run = partial(self._run_async if is_async else self._run_blocking, turn)
             give_up = partial(self._give_up, turn, mail)
-            with suppress(TimeLimitExceeded):  # The turn has reported it.
+            try:
                 await self._pool.call(
                     run, mail, turn.subject(mail), give_up, is_blocking=not is_async
                 )
+            except TimeLimitExceeded:
+                continue  # The turn has reported it.
 
     def _following(self, turn: RunningTurn, *, is_async: bool) -> TurnMail | None:
         """Return the next mail if it can run in the same place, which saves two thread switches."""
@@ -518,9 +583,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             return mail if turn.is_async(mail) == is_async else None
         return None
 
-    def _run_blocking(self, turn: RunningTurn, first: TurnMail) -> Awaitable[None]:
-        ended = asyncio.Event()
-
+    def _start_thread(self, turn: RunningTurn, first: TurnMail, on_end: Callable[[], None]) -> None:
         def run() -> None:
             mail: TurnMail | None = first
             try:
@@ -528,9 +591,13 @@ class _WorkerSession(AsyncHelper[ActorStore]):
                     contextvars.copy_context().run(turn.run, mail)
                     mail = self._following(turn, is_async=False)
             finally:
-                self.inbox.post(ended.set)
+                self.inbox.post(on_end)
 
         self._threads.start((turn.code.name, first.method), run)
+
+    def _run_blocking(self, turn: RunningTurn, first: TurnMail) -> Awaitable[None]:
+        ended = asyncio.Event()
+        self._start_thread(turn, first, ended.set)
         return self._wait_for_method(turn, ended, lambda: None)
 
     def _run_async(self, turn: RunningTurn, first: TurnMail) -> Awaitable[None]:

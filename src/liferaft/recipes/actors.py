@@ -21,6 +21,7 @@ docs/development/actors.md lists the rules, each with the failure that it preven
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from operator import attrgetter
 from typing import ClassVar, Final, TypeVar
@@ -112,8 +113,8 @@ KEY_SECONDS: Final = 24 * 3600.0
 
 _SLICE: Final = 128
 """The turns that one method assigns, and the items of each kind that one `_sweep` handles."""
-_RENEWAL_SECONDS_MIN: Final = 0.25
-"""Moving a timer costs as much as a mail, so a busy client's lease is not renewed in each call."""
+_RENEWAL_PART: Final = 0.05
+"""Moving a timer costs as much as a mail, so a lease is renewed only after this part of it."""
 _EARLY_SECONDS: Final = 1.0
 """A caller that withdraws a query this long before its deadline has left."""
 _JITTER: Final = 0.25
@@ -145,6 +146,11 @@ class _Mailbox(Struct, gc=False, array_like=True):
 
     name: str
     actor: str
+    class_name: str
+    # These repeat the actor's row, so that a call needs fewer searches. `_write` renews them, and
+    # `_give` renews those of a query.
+    version: int
+    has_timers: bool
     mails: dict[str, Mail] = {}
     size_bytes: int = 0
     line: str = ""
@@ -165,7 +171,10 @@ class _Line(Struct):
 
 
 class _Turn(Struct, array_like=True):
-    """`call_ids` are the mails without a report. The first has been running since `began_wall`."""
+    """`call_ids` are the mails without a report. The first has been running since `began_wall`.
+
+    For a query, `revision` is that of the actor when the turn was given.
+    """
 
     number: int
     worker: int
@@ -317,7 +326,7 @@ class ActorStore:
         check_range("received", received, client.received, client.received + len(client.answers))
         for request in requests:
             check_request(request)
-        if monotonic() > client.renewed + _RENEWAL_SECONDS_MIN:
+        if monotonic() > client.renewed + _RENEWAL_PART * self.CLIENT_LEASE:
             client.renewed = monotonic()
             after(self.CLIENT_LEASE, self._remove_client, client_id)
         self._forget_answers(client, received - client.received)
@@ -429,8 +438,8 @@ class ActorStore:
             " actors status`"
         )
 
-    def _answer(self, mail: Mail, kind: AnswerKind, body: bytes, revision: int = 0) -> None:
-        self._append_answer(mail.client, MailAnswer(mail.number, kind, body, revision))
+    def _answer(self, mail: Mail, kind: AnswerKind, body: bytes) -> None:
+        self._append_answer(mail.client, MailAnswer(mail.number, kind, body))
 
     def _append_answer(self, client_id: int, answer: MailAnswer) -> None:
         if client := self._clients.get(client_id):
@@ -531,7 +540,7 @@ class ActorStore:
         for report in reports:
             for timer in report.effects.timers if report.effects else ():
                 check_seconds("the delay of a timer", timer.delay)
-        if monotonic() > worker.renewed + _RENEWAL_SECONDS_MIN:
+        if monotonic() > worker.renewed + _RENEWAL_PART * self.WORKER_LEASE:
             worker.renewed = monotonic()
             after(self.WORKER_LEASE, self._remove_worker, worker_id, True)
         worker.slots = slots
@@ -573,19 +582,15 @@ class ActorStore:
         self._assign()
 
     def _contents(self, turn: _Turn) -> Turn:
-        def sent(mail: Mail) -> TurnMail:
-            seconds = mail.due - turn.given if mail.due else None
-            return TurnMail(mail.call_id, mail.kind, mail.method, mail.arguments, seconds)
-
         actor = self._mailboxes[turn.mailbox].actor
         # A query may get a newer state than its revision names, which wakes its watch once more.
         # But the revision 0 returns with a deletion, which the watch would then miss.
         row = self._row(actor) if turn.revision or not turn.is_query else _NO_ROW
-        mails = () if turn.is_void else [sent(self._mail(turn, each)) for each in turn.call_ids]
-        timers = () if turn.is_query else tuple(map(sent, row.timers))
+        mails = () if turn.is_void else _sent(map(partial(self._mail, turn), turn.call_ids), turn)
+        timers = _sent(row.timers, turn) if row.timers and not turn.is_query else ()
         # A commit is never refused, so the worker must end a flood of messages between actors.
         may_send = self._quota.used_bytes <= self._quota.limit_bytes + EXCESS_BYTES_MAX
-        return Turn(turn.number, actor, row.state, row.version, timers, tuple(mails), may_send)
+        return Turn(turn.number, actor, row.state, row.version, timers, mails, may_send)
 
     # Reports.
 
@@ -600,7 +605,7 @@ class ActorStore:
             turn.stuck = report
             return
         turn.call_ids.remove(report.call_id)
-        if outcome != "late":
+        if outcome != "late" and turn.call_ids:
             turn.began_wall, turn.stuck = now(), None
         if turn.is_void:
             pass
@@ -617,10 +622,11 @@ class ActorStore:
 
     def _complete(self, turn: _Turn, report: MailReport) -> None:
         mail, effects = self._take(turn, report.call_id), report.effects
-        name = class_of(mail.actor)
+        name = self._mailboxes[turn.mailbox].class_name
         self._classes[name].completed += 1
         if mail.client:
-            self._answer(mail, report.answer, report.body, turn.revision)
+            answer = MailAnswer(mail.number, report.answer, report.body, turn.revision)
+            self._append_answer(mail.client, answer)
         elif report.answer == "raised":
             self._classes[name].raised += 1
         if effects is not None and effects.is_deleted:
@@ -735,12 +741,14 @@ class ActorStore:
             table.store(self._rows, new)
         else:
             table.remove(self._rows, actor)
-        if old.key != new.key:
-            self._classes[class_of(actor)].actors += 1 if new.key else -1
+        if mailbox := self._mailboxes.get(actor):
+            mailbox.version, mailbox.has_timers = new.version, bool(new.timers)
         if old.key == new.key and old.timers is new.timers:
             self._quota.used_bytes += len(new.state) - len(old.state)
         else:
+            self._classes[class_of(actor)].actors += bool(new.key) - bool(old.key)
             self._quota.used_bytes += _row_bytes(new) - _row_bytes(old)
+        if old.timers is not new.timers:
             if change := len(_failed_timers(new)) - len(_failed_timers(old)):
                 self._count_retrying(actor, change)
             if old.timers:
@@ -808,12 +816,16 @@ class ActorStore:
         # A name without a slash could be that of a query's mailbox.
         return self._mailboxes.get(actor) if "/" in actor else None
 
+    def _new_mailbox(self, name: str, actor: str) -> _Mailbox:
+        row = self._row(actor)
+        mailbox = _Mailbox(name, actor, class_of(actor), row.version, bool(row.timers))
+        self._mailboxes[name] = mailbox
+        return mailbox
+
     def _deliver(self, mail: Mail) -> None:
         name = mail.call_id if mail.kind == "query" else mail.actor
-        mailbox = self._mailboxes.get(name)
-        if mailbox is None:
-            mailbox = self._mailboxes[name] = _Mailbox(name, mail.actor)
-        elif mail.call_id in mailbox.mails:
+        mailbox = self._mailboxes.get(name) or self._new_mailbox(name, mail.actor)
+        if mail.call_id in mailbox.mails:
             return  # A faulty client has used a number twice.
         mailbox.mails[mail.call_id] = mail
         self._count(mailbox, mail, 1)
@@ -827,48 +839,51 @@ class ActorStore:
         return mail
 
     def _count(self, mailbox: _Mailbox, mail: Mail, sign: int) -> None:
-        found, added_bytes = self._class(class_of(mail.actor)), sign * mail_bytes(mail)
+        found = self._classes.get(mailbox.class_name) or self._class(mailbox.class_name)
+        added_bytes = sign * mail_bytes(mail)
         found.mails += sign
         mailbox.size_bytes += added_bytes
         self._quota.used_bytes += added_bytes
         if mail.kind == "query":
             found.query_bytes += added_bytes
 
-    def _next_mail(self, mailbox: _Mailbox, row: _Row) -> Mail | None:
+    def _next_mail(self, mailbox: _Mailbox) -> Mail | None:
         """Return an overdue timer, or else the first mail."""
-        for timer in row.timers if mailbox.name == mailbox.actor else ():
-            if timer.due > monotonic():
-                break
-            if not mailbox.last_timer or timer.id <= mailbox.last_timer:
-                return timer
+        if mailbox.has_timers and mailbox.name == mailbox.actor:
+            for timer in self._row(mailbox.actor).timers:
+                if timer.due > monotonic():
+                    break
+                if not mailbox.last_timer or timer.id <= mailbox.last_timer:
+                    return timer
         return next(iter(mailbox.mails.values()), None)
 
     def _line_up(self, mailbox: _Mailbox) -> None:
         """Put a mailbox without a turn into the line for its next mail, or remove it."""
-        row = self._row(mailbox.actor)
-        mail = self._next_mail(mailbox, row)
+        mail = self._next_mail(mailbox)
         if mail is None:
-            self._leave_line(mailbox)
+            if mailbox.line:
+                self._leave_line(mailbox)
             del self._mailboxes[mailbox.name]
             return
-        name = class_of(mail.actor)
-        needs = name, mail.kind, row.version, mail.unfit, mail.crashes >= SUSPECT_CRASHES
-        line = f"{name}/{mail.kind}/{row.version}/{' '.join(mail.unfit)}/{needs[-1]}"
+        name, version = mailbox.class_name, mailbox.version
+        is_suspect = mail.crashes >= SUSPECT_CRASHES
+        line = f"{name}/{mail.kind}/{version}/{' '.join(mail.unfit)}/{is_suspect}"
         if line != mailbox.line:
-            self._leave_line(mailbox)
+            if mailbox.line:
+                self._leave_line(mailbox)
             if line not in self._lines:
-                self._lines[line] = _Line(*needs)
+                self._lines[line] = _Line(name, mail.kind, version, mail.unfit, is_suspect)
             self._lines[line].mailboxes[mailbox.name] = mail.ready_wall
             mailbox.line = line
 
     def _leave_line(self, mailbox: _Mailbox) -> None:
-        if line := self._lines.pop(mailbox.line, None):
-            del line.mailboxes[mailbox.name]
-            if line.mailboxes:
-                self._lines[mailbox.line] = line  # It is now the last of the rotation.
-            mailbox.line = ""
-            if line.kind == "timer":
-                self._release_alarms(line.class_name)
+        line = self._lines.pop(mailbox.line)
+        del line.mailboxes[mailbox.name]
+        if line.mailboxes:
+            self._lines[mailbox.line] = line  # It is now the last of the rotation.
+        mailbox.line = ""
+        if line.kind == "timer":
+            self._release_alarms(line.class_name)
 
     # Turns.
 
@@ -909,25 +924,27 @@ class ActorStore:
         ]
 
     def _least_busy(self, line: _Line, able: list[_Worker]) -> _Worker | None:
-        is_query = line.kind == "query"
-        free = [
-            each
-            for each in able
-            if each.busy[is_query] < each.slots[is_query]
-            and not (line.is_suspect and each.suspect_turn)
-        ]
-        return min(free, key=lambda each: len(each.turns), default=None)
+        is_query, least = line.kind == "query", None
+        for each in able:
+            is_free = each.busy[is_query] < each.slots[is_query]
+            may_take = is_free and not (line.is_suspect and each.suspect_turn)
+            if may_take and (least is None or len(each.turns) < len(least.turns)):
+                least = each
+        return least
 
     def _give(self, mailbox: _Mailbox, line: _Line, worker: _Worker) -> int:
         """Begin a turn, and return the number of its mails."""
-        row = self._row(mailbox.actor)
-        if row.timers or row.version != line.version:
+        revision = 0
+        if line.kind == "query":
+            row = self._row(mailbox.actor)
+            revision, mailbox.version = row.revision, row.version
+        if mailbox.has_timers or mailbox.version != line.version:
             # While the mailbox waited, a timer may have become due, or the actor was migrated.
             self._line_up(mailbox)
             if mailbox.name not in line.mailboxes:
                 self._sweep_by(monotonic())
                 return 0
-        first = self._next_mail(mailbox, row)
+        first = self._next_mail(mailbox)
         assert first is not None
         is_query, is_timer = first.kind == "query", first.call_id not in mailbox.mails
         if is_timer and mailbox.mails and not mailbox.last_timer:
@@ -938,7 +955,7 @@ class ActorStore:
         number = mailbox.turn = self._next_id()
         times = monotonic(), now()
         self._turns[number] = _Turn(
-            number, worker.id, mailbox.name, call_ids, is_query, is_timer, row.revision, *times
+            number, worker.id, mailbox.name, call_ids, is_query, is_timer, revision, *times
         )
         worker.turns[number] = None
         worker.busy[is_query] += 1
@@ -1086,7 +1103,8 @@ class ActorStore:
                 self._repeat(mail)
                 continue
             table.remove(self._alarms, alarm.key)
-            mailbox = self._mailboxes.setdefault(alarm.actor, _Mailbox(alarm.actor, alarm.actor))
+            actor = alarm.actor
+            mailbox = self._mailboxes.get(actor) or self._new_mailbox(actor, actor)
             if not mailbox.turn:
                 self._line_up(mailbox)
         if self._waiting_alarms(name) < ALARMS_WAITING_MAX:
@@ -1279,6 +1297,15 @@ def _next_call_ids(mailbox: _Mailbox) -> list[str]:
     return call_ids
 
 
+def _sent(mails: Iterable[Mail], turn: _Turn) -> tuple[TurnMail, ...]:
+    """Return mails as the worker of a turn gets them."""
+    sent = []
+    for mail in mails:
+        seconds = mail.due - turn.given if mail.due else None
+        sent.append(TurnMail(mail.call_id, mail.kind, mail.method, mail.arguments, seconds))
+    return tuple(sent)
+
+
 def _page(items: Iterable[ItemT], size_of: Callable[[ItemT], int]) -> list[ItemT]:
     page, size_bytes = [], 0
     for item in islice(items, BATCH_ITEMS_MAX):
@@ -1299,8 +1326,10 @@ def _by_due(timers: list[Mail]) -> tuple[Mail, ...]:
 
 def _turn_bytes(turn: Turn) -> int:
     # Small mails cost time and not space, so each counts as a thousandth of a page at least.
-    least = BATCH_BYTES_MAX // 1000
-    return len(turn.state) + sum(least + len(each.arguments) for each in turn.mails + turn.timers)
+    size_bytes = len(turn.state)
+    for mail in turn.mails + turn.timers:
+        size_bytes += BATCH_BYTES_MAX // 1000 + len(mail.arguments)
+    return size_bytes
 
 
 def _row_bytes(row: _Row) -> int:

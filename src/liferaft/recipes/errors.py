@@ -111,7 +111,8 @@ class StaleToken(RecipeError):
 
 def check_name(subject: str, name: str) -> None:
     """Raise `BadInput` unless the name has 1 to `NAME_CHARACTERS_MAX` characters."""
-    check_range(f"the length of {subject}", len(name), 1, NAME_CHARACTERS_MAX)
+    if not 1 <= len(name) <= NAME_CHARACTERS_MAX:  # Only then is the text worth its time.
+        check_range(f"the length of {subject}", len(name), 1, NAME_CHARACTERS_MAX)
 
 
 def check_seconds(subject: str, seconds: float, least: float = 0) -> None:

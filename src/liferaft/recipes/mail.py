@@ -93,7 +93,7 @@ class MailRequest(Struct, frozen=True, gc=False, array_like=True):
 
 
 class MailAnswer(Struct, frozen=True, gc=False, array_like=True):
-    """The answer to a `MailRequest`. `revision` is that of the state at the start of its turn."""
+    """The answer to a `MailRequest`. A query's `revision` is that at the start of its turn."""
 
     number: int
     kind: AnswerKind
@@ -259,11 +259,12 @@ def key_of(actor: str) -> str:
 
 def subject_of(actor: str, method: str) -> str:
     """Return `Class['key'].method`, which names a mail in errors and logs."""
-    return f"{class_of(actor)}[{key_of(actor)!r}].{method}"
+    name, _, key = actor.partition("/")
+    return f"{name}[{key!r}].{method}"
 
 
 def mail_bytes(mail: Mail) -> int:
     """Return the memory that a mail counts for the quota."""
     # After a snapshot, its mailbox and its place in the line have their own copies of the name.
-    texts = text_bytes(3 * mail.actor + mail.method + mail.error + mail.traceback)
-    return _MAIL_BYTES + len(mail.arguments) + texts
+    text = 3 * mail.actor + mail.method + mail.error + mail.traceback
+    return _MAIL_BYTES + len(mail.arguments) + (len(text) if text.isascii() else text_bytes(text))

@@ -51,7 +51,7 @@ MUTANTS = (
     rule(
         4,
         "keep_a_failed_instance",
-        "RunningTurn._reporting_failure",
+        "RunningTurn._undo",
         '("ended", None)',
         '("ended", self._loaded)',
         "test_an_exception_undoes_only_its_own_command",
@@ -195,7 +195,7 @@ MUTANTS = (
     rule(
         15,
         "begin_after_the_deadline",
-        "RunningTurn._end_of",
+        "RunningTurn._deadline_of",
         "mail.seconds is None",
         "True",
         "test_the_call_of_a_paused_client_is_dropped_late",
@@ -203,8 +203,8 @@ MUTANTS = (
     rule(
         15,
         "leave_a_late_caller_in_doubt",
-        "_WorkerSession._run_turn",
-        "self._drop_late(turn)",
+        "_WorkerSession._begin",
+        "self._plan_drop(turn.late_at)",
         "pass",
         "test_at_the_deadline_only_a_begun_call_continues",
     ),
@@ -222,7 +222,7 @@ MUTANTS = (
         "stop_without_finishing",
         "_WorkerSession._wait_for_stop",
         "turn.is_stopping = True",
-        "self._turns[turn].cancel()",
+        "self._cancel(turn)",
         "test_a_stopped_worker_finishes_and_commits",
     ),
     rule(

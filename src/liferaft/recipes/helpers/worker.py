@@ -15,8 +15,9 @@ import signal
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
+from msgspec import Struct
 from typing_extensions import override
 
 import liferaft
@@ -48,13 +49,13 @@ _pools: Final[dict["Pool", int]] = {}
 """The running pools of all threads, each with the id of its process, because a fork copies this."""
 
 
-class _Handler(NamedTuple):
-    """A running handler, its time limit, and the error for that limit."""
+class _Handler(Struct):
+    """A running handler. With a time limit, it has that `limit` and the error for it."""
 
     give_up: GiveUp
     is_blocking: bool
-    limit: asyncio.Timeout
-    too_long: Exception
+    limit: asyncio.Timeout | None = None
+    too_long: Exception | None = None
 
 
 class Pool:
@@ -121,11 +122,11 @@ class Pool:
 
     def begin_work(self) -> None:
         """Declare that `stop` must not cancel the current task."""
-        self._busy.add(_current_task())
+        self._busy.add(self._current_task())
 
     def end_work(self) -> None:
         """Declare that the current task is idle, which ends it if the pool is stopping."""
-        self._busy.discard(_current_task())
+        self._busy.discard(self._current_task())
         if self._is_stopping:
             raise asyncio.CancelledError
 
@@ -142,32 +143,44 @@ class Pool:
 
         `is_blocking` says that the handler waits for a thread, as all of a blocking helper do.
         """
-        task, seconds = _current_task(), self._time_limit
-        too_long = TimeLimitExceeded(f"{subject} has reached its time limit of {seconds or 0:g} s")
-        enforcing = seconds and asyncio.create_task(self._enforce(task, seconds, too_long))
-        limit = asyncio.timeout(seconds)
-        self._running[task] = _Handler(give_up, is_blocking or self._is_blocking, limit, too_long)
+        task = self._current_task()
+        self._running[task] = _Handler(give_up, is_blocking or self._is_blocking)
         try:
-            async with limit:
+            if self._time_limit is None:
                 await handler(value)
+            else:
+                await self._call_with_limit(partial(handler, value), subject, self._time_limit)
         except BaseException as error:
-            if limit.expired():
-                raise too_long from error
             if isinstance(error, Exception) or is_interruption(error):
                 raise
             raise as_failure(error) from error
         finally:
             del self._running[task]
-            if enforcing:
-                enforcing.cancel()
+
+    async def _call_with_limit(
+        self, call: Callable[[], Awaitable[object]], subject: str, seconds: float
+    ) -> None:
+        task, limit = self._current_task(), asyncio.timeout(seconds)
+        too_long = TimeLimitExceeded(f"{subject} has reached its time limit of {seconds:g} s")
+        self._running[task].limit, self._running[task].too_long = limit, too_long
+        enforcing = asyncio.create_task(self._enforce(task, seconds, too_long))
+        try:
+            async with limit:
+                await call()
+        except BaseException as error:
+            if limit.expired():
+                raise too_long from error
+            raise
+        finally:
+            enforcing.cancel()
         # The handler may have returned only because of the limit.
         if limit.expired():
             raise too_long
 
     def exceeded_limit(self) -> Exception | None:
         """Return the error for the current task's handler if it has reached its time limit."""
-        handler = self._running[_current_task()]
-        return handler.too_long if handler.limit.expired() else None
+        handler = self._running[self._current_task()]
+        return handler.too_long if handler.limit and handler.limit.expired() else None
 
     async def _enforce(self, task: asyncio.Task[Any], seconds: float, error: Exception) -> None:
         """End a handler that continues after the cancellation at its time limit."""
@@ -212,9 +225,12 @@ class Pool:
         """Interrupt the handlers. If a blocking one continues, exit with this status."""
         self._abort_status = status
         self._interrupt()
+        self._loop.call_later(GRACE, self._mark_blocking_as_stuck)
+
+    def _mark_blocking_as_stuck(self) -> None:
         for task, handler in self._running.items():
             if handler.is_blocking:
-                self._loop.call_later(GRACE, self._mark_stuck, task, None)
+                self._mark_stuck(task, None)
 
     def _interrupt(self) -> None:
         self.is_interrupted = True
@@ -273,11 +289,10 @@ class Pool:
             # The jobs are no longer renewed, so not even a cancellation may prevent the exit.
             self._client.exit(1 if any(errors.values()) else self._abort_status)
 
-
-def _current_task() -> asyncio.Task[Any]:
-    task = asyncio.current_task()
-    assert task is not None
-    return task
+    def _current_task(self) -> asyncio.Task[Any]:
+        task = asyncio.current_task(self._loop)  # Finding the loop costs a system call in 3.11.
+        assert task is not None
+        return task
 
 
 class AsyncWorker(AsyncHelper[ObjectT]):
