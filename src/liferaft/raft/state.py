@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
+from typing import ClassVar
 
 import msgspec
 
@@ -30,11 +31,7 @@ class Follower:
 
     leader: NodeId | None = None
     contact: float = 0.0
-
-    @property
-    def name(self) -> str:
-        """The name of the role."""
-        return "follower"
+    name: ClassVar[str] = "follower"
 
 
 @dataclass(slots=True)
@@ -45,11 +42,7 @@ class PreCandidate:
     """
 
     votes: dict[NodeId, bool] = field(default_factory=dict)
-
-    @property
-    def name(self) -> str:
-        """The name of the role."""
-        return "pre-candidate"
+    name: ClassVar[str] = "pre-candidate"
 
 
 @dataclass(slots=True)
@@ -62,11 +55,7 @@ class Candidate:
 
     is_transfer: bool = False
     votes: dict[NodeId, bool] = field(default_factory=dict)
-
-    @property
-    def name(self) -> str:
-        """The name of the role."""
-        return "candidate"
+    name: ClassVar[str] = "candidate"
 
 
 class ReadBatch(msgspec.Struct, frozen=True):
@@ -136,6 +125,7 @@ class Leader:
       promote.
     """
 
+    name: ClassVar[str] = "leader"
     term_start: int
     progress: dict[NodeId, Progress]
     heartbeat_due: float
@@ -177,11 +167,6 @@ class Leader:
                 progress.acked_at = started
                 progress.contact = max(progress.contact, started)
         return progress
-
-    @property
-    def name(self) -> str:
-        """The name of the role."""
-        return "leader"
 
 
 Role = Follower | PreCandidate | Candidate | Leader

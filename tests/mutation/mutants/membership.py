@@ -113,7 +113,7 @@ MUTANTS = (
         "run_on_an_older_copy_of_the_data",
         Edit(
             "StaleDiskCheck.verify",
-            "acknowledged <= EntryId(core.current_term, core.last_index)",
+            "acknowledged <= EntryId(state.hard_state.current_term, state.log.last_index)",
             "True",
         ),
         failure=28,

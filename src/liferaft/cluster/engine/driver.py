@@ -136,7 +136,8 @@ class Driver:
         self._has_deferred_timer = False
         self._is_scheduled = False
         self._has_deferred_write = False
-        self._is_stopped = False
+        self.is_stopped = False
+        """Whether the driver was stopped, or has failed, perhaps in the middle of a turn."""
         self._leader_waiters: list[asyncio.Future[None]] = []
         self._applied_waiters: list[tuple[int, asyncio.Future[None]]] = []
         self._entry_ended: asyncio.Event | None = None
@@ -176,7 +177,7 @@ class Driver:
 
     async def stop(self) -> None:
         """Stop all work. Clients that wait for a command or a read are sent to another node."""
-        self._is_stopped = True
+        self.is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
         await self._snapshots.stop()
@@ -232,7 +233,7 @@ class Driver:
         return Position(index, core.term_at(index), core.configuration_at(index))
 
     def _check_running(self) -> None:
-        if self._is_stopped:
+        if self.is_stopped:
             raise ChangeRefused("this node is stopping: ask another one")
 
     def post(self, event: Event) -> None:
@@ -242,7 +243,7 @@ class Driver:
 
     def propose(self, commands: Sequence[bytes], proposals: Sequence[Proposal]) -> None:
         """Queue commands. Each proposal gets the outcome of the command at the same position."""
-        if self._is_stopped or (self._refusal_reasons and self.core.role == "leader"):
+        if self.is_stopped or (self._refusal_reasons and self.core.role == "leader"):
             for proposal in proposals:
                 proposal.rejected(None, is_overloaded=False)
             return
@@ -263,7 +264,7 @@ class Driver:
         """Queue a linearizable read. `read` is called when the state machine may be read."""
         # A follower that cannot write or has halted may never apply the read index. Name no leader,
         # or the read would be asked again at once, without end.
-        if self._is_stopped or (kind is _FOLLOW and self._is_stalled_follower()):
+        if self.is_stopped or (kind is _FOLLOW and self._is_stalled_follower()):
             read.rejected(None)
             return
         self._reads.add(read, kind)
@@ -271,11 +272,6 @@ class Driver:
 
     def _is_stalled_follower(self) -> bool:
         return self.halt is not None or (self.core.is_disk_stalled() and self.core.role != "leader")
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether the driver was stopped, or has failed, perhaps in the middle of a turn."""
-        return self._is_stopped
 
     @property
     def age(self) -> float:
@@ -292,7 +288,7 @@ class Driver:
         A client that asks during an election waits here. Otherwise the client could only be
         redirected to another node, which would not know a leader either.
         """
-        if self._is_stopped or not self._is_leader_silent():
+        if self.is_stopped or not self._is_leader_silent():
             return
         waiting = self._loop.create_future()
         self._leader_waiters.append(waiting)
@@ -302,7 +298,7 @@ class Driver:
 
     async def wait_applied(self, index: int) -> None:
         """Wait until the entry at `index` is applied, or the node stops."""
-        if self.applied_index < index and not self._is_stopped:
+        if self.applied_index < index and not self.is_stopped:
             waiting = self._loop.create_future()
             self._applied_waiters.append((index, waiting))
             await waiting
@@ -325,7 +321,7 @@ class Driver:
     def _wake_applied_waiters(self) -> None:
         waiting, self._applied_waiters = self._applied_waiters, []
         for index, future in waiting:
-            if index > self.applied_index and not self._is_stopped:
+            if index > self.applied_index and not self.is_stopped:
                 self._applied_waiters.append((index, future))
             elif not future.done():
                 future.set_result(None)
@@ -345,12 +341,12 @@ class Driver:
                 future.set_result(None)
 
     def _schedule(self) -> None:
-        if not self._is_scheduled and not self._is_stopped:
+        if not self._is_scheduled and not self.is_stopped:
             self._is_scheduled = True
             self._loop.call_soon(self._run, self._take_turn)
 
     def _run(self, step: Callable[[], None]) -> None:
-        if self._is_stopped:
+        if self.is_stopped:
             return
         try:
             step()
@@ -363,26 +359,25 @@ class Driver:
 
     def _take_turn(self) -> None:
         self._is_scheduled = False
-        events, effects = self._executor.run_turn(self._loop.time())
+        executor, applying = self._executor, self.applying
+        events, effects = executor.run_turn(self._loop.time())
         # Send the messages first, so that the followers can write their logs while this node
         # applies entries.
-        self._executor.flush()
-        if self._has_deferred_write and (self.core.role != "leader" or not self.applying):
+        executor.flush()
+        has_entries = bool(applying)
+        if self._has_deferred_write and not (has_entries and self.core.role == "leader"):
             # A follower writes its log before it applies entries, because the leader waits for its
             # acknowledgement.
             self._write()
-        has_entries = bool(self.applying)
-        if (halt := self.applying.run_slice()) is not None:
-            self._halt(halt)
-        if has_entries and self.applying.slice_seconds > TIMER_LATE_AFTER:
-            self.event_log.loop_blocked(self.applying.slice_seconds)
+        if has_entries:
+            self._apply_slice()
         if self.after_applying is not None:
             self.after_applying()
-        if self._entry_ended is not None and not self.applying.is_inside_entry:
+        if self._entry_ended is not None and not applying.is_inside_entry:
             # Wake the waiting tasks before the next turn is scheduled, so that they run first.
             self._entry_ended.set()
             self._entry_ended = None
-        self._executor.answer_reads()
+        executor.reads.answer(applied_index := executor.applied_index)
         if self._has_deferred_write:
             # A leader applies committed entries before it writes new ones, because its clients wait
             # for their replies. The replies leave at the end of this iteration of the event loop.
@@ -391,14 +386,20 @@ class Driver:
             self._wake_leader_waiters()
         if self._applied_waiters:
             self._wake_applied_waiters()
-        self._snapshots.after_turn(self.applied_index, self._log.written_bytes)
-        if self.applying:
+        self._snapshots.after_turn(applied_index, self._log.written_bytes)
+        if has_entries and applying:
             self._schedule()
         self._arm_timer(self.core.deadline)
         self.event_log.turn_ended(self.core)
-        turn = Turn(self.core, events, effects, self.applied_index, self.applying.slice_seconds)
+        turn = Turn(self.core, events, effects, applied_index, applying.slice_seconds)
         for observer in self._observers:
             observer(turn)
+
+    def _apply_slice(self) -> None:
+        if (halt := self.applying.run_slice()) is not None:
+            self._halt(halt)
+        if self.applying.slice_seconds > TIMER_LATE_AFTER:
+            self.event_log.loop_blocked(self.applying.slice_seconds)
 
     def _arm_timer(self, at: float) -> None:
         if self._timer is not None:
@@ -409,7 +410,7 @@ class Driver:
 
     def _time_passed(self) -> None:
         self._timer = None
-        if self._is_stopped:
+        if self.is_stopped:
             return
         late = self._loop.time() - self.core.deadline
         if late < 0:
@@ -437,7 +438,7 @@ class Driver:
 
     def _stored(self, mark: int) -> None:
         self.event_log.write_ended(mark)
-        if self._is_stopped:
+        if self.is_stopped:
             return
         self._executor.stored(mark)
         self._executor.flush()
@@ -517,8 +518,8 @@ class Driver:
 
     def fail(self, error: LiferaftError) -> None:
         """Stop all work and report the error. Only the first error is reported."""
-        if not self._is_stopped:
-            self._is_stopped = True
+        if not self.is_stopped:
+            self.is_stopped = True
             if self._entry_ended is not None:
                 self._entry_ended.set()
             self._on_failure(error)

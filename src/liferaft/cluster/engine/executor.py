@@ -134,10 +134,6 @@ class Executor:
             self.proposals.claim(entry)
         self.applied_index = entry.index
 
-    def answer_reads(self) -> None:
-        """Answer the confirmed reads whose read index is applied."""
-        self.reads.answer(self.applied_index)
-
     def _send(self, effect: Send) -> None:
         # Figure 2, State: "Updated on stable storage before responding to RPCs".
         if effect.after > self.stored_mark:

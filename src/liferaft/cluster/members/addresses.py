@@ -105,6 +105,8 @@ class Addresses:
     @property
     def announced(self) -> dict[NodeId, str]:
         """The addresses that members announced to this node and that are not in the log yet."""
+        if not self._overrides:
+            return {}  # Each message between nodes asks for this.
         items = self._overrides.items()
         return {node: each.address for node, each in items if each.is_announced and each.log}
 

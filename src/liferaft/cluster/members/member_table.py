@@ -30,6 +30,7 @@ from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, ConfigurationError, OutcomeUnknown
 from liferaft.raft.configuration import members
 from liferaft.raft.messages import AppendEntriesReply, Message, RequestVoteReply
+from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.storage.directory import Founding
 
@@ -48,7 +49,10 @@ class MemberTable:
         self.node_id: Final = node_id
         self.own = own
         self._founding: Founding | None = None
-        self._disks: Mapping[NodeId, str] = {}
+        self.cluster = ""
+        """The identity of the node's cluster, empty while it has none."""
+        self.disks: Mapping[NodeId, str] = {}
+        """The ids of the members' disks, from the founding and from the configuration."""
         self.addresses = Addresses(StoredPeers())
         self._acknowledged: dict[NodeId, tuple[str, EntryId]] = {}
         self.stored = NOTHING
@@ -68,16 +72,6 @@ class MemberTable:
         self._tried_at = float("-inf")
         self._writing: asyncio.Task[None] | None = None
 
-    @property
-    def cluster(self) -> str:
-        """The identity of the node's cluster, empty while it has none."""
-        return "" if self._founding is None else self._founding.cluster
-
-    @property
-    def disks(self) -> Mapping[NodeId, str]:
-        """The ids of the members' disks, from the founding and from the configuration."""
-        return self._disks
-
     def announce_code(self, code: bytes) -> None:
         """Send this `NodeInfo.code` in all further envelopes."""
         self.own = self._infos[self.node_id] = replace(self.own, code=code)
@@ -88,13 +82,13 @@ class MemberTable:
 
     def joined(self, founding: Founding) -> None:
         """Store the identity of the node's cluster and the disks of its founders."""
-        self._founding = founding
-        self._disks = {**founding.disks, **self._disks}
+        self._founding, self.cluster = founding, founding.cluster
+        self.disks = {**founding.disks, **self.disks}
 
     def learn(self, configuration: Configuration) -> None:
         """Update the disk ids from the latest configuration."""
         founders = {} if self._founding is None else self._founding.disks
-        self._disks = {**founders, **dict(configuration.disks)}
+        self.disks = {**founders, **dict(configuration.disks)}
 
     def check_level(self, configuration: Configuration, cluster_name: str) -> None:
         """Raise `ConfigurationError` if the cluster uses features that this program lacks."""
@@ -107,7 +101,7 @@ class MemberTable:
 
     def is_other_disk(self, node_id: NodeId, disk_id: str) -> bool:
         """Return whether `disk_id` differs from the disk id that is recorded for the member."""
-        known = self._disks.get(node_id, "")
+        known = self.disks.get(node_id, "")
         return bool(known and disk_id and known != disk_id)
 
     def acknowledged(self, node_id: NodeId) -> EntryId:
@@ -119,7 +113,7 @@ class MemberTable:
         directory is an older copy.
         """
         disk_id, stored = self._acknowledged.get(node_id, ("", NOTHING))
-        return stored if disk_id and disk_id == self._disks.get(node_id) else NOTHING
+        return stored if disk_id and disk_id == self.disks.get(node_id) else NOTHING
 
     def note_acknowledged(self, disk_id: str, messages: Sequence[Message]) -> None:
         """Remember the entries and terms that a node has acknowledged.
@@ -155,13 +149,14 @@ class MemberTable:
             self._infos[node_id] = info
             self._info_changed_at = asyncio.get_running_loop().time()
             self._complete_configuration = None
-        core = driver.core
-        if core.role == "leader":
-            stable = core.state.log.stable_index
+        state = driver.core.state
+        if type(state.role) is Leader:
+            log, term = state.log, state.hard_state.current_term
             # Only a synced entry of the present term proves that the term is synced, too.
-            if stable > self.stored.index and core.state.log.has(stable, core.current_term):
-                self.stored = EntryId(core.current_term, stable)
-            if not self._writing and core.configuration is not self._complete_configuration:
+            if log.stable_index > self.stored.index and log.has(log.stable_index, term):
+                self.stored = EntryId(term, log.stable_index)
+            is_complete = state.configurations.latest is self._complete_configuration
+            if not (self._writing or is_complete):
                 self._write_if_due(driver)
 
     def is_new_process(self, node_id: NodeId, boot_id: int) -> bool:
@@ -196,7 +191,7 @@ class MemberTable:
         all_members = members(configuration)
         infos = {node_id: info for node_id, info in self._infos.items() if node_id in all_members}
         disks = {node_id: info.disk_id for node_id, info in infos.items() if info.disk_id}
-        disks |= {node_id: disk for node_id, disk in self._disks.items() if node_id in all_members}
+        disks |= {node_id: disk for node_id, disk in self.disks.items() if node_id in all_members}
         addresses = {node_id: info.address for node_id, info in infos.items() if info.address}
         levels = [info.level for info in infos.values()]
         level = min(levels) if len(infos) == len(all_members) else 0

@@ -52,10 +52,11 @@ class StaleDiskCheck:
 
     def verify(self, acknowledged: EntryId) -> bool:
         """Return whether the node still has an entry that it has acknowledged; stop it if not."""
-        core, own = self._driver.core, self._table.node_id
+        state = self._driver.core.state
         # Compare the node's term, not that of its last entry: see `MemberTable.acknowledged`.
-        if acknowledged <= EntryId(core.current_term, core.last_index):
+        if acknowledged <= EntryId(state.hard_state.current_term, state.log.last_index):
             return True
+        core, own = self._driver.core, self._table.node_id
         self._driver.fail(
             OutdatedDirectory(
                 f"{self._path} was set back to an older copy: another member saw node {own} at"
