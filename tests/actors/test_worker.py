@@ -235,3 +235,65 @@ async def test_the_query_of_a_cancelled_watch_is_cancelled(cluster: SimulatedClu
         await asyncio.wait_for(anext(liferaft.watch(liferaft.Actors(Hanging)["a"].wait)), 1)
 
     assert [] == await notes()
+
+
+def wait_and_look(probe: Probe) -> None:
+    probe.note("begin")
+    next(liferaft.watch(probes["gate"].read, 1))
+    effects.append(f"cancelled: {liferaft.cancelled()}")
+
+
+@simulated
+async def test_a_stopped_worker_waits_for_a_blocking_method(cluster: SimulatedCluster) -> None:
+    worker = cluster.worker([Probe])
+    await asend(probes["a"].do, scripted(wait_and_look))
+    await asyncio.sleep(1)
+    worker.stop()
+    await asyncio.sleep(8)
+    assert worker.is_running
+    cluster.worker([Probe])
+    await acall(probes["gate"].note, "open")
+
+    assert ["begin"] == await notes("a", 1)
+    assert ["begin", "open", "cancelled: False"] == effects
+    await asyncio.sleep(1)
+    assert not worker.is_running
+
+
+@simulated
+async def test_deleting_an_actor_interrupts_its_blocking_method(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    await asend(probes["a"].do, scripted(wait_and_look))
+    await asyncio.sleep(1)
+    await probes.adelete("a")
+    await asyncio.sleep(2)
+    await acall(probes["gate"].note, "open")
+
+    assert ["new"] == await acall(probes["a"].note, "new")
+    assert ["begin", "open", "cancelled: True", "new"] == effects
+
+
+@simulated
+async def test_a_turn_alternates_between_threads_and_the_loop(cluster: SimulatedCluster) -> None:
+    await asend(probes["a"].note, "a")
+    await asend(probes["a"].slow, "b", 0)
+    await asend(probes["a"].note, "c")
+    cluster.worker([Probe])
+
+    assert ["a", "b", "c"] == await notes("a", 3)
+
+
+@simulated
+async def test_each_waiting_call_is_dropped_at_its_own_deadline(cluster: SimulatedCluster) -> None:
+    async def call_within(key: str, seconds: float) -> None:
+        with pytest.raises(liferaft.NotStarted), liferaft.deadline(seconds):
+            await acall(probes[key].note, "late")
+
+    for key in "abc":
+        await asend(probes[key].slow, key, 30)
+    calls = asyncio.gather(call_within("a", 6), call_within("b", 3), call_within("c", 9))
+    await asyncio.sleep(0.5)
+    cluster.worker([Probe])
+    await calls
+
+    assert ["a", "b", "c"] == effects

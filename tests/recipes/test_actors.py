@@ -581,3 +581,28 @@ def test_a_change_wakes_many_clients_in_slices() -> None:
     bench.advance(0.1)
 
     assert ["done"] * 50 == [each.kind for one in clients for each in bench.store.answers(one, 0)]
+
+
+def test_a_waiting_query_follows_the_migration_of_its_actor(bench: Bench) -> None:
+    old, new = Hand(bench, slots=0), Hand(bench, version=2, code="two")
+    bench.submit(mail(kind="message"))
+    turn, new.slots = new.turn(), 0
+    new.commit()
+    bench.submit(mail(kind="query"))
+    new.commit(report(turn, state=b"version 2"))
+    old.slots = 8
+    old.commit()
+    bench.advance(0.1)
+
+    assert [] == old.turns()
+
+
+def test_the_next_mail_of_a_migrated_actor_waits_for_new_code(bench: Bench) -> None:
+    old, new = Hand(bench, slots=0), Hand(bench, version=2, code="two")
+    bench.submit(mail(kind="message"))
+    turn, new.slots, old.slots = new.turn(), 0, 8
+    old.commit()
+    bench.submit(mail(kind="message"))
+    new.commit(report(turn, state=b"version 2"))
+
+    assert [] == old.turns()

@@ -889,6 +889,8 @@ class ActorStore:
 
     def _assign(self) -> None:
         """Give waiting mailboxes to the least busy workers."""
+        if not self._lines:
+            return
         rotation, work = deque(map(self._serve, self._lines.values())), 0
         while rotation and work < _SLICE:
             steps = rotation.popleft()
@@ -901,8 +903,10 @@ class ActorStore:
     def _serve(self, line: _Line) -> Iterator[int]:
         """Give out a slice of a line's mailboxes, and yield the work of each step."""
         name, is_query = line.class_name, line.kind == "query"
-        workers = map(self._workers.__getitem__, self._classes[name].workers)
-        if all(each.busy[is_query] >= each.slots[is_query] for each in workers):
+        for each in map(self._workers.__getitem__, self._classes[name].workers):
+            if each.busy[is_query] < each.slots[is_query]:
+                break
+        else:
             return
         # If the workers with other code have left, an unfit one lets the mail fail.
         able = self._able(name, line.version, line.unfit) or self._able(name, line.version, ())
@@ -1260,9 +1264,10 @@ def _present(holder: HolderT | None) -> HolderT:
 
 def _current(holder: HolderT | None) -> HolderT:
     # A backup has the clients and turns of its time, but not what they have done since.
-    if _present(holder).generation != generation():
+    present = _present(holder)
+    if present.generation != generation():
         raise Lost("the cluster was restored")
-    return _present(holder)
+    return present
 
 
 def _random_id() -> int:

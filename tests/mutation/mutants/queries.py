@@ -60,4 +60,9 @@ MUTANTS = (
         Edit("WaitingCalls.take_missing", "len(returning) < RETURNING_MAX", "True"),
         test="test_waiting_queries_return_a_few_at_a_time_and_after_the_commands",
     ),
+    Mutant(
+        "answer_a_poll_on_any_node",
+        Edit("ReplicatedDispatcher.dispatch", 'self._driver.core.role == "leader"', "True"),
+        test="test_a_former_leader_redirects_a_poll",
+    ),
 )

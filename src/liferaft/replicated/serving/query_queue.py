@@ -67,15 +67,11 @@ class QueryQueue:
             self._schedule()
 
     def run_work(self, work: Callable[[], None]) -> None:
-        """Call `work`, which takes at most about a slice: at once, or as `run_later` does."""
-        if self._is_scheduled:
-            self._add(_NODE, 0, work)
-            return
-        began = self._clock()
-        work()
-        self._spent += self._clock() - began
-        if self._spent >= SLICE and not self._is_scheduled:
-            self._schedule()
+        """Do the same as `run_later`, but begin a slice at once unless one is scheduled."""
+        self._add(_NODE, 0, work)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._run_slice()
 
     def run_later(self, work: Callable[[], None]) -> None:
         """Call `work` in a later slice. It replaces earlier work that has not begun."""

@@ -17,7 +17,7 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -25,7 +25,7 @@ from liferaft.cluster.admin.interface import QueryCounts
 from liferaft.cluster.engine.apply_queue import SLICE
 from liferaft.cluster.engine.driver import Driver
 from liferaft.errors import InvalidArgument, InvariantViolated, NotYet, Overloaded, UsageError
-from liferaft.raft.state import Follower
+from liferaft.raft.state import Follower, Leader
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import QueryGuard
@@ -57,7 +57,7 @@ CHECK_VARIABLE: Final = "LIFERAFT_CHECK_CHANGED"
 _answer_decoder: Final = msgspec.msgpack.Decoder(Reply | Failure)
 
 
-class _Query(NamedTuple):
+class _Query(msgspec.Struct, frozen=True):
     """The parts of a call that determine its result."""
 
     object: str
@@ -65,7 +65,7 @@ class _Query(NamedTuple):
     arguments: bytes
 
 
-class _Evaluation(NamedTuple):
+class _Evaluation(msgspec.Struct, frozen=True):
     """The outcome of a query. `reply` is None after `NotYet`; only watches have a `digest`.
 
     `seconds` is the time that the query took.
@@ -97,15 +97,15 @@ class _Group(msgspec.Struct, eq=False):
 
 
 class _Waiter(msgspec.Struct, eq=False):
-    """One waiting call of a client. `group` is None once its reply is queued for sending."""
+    """One waiting call of a client. `key` is its session and its number.
+
+    `group` is None once its reply is queued for sending.
+    """
 
     request: Request
+    key: tuple[bytes, int]
     group: _Group | None = None
     expiry: asyncio.TimerHandle | None = None
-
-    @property
-    def key(self) -> tuple[bytes, int]:
-        return self.request.session, self.request.call.number
 
 
 class WaitingQueries:
@@ -178,8 +178,10 @@ class WaitingQueries:
         self, request: Request, evaluation: _Evaluation | None, *, needs_leader: bool
     ) -> CallFrame | None:
         """Let a query wait or refuse it, unless it has a reply; return that reply."""
-        self._activate()
-        call, waiter = request.call, _Waiter(request)
+        if self._driver.after_applying is None:
+            self._activate()
+        call = request.call
+        waiter = _Waiter(request, (request.session, call.number))
         earlier = self._waiters.get(waiter.key)
         if earlier is not None:
             # The client has resent the call. Answer on the connection that it used last.
@@ -230,7 +232,7 @@ class WaitingQueries:
         else:
             # A connection may have had thousands of queries, so remove them in slices.
             self._answers.append((waiter, None))
-            self._schedule_slice()
+            self._queue.run_later(self._run_slice)
 
     def _remove(self, waiter: _Waiter) -> None:
         """Forget a call without answering it."""
@@ -271,12 +273,11 @@ class WaitingQueries:
 
     def _activate(self) -> None:
         """Start to look for changes in each turn of the driver, as long as queries wait."""
-        if self._driver.after_applying is None:
-            self._driver.after_applying = self._wake
-            self._applied_index = self._driver.applied_index
-            self._machine.wakeups.wakes_all = False
-            self._machine.wakeups.check = self._check_changed if self._checks_changed else None
-            self._loop.call_later(self._election_timeout / 2, self._tick)
+        self._driver.after_applying = self._wake
+        self._applied_index = self._driver.applied_index
+        self._machine.wakeups.wakes_all = False
+        self._machine.wakeups.check = self._check_changed if self._checks_changed else None
+        self._loop.call_later(self._election_timeout / 2, self._tick)
 
     def _tick(self) -> None:
         """Call `_wake` periodically, until no query waits any more.
@@ -314,22 +315,16 @@ class WaitingQueries:
     def _is_cut_off(self) -> bool:
         """Return whether the cluster may apply commands that this node does not apply."""
         driver = self._driver
-        if driver.is_stopped or driver.halt is not None or driver.core.leader is None:
-            return True
-        if self._machine.versions.is_inactive:
+        if driver.is_stopped or driver.halt is not None or self._machine.versions.is_inactive:
             return True
         # A leader without a quorum steps down by itself. A learner never starts an election, so it
         # may still name a leader that has been silent for a long time.
         role = driver.core.state.role
-        if not isinstance(role, Follower):
-            return False
+        if not isinstance(role, Follower) or role.leader is None:
+            return not isinstance(role, Leader)
         is_leader_silent = self._loop.time() > role.contact + self._election_timeout
         # A follower that cannot write still receives heartbeats, but no further entries.
         return is_leader_silent or driver.core.is_disk_stalled()
-
-    def _schedule_slice(self) -> None:
-        if self._woken or self._answers:
-            self._queue.run_later(self._run_slice)
 
     def _run_slice(self) -> None:
         if self._driver.is_stopped:
@@ -343,7 +338,8 @@ class WaitingQueries:
             if self._work_clock() >= until:
                 break
         self._evaluations.clear()
-        self._schedule_slice()
+        if self._woken or self._answers:
+            self._queue.run_later(self._run_slice)
 
     def _evaluate_group(self, group: _Group) -> None:
         reply, keys = self._reply_to(group.query, group.seen, group)
@@ -361,12 +357,12 @@ class WaitingQueries:
         if self._waiters.get(waiter.key) is not waiter:
             return  # The call was cancelled or resent while its answer was queued.
         self._remove(waiter)
-        request, leader = waiter.request, self._driver.core.leader
+        request = waiter.request
         if reply is not None:
             request.answer(renumbered(reply, request.call.number))
             if is_poll(request.call):
                 request.flush()  # A client has one poll, so no further reply would join this one.
-        elif leader is None or self._is_cut_off():
+        elif (leader := self._driver.core.leader) is None or self._is_cut_off():
             request.redirect(None)
         else:
             request.redirect(self._addresses.get(leader))

@@ -1,0 +1,95 @@
+"""A poll is a query that the leader answers without a round of heartbeats."""
+
+import asyncio
+from collections.abc import Awaitable, Iterator
+from typing import Any
+
+import pytest
+
+from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.runtime.typed_calls import call_as_poll
+from liferaft.sim.world import Settings
+from liferaft.testing.simulated import SimulatedCluster
+from tests.replicated.board import Board, start, waiting_on
+from tests.stubs import stub_of
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with SimulatedCluster(Board, settings=Settings()) as running:
+        running.run(running.wait_leader)
+        yield running
+
+
+@pytest.fixture
+def board(cluster: SimulatedCluster) -> Any:
+    stub = stub_of(cluster, Board, timeout=100.0)
+    cluster.run(stub.put("a", "x"))
+    return stub
+
+
+async def poll(board: Any, key: str) -> Any:
+    return await call_as_poll(board.text, (key,), 100.0)
+
+
+def calls_of(board: Any) -> Any:
+    connection: Any = core_of(board).connection
+    return connection._calls
+
+
+def is_answered_soon(cluster: SimulatedCluster, call: Awaitable[object]) -> bool:
+    async def attempt() -> bool:
+        task = asyncio.ensure_future(call)
+        done, _ = await asyncio.wait([task], timeout=0.1)
+        task.cancel()
+        return bool(done)
+
+    return cluster.run(attempt)
+
+
+def test_only_a_poll_is_answered_without_the_followers(
+    cluster: SimulatedCluster, board: Any
+) -> None:
+    for node in set(cluster.nodes) - {cluster.leader}:
+        cluster.pause(node)
+
+    assert is_answered_soon(cluster, poll(board, "a"))
+    assert not is_answered_soon(cluster, board.text("a"))
+
+
+def test_a_former_leader_redirects_a_poll(cluster: SimulatedCluster, board: Any) -> None:
+    former = str(cluster.leader)
+    others = [node for node in cluster.nodes if node != former]
+    cluster.cut(*((a, b) for node in others for a, b in ((former, node), (node, former))))
+    cluster.sleep(3.0)
+    cluster.run(stub_of(cluster, Board, nodes=others).put("a", "new"))
+
+    assert "new" == cluster.run(poll(board, "a"))
+
+
+def test_a_poll_that_waits_for_long_becomes_a_waiting_query(
+    cluster: SimulatedCluster, board: Any
+) -> None:
+    (call,) = start(cluster, poll(board, "b"))
+
+    assert {cluster.leader: 1} == waiting_on(cluster)
+    assert (0, 1) == (len(calls_of(board).session.pending), len(calls_of(board).waiting.calls))
+    cluster.run(board.put("b", "y"))
+    assert "y" == cluster.run(call)
+
+
+def test_a_short_wait_needs_no_notice_and_is_no_round_trip(
+    cluster: SimulatedCluster, board: Any
+) -> None:
+    writer, before = stub_of(cluster, Board), calls_of(board).round_trip.interval
+    cluster.run(writer.touch("b"))
+
+    async def wait_briefly() -> None:
+        call = asyncio.create_task(poll(board, "b"))
+        await asyncio.sleep(0.2)
+        assert not calls_of(board).waiting.calls
+        await writer.put("b", "y")
+        assert "y" == await call
+
+    cluster.run(wait_briefly)
+    assert before == calls_of(board).round_trip.interval
