@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from types import CoroutineType
 from typing import Any, ParamSpec, TypeVar, overload
 
 from liferaft.rpc.runtime.connection import CallRequest
@@ -42,8 +43,9 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
         name = args[1] + (SETTER_MARK if method is setattr else "")
         method, args = method_of_stub(args[0], name), args[2:]
     stub = getattr(method, "__self__", None)
-    if not is_stub(stub) or not hasattr(method, "is_blocking"):
-        return await awaited(method(*args, **kwargs))  # an async stub, a mock, or no stub
+    if not hasattr(method, "is_blocking") or not is_stub(stub):
+        result = method(*args, **kwargs)  # an async stub, a mock, or no stub
+        return await (result if type(result) is CoroutineType else awaited(result))
     signature = core_of(stub).connection.interface.methods[method.__name__]
     if not (signature.has_streams or signature.is_oneway):
         return await call_from_any_loop(stub, signature, signature.flatten(args, kwargs))
