@@ -1,5 +1,6 @@
 """A client protocol that tests drive directly, without an event loop, connection or clock."""
 
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -29,12 +30,13 @@ def deliver(calls: OutgoingCalls[Any], frames: list[bytes], now: float) -> None:
         peer="the server",
         send=lambda _: None,
         clock=lambda: now,
-        on_answer=calls.receive,
-        on_control=calls.receive,
+        on_answer=calls.receive_answer,
+        on_control=calls.receive_control,
+        on_reply=calls.receive_reply,
         frame_bytes_max=calls.frame_bytes_max,
     )
     protocol.session = ONE
-    calls.frames_received(now)
+    calls.liveness.received_at = now
     protocol.receive(frames, now)
 
 
@@ -50,7 +52,8 @@ class RecordedCalls(OutgoingCalls[WaiterT]):
         self._leaving: Disconnect | None = None
 
     def _sort_effects(self) -> None:
-        for effect in self.take_effects():
+        effects, self.effects = self.effects, []
+        for effect in effects:
             if isinstance(effect, Answered):
                 self._answers.append((effect.call, effect.outcome))
             elif isinstance(effect, Disconnect):
@@ -124,7 +127,7 @@ class ManualClient:
     def pass_time(self, until: float) -> list[tuple[float, wire.Frame]]:
         """Advance to each deadline up to `until`; return the frames sent, with their times."""
         sent = []
-        while (due := self.protocol.due) is not None and due <= until:
+        while (due := self.protocol.due) <= until:
             self.now = max(self.now, due)
             self.protocol.time_passed(self.now)
             sent += [(round(self.now, 3), frame) for frame in self.sent()]
@@ -140,7 +143,7 @@ class ManualClient:
 
     def left_at(self, until: float) -> float | None:
         """Return when the client left the server, or None if it did not by `until`."""
-        while self.protocol.disconnect is None and (due := self.protocol.due) is not None:
+        while self.protocol.disconnect is None and (due := self.protocol.due) < math.inf:
             if due > until:
                 return None
             self.now = max(self.now, due)

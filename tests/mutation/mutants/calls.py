@@ -15,7 +15,7 @@ MUTANTS = (
     ),
     Mutant(
         "leave_a_busy_server",
-        Edit("OutgoingCalls.time_passed", "self.must_stay", "False"),
+        Edit("OutgoingCalls._check_connection", "self.must_stay", "False"),
         test="test_a_call_stays_with_a_silent_server_that_accepts_connections",
     ),
     Mutant(

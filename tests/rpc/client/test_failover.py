@@ -11,6 +11,7 @@ import liferaft
 from liferaft.errors import NoSuchObject, OutcomeUnknown, StubClosed
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.outgoing import GONE_AFTER
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
@@ -117,6 +118,16 @@ async def two_servers() -> AsyncIterator[TwoServers]:
         await liferaft.aclose(here.stub)
         for server in here.servers.values():
             await server.astop()
+
+
+async def test_a_call_that_starts_after_its_connection_was_replaced_goes_to_the_next() -> None:
+    """A thread chooses the connection, and the event loop starts the call later."""
+    async with two_servers() as here:
+        router = core_of(here.stub).connection
+        late = router.call(CallRequest(router.interface.methods["name"], (0.0,)))
+        await (await here.drain("a"))
+
+        assert "b" == await late
 
 
 async def test_a_call_made_while_a_server_is_drained_goes_to_the_next_at_once() -> None:

@@ -1,5 +1,7 @@
 """The client's pending calls, tested without an event loop; the tests set the time."""
 
+import math
+
 import msgspec
 import pytest
 
@@ -79,7 +81,7 @@ def first_repeat(client: ManualClient) -> float:
     began = client.now
     while not any(isinstance(frame, wire.Call) for frame in client.sent()):
         due = client.protocol.due
-        assert due is not None
+        assert due < math.inf
         client.now = max(client.now, due)
         client.protocol.time_passed(client.now)
     return client.now - began
@@ -154,7 +156,7 @@ def test_a_call_is_not_sent_again_while_a_large_answer_is_arriving() -> None:
     client.call()
     client.sent()
     for _ in range(20):
-        client.protocol.bytes_received(client.now)
+        client.protocol.liveness.bytes_received(client.now)
         assert [] == client.pass_time(client.now + 0.4)
 
     assert client.protocol.disconnect is None
@@ -275,7 +277,7 @@ def test_a_retransmitted_call_is_retried_after_a_refusal() -> None:
     client.bind()
     client.call(deadline=5.0)
     client.sent()
-    client.now = client.protocol.due or 0.0
+    client.now = client.protocol.due
     client.protocol.time_passed(client.now)
     repeats = client.sent()
     client.give(turned_away(1))

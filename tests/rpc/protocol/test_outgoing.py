@@ -1,5 +1,6 @@
 """The client's connections, handshake and detection of silent servers, without an event loop."""
 
+import math
 from typing import Any
 
 import msgspec
@@ -303,7 +304,7 @@ def test_a_late_redirect_is_ignored(number: int) -> None:
 def test_the_client_leaves_a_draining_server_at_once_if_no_call_is_pending() -> None:
     client = ManualClient()
     client.bind()
-    client.protocol.drain()
+    client.protocol.is_draining = True
     client.protocol.connection_lost(Unreachable("lost"))
 
     assert [wire.Goodbye("the server stops", is_final=True)] == client.bind()
@@ -403,12 +404,10 @@ def test_a_ping_is_sent_at_its_deadline_despite_rounding() -> None:
         client.now = step * 0.1
         client.bind()
         due = client.protocol.due
-        assert due is not None
         client.protocol.time_passed(due)
         following = client.protocol.due
 
-        assert following is not None
-        assert due < following
+        assert due < following < math.inf
 
 
 def test_the_client_disconnects_from_a_server_with_another_protocol_version() -> None:

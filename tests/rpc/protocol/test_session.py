@@ -13,7 +13,7 @@ from liferaft.rpc.protocol.retransmission import (
     RESEND_FIRST,
     RoundTripTime,
 )
-from liferaft.rpc.protocol.session import OutgoingSession
+from liferaft.rpc.protocol.session import OutgoingSession, PendingCall
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.objects import Counter
 
@@ -140,7 +140,7 @@ def test_no_order_of_calls_repeats_and_acknowledgements_executes_twice(
 def test_the_client_acknowledges_up_to_its_lowest_unanswered_call() -> None:
     session: OutgoingSession[None] = OutgoingSession(b"s" * 16)
     for _ in range(3):
-        session.add(METHOD, b"", None, None)
+        session.take_over(PendingCall(0, METHOD, b"", None, None))
     session.settle(2)
     before = session.acked_below
     session.settle(1)
@@ -152,7 +152,8 @@ def test_the_client_acknowledges_up_to_its_lowest_unanswered_call() -> None:
 
 def test_a_duplicate_reply_matches_no_pending_call() -> None:
     session: OutgoingSession[None] = OutgoingSession(b"s" * 16)
-    call = session.add(METHOD, b"", None, None)
+    call = PendingCall(0, METHOD, b"", None, None)
+    session.take_over(call)
 
     assert call is session.settle(1)
     assert session.settle(1) is None

@@ -211,7 +211,7 @@ class SessionMachine(RuleBasedStateMachine):
     def pass_time(self, seconds: float) -> None:
         """Advance to each deadline, as the driver's timer does."""
         until = self.now + seconds
-        while (due := self.protocol.due) is not None and due <= until:
+        while (due := self.protocol.due) <= until:
             self.now = max(self.now, due)
             self.protocol.time_passed(self.now)
             self._take()

@@ -3,7 +3,7 @@
 - `stub_creator`: `CallerStubCreator` makes connected stubs; `liferaft.connect` uses it
 - `router`: `Router` decides which connection takes a call: failover and load balancing
 - `connection`: `ClientConnection` connects to one of several addresses and reconnects
-- `thread_calls`: the calls of blocking stubs, which a thread may send itself
+- `thread_calls`: starts the calls of blocking stubs, which a thread may also send itself
 - `addresses`: which address to try next, and when
 - `inquiry`: finds the new leader of a cluster while the current server is silent
 - `retry_policy`: which failed calls are repeated, and after which pause

@@ -8,7 +8,7 @@ the connection for each call of a stub.
 import asyncio
 import logging
 import weakref
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any, Final, Protocol
 
@@ -26,17 +26,16 @@ from liferaft.errors import (
 )
 from liferaft.operating_system import after_fork, suspended_seconds
 from liferaft.rpc.client.addresses import ADDRESSES_MAX, AddressBook
-from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, find_server, is_silent
-from liferaft.rpc.client.thread_calls import SocketLender, ThreadCall
-from liferaft.rpc.context import call_chain
+from liferaft.rpc.client.inquiry import find_successor, is_silent
+from liferaft.rpc.client.thread_calls import SocketLender
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.protocol.core import RpcProtocol, Side
 from liferaft.rpc.protocol.effects import (
     Connected,
+    ConnectionChange,
     Disconnect,
     MembersChanged,
-    Outcome,
     ReferencesLost,
     ServerLeaving,
 )
@@ -47,6 +46,7 @@ from liferaft.rpc.protocol.retransmission import BACKOFF_MAX
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import FORKED
 from liferaft.rpc.runtime.callbacks import CALLBACK_SESSION
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.driver import CallDriver, Waiter
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
@@ -55,7 +55,6 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
-from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import FRAME_BYTES_MAX, Network, Transport
 from liferaft.transport.system import refusal_of
@@ -63,7 +62,7 @@ from liferaft.transport.system import refusal_of
 logger = logging.getLogger("liferaft.rpc")
 
 SETTLED_AFTER: Final = 1.0
-"""A connection that lasted this many seconds resets the reconnect backoff."""
+"""A connection that lasted this many seconds, or got an answer, resets the reconnect backoff."""
 
 WARN_AFTER: Final = 5.0
 WARN_INTERVAL: Final = 60.0
@@ -78,6 +77,9 @@ them from being garbage-collected."""
 
 class Owner(Protocol):
     """Gives the new calls of a connection whose server stops to another connection."""
+
+    def call(self, request: CallRequest) -> Awaitable[Any]:
+        """Make a call over the connection that takes new calls."""
 
     def replace(self, leaving: "ClientConnection", addresses: Sequence[Address]) -> None:
         """Send new calls to the first of the addresses that answers, from now on."""
@@ -132,7 +134,10 @@ class ClientConnection(CallDriver):
             suspended=suspended_seconds,
         )
         super().__init__(calls, interface=interface, timeout=timeout, interceptors=interceptors)
-        self.lender: Final = SocketLender(calls, self.begin)
+        # With references, the server may call back at any time, so the loop keeps the socket.
+        self.lender: Final = SocketLender(
+            self, calls, lambda: None if self._has_references else self.transport
+        )
         self._is_tls_failure = False
         self._network = network
         self._inquiry: asyncio.Task[None] | None = None
@@ -166,7 +171,12 @@ class ClientConnection(CallDriver):
     @property
     def is_bound(self) -> bool:
         """Whether the handshake is complete and the server accepts new calls."""
-        return self._calls.state is State.BOUND
+        return self._calls.state.takes_calls
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether the server stops, and another connection takes the new calls."""
+        return self._calls.is_draining
 
     @property
     def is_durable(self) -> bool:
@@ -277,22 +287,12 @@ class ClientConnection(CallDriver):
         """Process the frames of one socket read."""
         if self._why_closed:
             return
-        now = self._loop.time()
-        self._calls.frames_received(now)
+        now = self._calls.liveness.received_at = self._loop.time()
         try:
             self._protocol.receive(frames, now)
         except ProtocolError as error:
             logger.warning("%s: %s; the connection is closed", self.address_text, ascii(str(error)))
             self._leave(Disconnect(error))
-        self._flush()
-
-    def bytes_received(self) -> None:
-        """Record that a part of a large frame arrived."""
-        self._calls.bytes_received(self._loop.time())
-
-    def set_sending_paused(self, *, is_paused: bool) -> None:
-        """Record whether the transport has paused sending because its write buffer is full."""
-        self._calls.set_sending_paused(self._loop.time(), is_paused=is_paused)
         self._flush()
 
     def _start_protocol(self) -> None:
@@ -304,10 +304,11 @@ class ClientConnection(CallDriver):
         self._protocol = RpcProtocol(
             Side.CLIENT,
             peer="the server",
-            send=self._answer_callback,
+            send=self._send_if_bound,
             clock=self._loop.time,
-            on_answer=self._calls.receive,
-            on_control=self._calls.receive,
+            on_answer=self._calls.receive_answer,
+            on_control=self._calls.receive_control,
+            on_reply=self._calls.receive_reply,
             frame_bytes_max=self._calls.frame_bytes_max,
         )
         self._protocol.session = CALLBACK_SESSION
@@ -343,44 +344,14 @@ class ClientConnection(CallDriver):
         self._stop_callbacks()
         self._start_protocol()
 
-    def _answer_callback(self, frame: CallFrame) -> None:
+    def _send_if_bound(self, frame: CallFrame) -> None:
         if self._send is not None and self._calls.state.is_bound:
             self._send(frame)
-
-    # Calls of threads.
-
-    def begin(self, call: ThreadCall) -> None:
-        """Start a call for a waiting thread. Errors are passed to the thread as its outcome."""
-        call.driver = self
-        try:
-            if call.sent_at is None:
-                self._check_callable(call.request)
-            # The loop runs `begin` in the context of the calling thread, unless that has sent it.
-            chain = call_chain.current.get() if call.sent_at is None else ()
-            call.pending = self.start(call.request, call, chain, sent_at=call.sent_at)
-        except (LiferaftError, *ENCODING_ERRORS) as error:
-            call.set_result(error)
-
-    @override
-    def _end_loan(self) -> None:
-        self.lender.end()
 
     # Effects.
 
     @override
-    def _answered(self, call: PendingCall[Waiter], outcome: Outcome) -> None:
-        if self._calls.state.is_bound:
-            self._book.succeeded()
-        # With references, the server may call back at any time, so the loop keeps the socket.
-        # Otherwise lend it now, before the thread wakes up and makes its next call.
-        if type(call.waiter) is ThreadCall and not self._has_references:
-            self.lender.note_answer(call, self.transport, self._loop.time)
-        super()._answered(call, outcome)
-
-    @override
-    def _connection_changed(
-        self, effect: Connected | MembersChanged | ServerLeaving | Disconnect
-    ) -> None:
+    def _connection_changed(self, effect: ConnectionChange) -> None:
         if isinstance(effect, ServerLeaving):
             self._start_draining()
         elif isinstance(effect, Connected):
@@ -388,8 +359,6 @@ class ClientConnection(CallDriver):
         elif isinstance(effect, MembersChanged):
             self._members_changed(effect.addresses)
         else:
-            if effect.is_permanent:
-                self._finish_wait_bound(copy_error(effect.reason))
             self._leave(effect)
 
     def _connected(self) -> None:
@@ -417,6 +386,8 @@ class ClientConnection(CallDriver):
             waiter.exception()  # avoids asyncio's "never retrieved" warning
 
     def _leave(self, disconnect: Disconnect) -> None:
+        if disconnect.is_permanent:
+            self._finish_wait_bound(copy_error(disconnect.reason))
         if self._events is None or self._events.ended.done():
             return
         if disconnect.address is not None:
@@ -480,8 +451,8 @@ class ClientConnection(CallDriver):
             return
         here, others = self._book.current, self._book.others
         self._book = AddressBook([here], self._random)
-        self.is_draining = True
-        self._calls.drain()
+        self._call_elsewhere = self._owner.call
+        self._calls.is_draining = True
         self._owner.replace(self, [*others, here])
         self._finish_wait_bound(None)
 
@@ -491,7 +462,7 @@ class ClientConnection(CallDriver):
         All other unanswered calls fail.
         """
         calls = self._calls
-        is_late = self._loop.time() - calls.received_at > GONE_AFTER
+        is_late = self._loop.time() - calls.liveness.received_at > GONE_AFTER
         if self._owner is not None and self.is_draining and (is_refused or is_late):
             self._owner.take_over(calls.give_up())
             self._flush()
@@ -515,10 +486,10 @@ class ClientConnection(CallDriver):
             await self._closing.wait_closed()
         self._owner.drained(self)
 
+    @override
     def _set_closed(self, why: str) -> None:
-        self._why_closed = why
+        super()._set_closed(why)
         _open.discard(self)
-        self._cancel_timer()
 
     def _check_not_closed(self) -> None:
         if self.is_closed:
@@ -530,14 +501,14 @@ class ClientConnection(CallDriver):
         The client must not keep objects alive forever for a dead server.
         """
         calls = self._calls
-        if self._has_references and self._loop.time() - calls.received_at > CLIENT_LEASE:
+        if self._has_references and self._loop.time() - calls.liveness.received_at > CLIENT_LEASE:
             calls.start_new_session(f"nothing was received from the server for {CLIENT_LEASE:g} s")
             self._flush()
 
     def _check_watches(self) -> None:
         """Log that watches reach no node. They have no deadline, so they would wait in silence."""
         calls, now = self._calls, self._loop.time()
-        if now < max(calls.received_at + WARN_AFTER, self._warned_at + WARN_INTERVAL):
+        if now < max(calls.liveness.received_at + WARN_AFTER, self._warned_at + WARN_INTERVAL):
             return
         if any(each.method.name.endswith(WATCH_MARK) for each in calls.session.pending.values()):
             self._warned_at = now
@@ -545,17 +516,16 @@ class ClientConnection(CallDriver):
 
     @override
     def _time_passed(self) -> None:
-        self._end_loan()
         super()._time_passed()
         events = self._events
-        if events is None or self._inquiry is not None or not self._book.others:
+        if events is None or self._inquiry is not None:
             return
-        if is_silent(self._calls, self._loop.time()):
+        if is_silent(self._calls, self._loop.time()) and self._book.others:
             self._inquiry = self._loop.create_task(self._inquire(events), name="liferaft inquiry")
 
     async def _inquire(self, events: "_ConnectionEvents") -> None:
         """Disconnect if the server stays silent and a different server now serves the object."""
-        found = await self._find_another()
+        found = await find_successor(self._network, self._book, self._calls, self._send_if_bound)
         if found is not None:
             for call in self._calls.session.pending.values():
                 call.has_left_silent = call.method.is_query
@@ -564,21 +534,6 @@ class ClientConnection(CallDriver):
             return
         await asyncio.sleep(BACKOFF_MAX)  # a pause before the next inquiry
         self._inquiry = None
-
-    async def _find_another(self) -> Address | None:
-        """Return the address of the object's new server, None if the current one answers."""
-        calls, silent_since = self._calls, self._calls.received_at
-        for _ in range(PINGS):
-            if self._send is not None:
-                self._send(encode(calls.ping_frame()))
-            await asyncio.sleep(max(PING_WITHIN, calls.round_trip.interval))
-        for address in self._book.others:
-            if calls.received_at != silent_since:
-                return None
-            found = await find_server(self._network, address, calls)
-            if found not in (None, self._book.current):
-                return found if calls.received_at == silent_since else None
-        return None
 
     async def _end_inquiry(self) -> None:
         inquiry, self._inquiry = self._inquiry, None
@@ -589,9 +544,8 @@ class ClientConnection(CallDriver):
     async def _use(self, transport: Transport) -> "_ConnectionEvents":
         """Run the connection until either side ends it."""
         opened_at = self._loop.time()
-        events = _ConnectionEvents(self, self._loop.create_future())
-        self.transport, self._events = transport, events
-        self._send = transport.send
+        events = _ConnectionEvents(self._calls, self.frames_received, self._flush)
+        self.transport, self._events, self._send = transport, events, transport.send
         transport.start(events)
         silent = Unreachable("the server does not answer the handshake")
 
@@ -615,7 +569,7 @@ class ClientConnection(CallDriver):
             self._end_loan()
             was_bound = self._calls.state.is_bound
             self.transport = self._events = self._send = None
-            events.is_current = False
+            events.detach()
             if not self.is_closed and not transport.is_closed:
                 transport.abort()
             reason = reason or ConnectionLost(f"{transport.peer}: closed")
@@ -626,7 +580,8 @@ class ClientConnection(CallDriver):
             self._is_tls_failure = bool(guess)
             self._calls.connection_lost(self._book.failed(reason), stays=events.stays)
             self._flush()
-            if was_bound and self._loop.time() - opened_at > SETTLED_AFTER:
+            is_settled = was_bound and self._loop.time() - opened_at > SETTLED_AFTER
+            if is_settled or self._calls.was_answered:
                 self._book.succeeded()
             await self._end_inquiry()
         return events
@@ -635,7 +590,7 @@ class ClientConnection(CallDriver):
 
     def after_fork(self) -> None:
         """Mark the connection as closed in a forked child, because the parent still uses it."""
-        self._why_closed, self.lender.direct = FORKED, None
+        self._why_closed, self.lender.direct, self.loan = FORKED, None, None
         if self._reconnecting is not None:
             _forked.append(self._reconnecting)
 
@@ -644,13 +599,20 @@ class _ConnectionEvents:
     """Receives the events of one network connection, and ignores them once it has ended."""
 
     def __init__(
-        self, connection: ClientConnection, ended: asyncio.Future[LiferaftError | None]
+        self, calls: OutgoingCalls[Any], on_frames: Callable[..., None], flush: Callable[[], None]
     ) -> None:
-        self.is_current = True
-        self.is_gone = True
-        self.stays = False
-        self.ended = ended
-        self._connection = connection
+        self._loop = asyncio.get_running_loop()
+        self.ended: Final[asyncio.Future[LiferaftError | None]] = self._loop.create_future()
+        self.is_gone, self.stays = True, False
+        # The transport calls `on_frames` directly, because it runs for every socket read.
+        self.frames_received = on_frames
+        self._calls, self._flush = calls, flush
+        self._is_current = True
+
+    def detach(self) -> None:
+        """Ignore all further events of the transport."""
+        self._is_current = False
+        self.frames_received = lambda _: None
 
     def end(
         self, reason: LiferaftError | None, *, is_gone: bool = True, stays: bool = False
@@ -663,29 +625,27 @@ class _ConnectionEvents:
             self.is_gone, self.stays = is_gone, stays
             self.ended.set_result(reason)
 
-    def frames_received(self, frames: list[bytes]) -> None:
-        """See `Receiver`."""
-        if self.is_current:
-            self._connection.frames_received(frames)
-
     def connection_closed(self, reason: LiferaftError | None) -> None:
         """See `Receiver`."""
         self.end(reason)
 
     def bytes_received(self) -> None:
         """See `Receiver`."""
-        if self.is_current:
-            self._connection.bytes_received()
+        if self._is_current:
+            self._calls.liveness.bytes_received(self._loop.time())
 
     def sending_paused(self) -> None:
         """See `Receiver`. New calls are still accepted: `UNANSWERED_MAX` limits their number."""
-        if self.is_current:
-            self._connection.set_sending_paused(is_paused=True)
+        self._set_paused(is_paused=True)
 
     def sending_resumed(self) -> None:
         """See `Receiver`."""
-        if self.is_current:
-            self._connection.set_sending_paused(is_paused=False)
+        self._set_paused(is_paused=False)
+
+    def _set_paused(self, *, is_paused: bool) -> None:
+        if self._is_current:
+            self._calls.set_sending_paused(self._loop.time(), is_paused=is_paused)
+            self._flush()
 
 
 def _after_fork() -> None:

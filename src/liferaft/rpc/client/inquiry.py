@@ -1,9 +1,11 @@
 """Finds the new leader of a cluster while the current server is silent."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, Final
 
 from liferaft.errors import AddressError, LiferaftError, ProtocolError
+from liferaft.rpc.client.addresses import AddressBook
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.retransmission import RESEND_FIRST
 from liferaft.rpc.wire import frames as wire
@@ -35,11 +37,28 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
         return False
     if not calls.session.pending:
         return calls.is_waiting_unconfirmed and now - calls.waiting.listed_at >= SILENCE_MIN
-    if now - calls.received_at < SILENCE_MIN:
+    if now - calls.liveness.received_at < SILENCE_MIN:
         return False
     # If two servers in a row stop answering during one query, the query probably holds the GIL, and
     # would block a third one too. Waiting does not help with a command, which all nodes execute.
     return not any(call.has_left_silent for call in calls.session.pending.values())
+
+
+async def find_successor(
+    network: Network, book: AddressBook, calls: OutgoingCalls[Any], send: Callable[[bytes], None]
+) -> Address | None:
+    """Return the address of the object's new server, None if the current one answers a ping."""
+    liveness, silent_since = calls.liveness, calls.liveness.received_at
+    for _ in range(PINGS):
+        send(encode(calls.ping_frame()))
+        await asyncio.sleep(max(PING_WITHIN, calls.round_trip.interval))
+    for address in book.others:
+        if liveness.received_at != silent_since:
+            return None
+        found = await find_server(network, address, calls)
+        if found not in (None, book.current):
+            return found if liveness.received_at == silent_since else None
+    return None
 
 
 async def find_server(

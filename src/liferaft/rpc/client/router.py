@@ -7,7 +7,7 @@ replies. With the other modes, the stub has one connection to each server.
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Literal
 
 from typing_extensions import override
@@ -21,7 +21,6 @@ from liferaft.rpc.protocol.outgoing import Reassignable, unsent_error
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection
-from liferaft.rpc.runtime.driver import Moved
 from liferaft.rpc.runtime.streams import Follow, StartedStream, Tasks, start_deferred
 from liferaft.transport.address import Address
 
@@ -83,13 +82,12 @@ class Router(Connection):
     # Calls.
 
     @override
-    async def call(self, request: CallRequest) -> Any:
+    def call(self, request: CallRequest) -> Coroutine[Any, Any, Any]:
+        # Returning the coroutine saves one level of `await`. If the connection is replaced before
+        # the coroutine sends the call, it passes the call back to this method.
         if self._is_balanced:
-            return await self._call_balanced(request)
-        try:
-            return await self._pick().call(request)
-        except Moved:
-            return await self.call(request)
+            return self._call_balanced(request)
+        return self.connections[0].call(request)
 
     async def _call_balanced(self, request: CallRequest) -> Any:
         if request.method.has_streams:  # Such a call never moves to another server.
@@ -141,8 +139,8 @@ class Router(Connection):
 
     def _begin(self, call: ThreadCall) -> None:
         call.end_loan()
-        if call.driver is None:
-            self._pick().begin(call)
+        if call.lender is None:
+            self._pick().lender.begin(call)
 
     @override
     def start_streaming(self, request: CallRequest) -> StartedStream:

@@ -16,7 +16,8 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.errors import ProtocolError
+from liferaft.errors import LiferaftError, ProtocolError
+from liferaft.rpc.context import call_chain
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.connection import CallRequest
@@ -25,6 +26,7 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.call_limits import check_nesting
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.nesting import UNCHECKED_BYTES_MAX
+from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.loan import LENT_BYTES_MAX, STREAK, WAIT, SocketLoan
 from liferaft.transport.stream import StreamTransport
 
@@ -40,7 +42,7 @@ The next call is on its way for about as long, so the check would prevent little
 class ThreadCall:
     """A call for which a thread waits. It has `done` and `set_result`, like a future."""
 
-    __slots__ = ("_lock", "direct", "driver", "number", "outcome", "pending", "request", "sent_at")
+    __slots__ = ("_lock", "direct", "lender", "number", "outcome", "pending", "request", "sent_at")
 
     def __init__(self, request: CallRequest) -> None:
         self.request = request
@@ -49,7 +51,8 @@ class ThreadCall:
         self.sent_at: float | None = None
         """Set if the thread may have sent the call itself, with `number`."""
         self.number = 0
-        self.driver: CallDriver | None = None
+        self.lender: SocketLender | None = None
+        """Set when the loop has begun the call."""
         self.pending: PendingCall[Any] | None = None
         self._lock = threading.Lock()
         self._lock.acquire()
@@ -60,6 +63,9 @@ class ThreadCall:
 
     def set_result(self, outcome: Any) -> None:
         """Wake the thread; called once, on the event loop."""
+        if self.lender is not None and self.pending is not None:
+            # Lend the socket now, before the thread wakes up and makes its next call.
+            self.lender.note_answer(self.pending)
         self.outcome = outcome
         self._lock.release()
 
@@ -75,8 +81,8 @@ class ThreadCall:
     def give_up(self) -> None:
         """Cancel the call, on the event loop."""
         self.end_loan()
-        if self.driver is not None and self.pending is not None and not self.done():
-            self.driver.cancel(self.pending)
+        if self.lender is not None and self.pending is not None and not self.done():
+            self.lender.driver.cancel(self.pending)
 
 
 class DirectCalls:
@@ -140,42 +146,50 @@ class DirectCalls:
 
 
 class SocketLender:
-    """Decides when the socket of a connection is lent, and takes it back; used on the event loop.
+    """Starts the calls of threads on the event loop, and decides when the socket is lent.
 
-    The connection must call `end` before it reports any event to `calls`. `adopt` lets the loop
-    continue a call that a thread has sent.
+    `lendable` returns the transport, or None if the loop must keep it.
     """
 
-    def __init__(self, calls: OutgoingCalls[Any], adopt: Callable[[ThreadCall], None]) -> None:
+    def __init__(
+        self, driver: CallDriver, calls: OutgoingCalls[Any], lendable: Callable[[], object]
+    ) -> None:
         self.direct: DirectCalls | None = None
         """Set while threads may use the socket themselves."""
-        self._calls, self._adopt = calls, adopt
+        self.driver: Final = driver
+        self._calls, self._lendable = calls, lendable
         self._quick_count = 0
 
-    def note_answer(
-        self, call: PendingCall[Any], transport: object, clock: Callable[[], float]
-    ) -> None:
+    def begin(self, call: ThreadCall) -> None:
+        """Start a call for a waiting thread. Errors are passed to the thread as its outcome."""
+        call.lender = self
+        try:
+            if call.sent_at is None:
+                self.driver.check_callable(call.request)
+            # The loop runs `begin` in the context of the calling thread, unless that has sent it.
+            chain = call_chain.current.get() if call.sent_at is None else ()
+            call.pending = self.driver.start(call.request, call, chain, sent_at=call.sent_at)
+        except (LiferaftError, *ENCODING_ERRORS) as error:
+            call.set_result(error)
+
+    def note_answer(self, call: PendingCall[Any]) -> None:
         """Lend the socket if the last few calls of threads were quick, and no call is left."""
+        clock = self.driver.clock
         is_quick = not self._calls.session.pending and clock() - call.made_at < WAIT
         self._quick_count = self._quick_count + 1 if is_quick else 0
         if self._quick_count < STREAK or self.direct is not None:
             return
-        self._quick_count = 0
+        self._quick_count, transport = 0, self._lendable()
         if isinstance(transport, StreamTransport) and self._calls.try_lend():
-            socket = transport.lend(lambda: self._ended(clock()), lock_timeout=LOCK_TIMEOUT)
-            self.direct = None if socket is None else DirectCalls(socket, self._calls, clock)
+            loan = self.driver.loan = transport.lend(self._ended, lock_timeout=LOCK_TIMEOUT)
+            self.direct = None if loan is None else DirectCalls(loan, self._calls, clock)
 
-    def end(self) -> None:
-        """Take the socket back, if it is lent."""
-        if self.direct is not None:
-            self.direct.socket.end()
-
-    def _ended(self, now: float) -> None:
-        direct, self.direct = self.direct, None
+    def _ended(self) -> None:
+        direct, self.direct, self.driver.loan = self.direct, None, None
         assert direct is not None
-        call = direct.unanswered
+        call, now = direct.unanswered, self.driver.clock()
         if call is None or call.sent_at is None:
             self._calls.end_loan(direct.next_number, now)
         else:
             self._calls.end_loan(call.number, now)
-            self._adopt(call)
+            self.begin(call)

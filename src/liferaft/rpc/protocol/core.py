@@ -86,6 +86,7 @@ class RpcProtocol:
         clock: returns the time in seconds.
         on_answer: takes the frames that belong to calls of this end.
         on_control: takes the frames that concern the connection itself.
+        on_reply: takes the `Reply` frames in place of `on_answer`, which saves a step.
         frame_bytes_max: the size limit of a reply.
         in_flight_max: the limit for unanswered calls of the peer.
         redirect_reason: returns the text of a `Redirect` that names no address.
@@ -100,6 +101,7 @@ class RpcProtocol:
         clock: Callable[[], float],
         on_answer: FrameHandler,
         on_control: FrameHandler,
+        on_reply: Callable[[wire.Reply, float], None] | None = None,
         frame_bytes_max: int,
         in_flight_max: float = math.inf,
         redirect_reason: Callable[[], str] = str,
@@ -123,6 +125,7 @@ class RpcProtocol:
         self._batch_dispatchers: tuple[BatchDispatcher, ...] = ()
         self._side = side
         self._on_answer = on_answer
+        self._on_reply = on_reply or on_answer
         self._on_control = on_control
         self._in_flight_max = in_flight_max
         self._redirect_reason = redirect_reason
@@ -158,7 +161,7 @@ class RpcProtocol:
                 elif type(frame) is wire.Call:
                     self._serve(session, frame, data, now)
                 elif type(frame) is wire.Reply:
-                    self._on_answer(frame, now)
+                    self._on_reply(frame, now)
                 elif type(frame) is wire.Notify:
                     self._notify(frame)
                 elif _SENT_ONLY_BY.get(type(frame)) is self._side:

@@ -65,14 +65,8 @@ class Disconnect(msgspec.Struct, frozen=True):
     stays: bool = False
 
 
-Effect = (
-    CallFrame
-    | Answered
-    | Progressed
-    | ReferencesLost
-    | Connected
-    | ServerLeaving
-    | MembersChanged
-    | Disconnect
-)
+ConnectionChange = Connected | ServerLeaving | MembersChanged | Disconnect
+"""The effects that only the end that makes the connection can carry out."""
+
+Effect = CallFrame | Answered | Progressed | ReferencesLost | ConnectionChange
 """A `CallFrame` is a frame to send."""

@@ -1,14 +1,20 @@
-"""The client's side of the handshake: `Hello` and `Welcome`, then `Bind` and `Bound`."""
+"""The client's side of the handshake: `Hello` and `Welcome`, then `Bind` and `Bound`.
+
+The functions at the end translate the frames with which a server sends a client away.
+"""
 
 from typing import Final
 
 from liferaft.errors import (
     ConfigurationError,
+    ConnectionLost,
     InterfaceMismatch,
+    NoLeader,
     NoSuchObject,
     ProtocolError,
     Refused,
     Unauthenticated,
+    Unreachable,
 )
 from liferaft.rpc.protocol.effects import Disconnect
 from liferaft.rpc.protocol.retransmission import BACKOFF_MAX
@@ -130,3 +136,19 @@ def refusal_of(frame: wire.Unbound) -> Disconnect:
     error = error_by_name(frame.code, frame.message)
     refusal = error if isinstance(error, Refused) else Refused(frame.message)
     return Disconnect(refusal, is_permanent=isinstance(error, Unauthenticated))
+
+
+def redirection_of(frame: wire.Redirect) -> Disconnect:
+    """Return the effect for a node that is not the leader."""
+    if frame.address is None:
+        reason = f": {frame.reason}" if frame.reason else ""
+        return Disconnect(NoLeader(f"the cluster has no leader{reason}"))
+    return Disconnect(Unreachable(f"redirected to {frame.address}"), frame.address)
+
+
+def goodbye_of(frame: wire.Goodbye, *, is_bound: bool) -> Disconnect:
+    """Return the effect for a server that ends the connection."""
+    text = f"the server ended the connection: {frame.reason}"
+    if frame.is_final:
+        return Disconnect(ProtocolError(text))
+    return Disconnect(ConnectionLost(text) if is_bound else Unreachable(text))

@@ -27,9 +27,10 @@ class Liveness:
     """Tracks how long a server has left calls or pings unanswered. Times are the event loop's."""
 
     def __init__(self, timing: Timing) -> None:
-        # Three times: when the current connection was opened (`begun_at`), when it last received
-        # data (`received_at`), and when any connection last received data (`any_received_at`).
-        self.begun_at = self.received_at = self.any_received_at = 0.0
+        self.begun_at = 0.0
+        """When the current connection was opened."""
+        self.received_at = 0.0
+        """When anything was last received, over any connection. The driver sets it at each read."""
         self._timing = timing
         self._pinged_at = 0.0
         # When the first call or ping after an idle period was sent.
@@ -39,18 +40,19 @@ class Liveness:
         # Whether the transport has paused sending because its write buffer is full.
         self._is_sending_paused = False
 
+    @property
+    def quiet_since(self) -> float:
+        """When the current connection last received anything, or else when it was opened."""
+        return max(self.begun_at, self.received_at)
+
     def begin(self, now: float) -> None:
         """Reset the ping and silence timers for a new connection."""
-        self.begun_at = self.received_at = self._pinged_at = now
+        self.begun_at = self._pinged_at = now
         self._is_sending_paused = False
-
-    def frame_received(self, now: float) -> None:
-        """Record that a frame was received."""
-        self.received_at = self.any_received_at = now
 
     def bytes_received(self, now: float) -> None:
         """Record that a part of a large frame was received."""
-        self.received_at = self.any_received_at = self._bytes_at = now
+        self.received_at = self._bytes_at = now
 
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether the transport's write buffer is full, and restart the silence timer."""
@@ -63,7 +65,7 @@ class Liveness:
 
     def ask(self, now: float) -> None:
         """Start the silence timer for a request, unless an earlier request has started it."""
-        if self._asked_at <= self.received_at:
+        if self._asked_at <= self.received_at or self._asked_at <= self.begun_at:
             self._asked_at = now
 
     def ping(self, now: float, *, is_busy: bool) -> None:
@@ -80,13 +82,14 @@ class Liveness:
         """
         if self._is_sending_paused:
             return math.inf, math.inf
-        timing, since = self._timing, max(self.received_at, self._pinged_at)
+        timing, quiet_since = self._timing, self.quiet_since
+        since = max(quiet_since, self._pinged_at)
         if is_busy:
             # Do not count silence from before the request was sent: an idle server has no reason to
             # send anything.
-            silent_since = max(self.received_at, self._asked_at, arrives_at)
+            silent_since = max(quiet_since, self._asked_at, arrives_at)
             return since + timing.ping_busy, silent_since + timing.silence_busy_max
         # If the last ping is unanswered, it may have been lost, so ping again at the shorter
         # interval.
-        pause = timing.ping_busy if self._pinged_at > self.received_at else timing.ping_idle
-        return since + pause, self.received_at + timing.silence_idle_max
+        pause = timing.ping_busy if self._pinged_at > quiet_since else timing.ping_idle
+        return since + pause, quiet_since + timing.silence_idle_max

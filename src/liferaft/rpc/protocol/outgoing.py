@@ -1,9 +1,9 @@
 """The calls that one end makes, without I/O and without a clock.
 
 `OutgoingCalls` is the calling side of the protocol. Its driver reports events to it (`call`,
-`connection_opened`, `receive`, `time_passed`, `connection_lost`), and then carries out the result
-of `take_effects`. Times are passed in as `now`, in seconds. The class combines four parts:
-`session`, `handshake`, `liveness` and `waiting`.
+`connection_opened`, `receive_reply`, `time_passed`, `connection_lost`), and then takes the list
+`effects` and carries it out. Times are passed in as `now`, in seconds. The class combines four
+parts: `session`, `handshake`, `liveness` and `waiting`.
 
 Delivery is at most once. Calls are numbered within a session (`OutgoingSession`). A call without a
 reply is sent again at growing intervals, and the server recognizes the repetition by its number.
@@ -32,7 +32,6 @@ from liferaft.errors import (
     DeadlineExceeded,
     InvalidArgument,
     LiferaftError,
-    NoLeader,
     OutcomeUnknown,
     ProtocolError,
     Refused,
@@ -51,12 +50,19 @@ from liferaft.rpc.protocol.effects import (
     ReferencesLost,
     ServerLeaving,
 )
-from liferaft.rpc.protocol.handshake import Handshake, check_version, refusal_of
+from liferaft.rpc.protocol.handshake import (
+    Handshake,
+    check_version,
+    goodbye_of,
+    redirection_of,
+    refusal_of,
+)
 from liferaft.rpc.protocol.liveness import Liveness, Timing
 from liferaft.rpc.protocol.retransmission import (
     BACKOFF_MAX,
     POLL_RESEND,
     RESENT_CALLS_MAX,
+    SLOW_FRAME_BYTES,
     WORKING_INTERVAL,
     RoundTripTime,
     travel_time,
@@ -65,21 +71,12 @@ from liferaft.rpc.protocol.session import OutgoingSession, PendingCall, WaiterT
 from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.protocol.waiting import LIST_INTERVAL, WaitingCalls
 from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.rpc.wire import buffers
 from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.buffers import (
-    CallFrame,
-    encode_without_copy,
-    mark_large_buffers,
-    mark_large_bytes,
-    may_have_large,
-    outline_of,
-    with_outline,
-)
-from liferaft.rpc.wire.call_limits import check_call, check_nesting, too_large
-from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.rpc.wire.call_limits import check_call, check_nesting
+from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.nesting import UNCHECKED_BYTES_MAX
 from liferaft.transport.base import FRAME_BYTES_CEILING, FRAME_BYTES_MAX
-from liferaft.transport.frames import joined
 
 CERTAIN_WITHIN: Final = 50.0
 """Maximum age, in seconds, of a call that is safe to resend after its session has expired.
@@ -109,10 +106,12 @@ class State(enum.Enum):
     LEAVING = enum.auto()
     """The server is about to stop. It answers its running calls; new calls go elsewhere."""
 
-    @property
-    def is_bound(self) -> bool:
+    def __init__(self, _value: int) -> None:
+        # These are attributes, because a property of an enum, and looking up a member, are slow.
+        self.is_bound: Final = self.name in {"BOUND", "LEAVING"}
         """Whether the handshake is complete, even if the server is about to stop."""
-        return self is _BOUND or self is _LEAVING
+        self.takes_calls: Final = self.name == "BOUND"
+        """Whether the server accepts new calls."""
 
 
 class Reassignable(OutcomeUnknown):
@@ -147,11 +146,8 @@ def copy_error(error: LiferaftError) -> LiferaftError:
     return copied
 
 
-# These aliases exist for speed: every call checks the state, and looking up an enum member is slow
-# in Python 3.11.
+# Every frame and timer checks this state, and looking up an enum member is slow in Python 3.11.
 _DOWN: Final = State.DOWN
-_BOUND: Final = State.BOUND
-_LEAVING: Final = State.LEAVING
 
 SUSPENDED_MIN: Final = 1.0
 """The shortest suspension of the machine that is detected, in seconds.
@@ -191,14 +187,19 @@ class OutgoingCalls(Generic[WaiterT]):
         self.failure: LiferaftError = Unreachable("no connection was made yet")
         """Why there is no connection."""
         self.is_failure_permanent = False
-        self.due: float | None = None
-        """When `time_passed` must be called next; the time may be earlier than needed."""
+        self.due = math.inf
+        """When `time_passed` must be called next, or infinity. It may be earlier than needed."""
         self.frame_bytes_max = FRAME_BYTES_MAX
         """The size limit of a call. The server sets it."""
         self.epoch = 0
         """How many times the server has lost the references."""
-        self._effects: list[Effect] = []
-        self._liveness: Final = Liveness(timing or Timing())
+        self.is_draining = False
+        """Set by the driver to enter `LEAVING` also after a reconnect: it uses another server."""
+        self.was_answered = False
+        """Whether the server has answered a call over the latest connection."""
+        self.effects: list[Effect] = []
+        """The effects to carry out, in order. The driver replaces the list with an empty one."""
+        self.liveness: Final = Liveness(timing or Timing())
         self._new_session_id = new_session_id
         self._is_balanced = is_balanced
         self._stream_sign = -1 if calls_back else 1
@@ -208,24 +209,13 @@ class OutgoingCalls(Generic[WaiterT]):
         self._suspended_before = 0.0
         # Whether a server may already have opened the session.
         self._has_greeted = False
-        self._is_draining = False
         # Whether the cluster has another identity than before, and no call has raised that yet.
         self._is_cluster_replaced = False
-
-    @property
-    def received_at(self) -> float:
-        """When anything was last received from the server, over any connection."""
-        return self._liveness.any_received_at
 
     @property
     def must_stay(self) -> bool:
         """Whether a call was sent to a server that is not replicated: no other can answer it."""
         return not self.handshake.is_durable and self.session.has_sent_calls
-
-    def take_effects(self) -> list[Effect]:
-        """Return the effects of all events since the last call of this method."""
-        effects, self._effects = self._effects, []
-        return effects
 
     # Calls.
 
@@ -237,19 +227,19 @@ class OutgoingCalls(Generic[WaiterT]):
         now: float,
         deadline: float | None,
         waiter: WaiterT,
-        streams: CallStreams | None = None,
-        silence_max: float | None = None,
         metadata: dict[str, str] | None = None,
         object_name: str | None = None,
-        exported: list[int] | None = None,
         is_sent: bool = False,
+        exported: list[int] | None = None,
+        streams: CallStreams | None = None,
+        silence_max: float | None = None,
     ) -> PendingCall[WaiterT]:
         """Add a call, and send it if the connection is bound. Encoding errors propagate.
 
         If `arguments` is a tuple, it is encoded here together with the frame. Large buffers in it
-        are not copied and must not change before the reply. A call with `streams` is given up when
-        nothing was received from the server for `silence_max` seconds. With `is_sent`, a thread has
-        already sent the call: see `try_lend`.
+        are not copied and must not change before the reply. With `is_sent`, a thread has already
+        sent the call: see `try_lend`. A call with `streams` is given up when nothing was received
+        from the server for `silence_max` seconds.
         """
         if self.is_failure_permanent:
             raise unsent_error(self.failure)
@@ -258,49 +248,55 @@ class OutgoingCalls(Generic[WaiterT]):
             raise copy_error(ClusterReplaced(_CLUSTER_REPLACED))
         if self.metadata is not None:
             metadata = {**metadata, **self.metadata} if metadata else self.metadata
-        session = self.session
-        arguments = method.arguments.pack(arguments)
-        is_large = method.has_buffers and type(arguments) is tuple and may_have_large(arguments)
+        session, number = self.session, self.session.next_number
+        if isinstance(arguments, tuple):
+            arguments = method.arguments.pack(arguments)
+        is_large = (
+            method.has_buffers and type(arguments) is tuple and buffers.may_have_large(arguments)
+        )
         message = wire.Call(
-            session.next_number,
+            number,
             session.acked_below,
             self.handshake.object_name if object_name is None else object_name,
             method.name,
             None if deadline is None else deadline - now,
-            mark_large_buffers(arguments) if is_large else arguments,  # type: ignore[arg-type] # a tuple is encoded as Raw would be
+            buffers.mark_large_buffers(arguments) if is_large else arguments,  # type: ignore[arg-type] # a tuple is encoded as Raw would be
             metadata,
         )
-        frame = encode_without_copy(message) if is_large else encode(message)
+        frame = buffers.encode_without_copy(message) if is_large else encode(message)
         size_bytes = len(frame)
         if size_bytes > UNCHECKED_BYTES_MAX:
             check_nesting(method.name, frame)
+
         is_first = not session.pending
-        call = session.add(method, frame, deadline, waiter)
+        call = session.pending[number] = PendingCall(number, method, frame, deadline, waiter)
+        session.next_number = number + 1
         call.exported, call.object_name, call.made_at = exported, object_name, now
         call.is_poll = metadata is not None and wire.POLL_KEY in metadata
         if is_first and not is_sent:
             self._suspended_before = self._suspended()
-        due = deadline
-        if self.state is _BOUND or (self.state is _LEAVING and object_name is not None):
+
+        if self.state.takes_calls or (self.state.is_bound and object_name is not None):
             if self.handshake.adapters.calls or size_bytes > self.frame_bytes_max:
                 self._send_call(call, self.round_trip.interval, now)
             else:
                 # A shortcut for the common case, which does not encode the frame again.
                 if not is_sent:
-                    self._effects.append(frame)
+                    self.effects.append(frame)
                 call.sent_count = 1
                 call.sent_at = call.begun_at = now
                 call.interval = POLL_RESEND if call.is_poll else self.round_trip.interval
-                call.resend_at = now + call.interval + travel_time(frame)
+                travel = travel_time(frame) if size_bytes > SLOW_FRAME_BYTES else 0.0
+                call.resend_at = now + call.interval + travel
             if is_first:
-                self._liveness.ask(now)
-            if due is None or call.resend_at < due:
-                due = call.resend_at
+                self.liveness.ask(now)
+            if call.resend_at < self.due:  # noqa: PLR1730 - this runs for every call, and min is slow
+                self.due = call.resend_at
         if streams is not None:
             call.streams, call.silence_max = streams, silence_max
-            due = call.due(self._liveness.received_at, is_sending=call.sent_count > 0)
-        if due is not None and (self.due is None or due < self.due):
-            self.due = due
+            self._wake_at(call.due(self.liveness, is_sending=call.sent_count > 0))
+        elif deadline is not None and deadline < self.due:
+            self.due = deadline
         return call
 
     def notify(
@@ -311,17 +307,18 @@ class OutgoingCalls(Generic[WaiterT]):
         *,
         object_name: str | None = None,
     ) -> None:
-        """Send a one-way call. Without a connection it is lost."""
+        """Send a one-way call. Without a connection it is lost. Encoding errors propagate."""
         name = self.handshake.object_name if object_name is None else object_name
-        arguments = method.arguments.pack(arguments)
+        if isinstance(arguments, tuple):
+            arguments = method.arguments.pack(arguments)
         if (adapter := self.handshake.adapters.calls.get(method.key)) is not None:
             arguments = adapter.convert_arguments(msgspec.Raw(encode(arguments)))
-        aside = mark_large_bytes(arguments) if method.has_buffers else arguments
+        aside = buffers.mark_large_bytes(arguments) if method.has_buffers else arguments
         message = wire.Notify(name, method.name, aside, metadata)  # type: ignore[arg-type] # as in call
-        frame = encode(message) if aside is arguments else encode_without_copy(message)
+        frame = encode(message) if aside is arguments else buffers.encode_without_copy(message)
         check_call(method.name, frame, self.frame_bytes_max)
         if self.state.is_bound:
-            self._effects.append(frame)
+            self.effects.append(frame)
 
     def try_lend(self) -> bool:
         """Return whether threads may now make calls on their own, from `session.next_number` on.
@@ -329,23 +326,21 @@ class OutgoingCalls(Generic[WaiterT]):
         The driver must then call `end_loan` before it reports another event. After that, it may
         pass the last call of a thread to `call`, with `is_sent`.
         """
-        is_idle = self.state is _BOUND and not self.session.pending and not self.waiting.calls
+        is_idle = self.state.takes_calls and not self.session.pending and not self.waiting.calls
         if is_idle:
             self._suspended_before = self._suspended()
         return is_idle and not (self.handshake.adapters.calls or self._is_cluster_replaced)
 
     def end_loan(self, next_number: int, now: float) -> None:
         """Continue after `try_lend`. The server has answered the calls below `next_number`."""
-        self.session.next_number = next_number
-        self._liveness.frame_received(now)
+        self.session.skip_to(next_number)
+        self.liveness.received_at = now
 
     def send_streams(self, call: PendingCall[WaiterT], now: float) -> None:
         """Send the chunks and credit that the streams of a call have ready."""
         if self.state.is_bound and call.sent_count and call.streams is not None:
-            self._effects += call.streams.frames(self._stream_sign * call.number, now)
-            due = call.streams.due()
-            if due is not None and (self.due is None or due < self.due):
-                self.due = due
+            self.effects += call.streams.frames(self._stream_sign * call.number, now)
+            self._wake_at(call.streams.due())
 
     def cancel(self, call: PendingCall[WaiterT]) -> None:
         """Give up on a call and tell the server."""
@@ -374,7 +369,7 @@ class OutgoingCalls(Generic[WaiterT]):
     def answer(self, call: PendingCall[WaiterT], outcome: Outcome) -> None:
         """End a call with an outcome, which may be a local error instead of a reply."""
         self.session.settle(call.number)
-        self._effects.append(Answered(call, outcome))
+        self.effects.append(Answered(call, outcome))
 
     def fail_all(self, error: LiferaftError) -> None:
         """Answer every call with `error`, because the connection is being closed."""
@@ -387,15 +382,13 @@ class OutgoingCalls(Generic[WaiterT]):
     @property
     def is_waiting_unconfirmed(self) -> bool:
         """Whether the server has sent nothing since a ping listed the waiting queries."""
-        return bool(self.waiting.calls) and self.received_at < self.waiting.listed_at
+        return bool(self.waiting.calls) and self.liveness.received_at < self.waiting.listed_at
 
     def _start_waiting(self, number: int, now: float) -> None:
         call = self.session.settle(number)
         if call is not None:
             self.waiting.add(call, now)
-            due = self.waiting.due()
-            if self.due is None or due < self.due:
-                self.due = due
+            self._wake_at(self.waiting.due())
         elif number not in self.waiting.calls:
             # The client has already given up this query, so cancel it again. The server ignores a
             # `Cancel` that arrives before the query begins to wait.
@@ -408,13 +401,11 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _resend_missing(self, now: float) -> None:
         """Send the next waiting queries that the server does not have."""
-        while call := self.waiting.take_missing(self.session.pending):
+        while self.state.takes_calls and (call := self.waiting.take_missing(self.session.pending)):
             self.session.take_over(call)
             # The server is busy with the others, and early repetitions would multiply its work.
             self._send_call(call, max(self.round_trip.interval, BACKOFF_MAX), now)
-            due = call.due(now, is_sending=True)
-            if due is not None and (self.due is None or due < self.due):
-                self.due = due
+            self._wake_at(call.due(self.liveness, is_sending=True))
 
     def _check_waiting(self, now: float) -> None:
         """Fail the expired waiting queries, and periodically list the others in a ping."""
@@ -422,31 +413,31 @@ class OutgoingCalls(Generic[WaiterT]):
             self._time_out(call)
         if self.waiting.listed_at + LIST_INTERVAL <= now:
             self.waiting.listed_at = now
-            if not self._liveness.is_congested(now):
+            if not self.liveness.is_congested(now):
                 self._ping(now)
 
     # Timers.
 
-    def _next_due(self) -> float | None:
-        received_at = self._liveness.received_at
-        deadlines: list[float] = []
+    def _wake_at(self, due: float | None) -> None:
+        if due is not None and due < self.due:
+            self.due = due
+
+    def _next_due(self) -> float:
+        due = self.waiting.due() if self.waiting.calls else math.inf
         for call in self.session.pending.values():
-            due = call.due(received_at, is_sending=self._is_sending(call))
-            if due is not None:
-                deadlines.append(due)
-        if self.waiting.calls:
-            deadlines.append(self.waiting.due())
-        if self.state is not State.DOWN:
-            deadlines += self._liveness_deadlines()
-            if not self.state.is_bound:
-                deadlines.append(self.handshake.due)
-        return min(deadlines) if deadlines else None
+            due = min(due, call.due(self.liveness, is_sending=self._is_sending(call)))
+        if self.state is _DOWN:
+            return due
+        due = min(due, *self._liveness_deadlines())
+        return due if self.state.is_bound else min(due, self.handshake.due)
 
     def _liveness_deadlines(self) -> tuple[float, float]:
         pending = self.session.pending.values()
         is_busy = bool(pending) or not self.state.is_bound or self.is_waiting_unconfirmed
-        arrives_at = max([call.arrives_at for call in pending]) if pending else 0.0
-        return self._liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
+        arrives_at = 0.0
+        for call in pending:
+            arrives_at = max(arrives_at, call.arrives_at)
+        return self.liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
 
     def _time_out(self, call: PendingCall[WaiterT]) -> None:
         self.cancel(call)
@@ -464,105 +455,152 @@ class OutgoingCalls(Generic[WaiterT]):
             )
         else:
             error = unsent_error(self.failure)
-        self._effects.append(Answered(call, error))
+        self.effects.append(Answered(call, error))
+
+    def _check_pending(self, now: float) -> None:
+        """Fail the expired calls, and resend those whose reply is late."""
+        unconfirmed, later = 0, now + self.round_trip.interval
+        for call in list(self.session.pending.values()):
+            if call.end(self.liveness) <= now:
+                self._time_out(call)
+            elif self._is_sending(call):
+                if call.interval < WORKING_INTERVAL and not call.was_refused:
+                    unconfirmed += 1
+                    if unconfirmed > RESENT_CALLS_MAX:
+                        call.resend_at = max(call.resend_at, later)
+                self._repeat(call, now)
 
     def _repeat(self, call: PendingCall[WaiterT], now: float) -> None:
         if call.resend_at <= now:
-            if self._liveness.is_congested(now):
+            if self.liveness.is_congested(now):
                 call.resend_at = now + call.interval
             else:
                 self._send_call(call, min(2 * call.interval, BACKOFF_MAX), now)
         if call.streams is not None:
             self.send_streams(call, now)
 
+    def _check_connection(self, now: float) -> None:
+        """Repeat the handshake, ping the server, or leave it if it is silent."""
+        if not self.state.is_bound and self.handshake.due <= now:
+            self._send_handshake(now)
+        ping_at, gone_at = self._liveness_deadlines()
+        if gone_at <= now:
+            # A server that is only busy, for example in C code that holds the GIL, still accepts a
+            # new connection. A machine that is gone does not, and the client then moves on.
+            silence = Unreachable("the server no longer answers")
+            self._disconnect(Disconnect(silence, stays=self.must_stay))
+        elif ping_at <= now:
+            self._ping(now)
+
     # Sending.
 
     def _is_sending(self, call: PendingCall[WaiterT]) -> bool:
         """Return whether the call should be sent, or resent, to the current server."""
-        if self.state is State.LEAVING:
-            return call.sent_count > 0
-        return self.state is State.BOUND
+        return self.state.takes_calls or (self.state.is_bound and call.sent_count > 0)
 
     def _send_if_bound(self, frame: wire.Frame) -> None:
         if self.state.is_bound:
-            self._effects.append(encode(frame))
+            self.effects.append(encode(frame))
 
     def _send_call(self, call: PendingCall[WaiterT], interval: float, now: float) -> None:
         """Send a call with its present number and deadline; fail it if it does not fit."""
-        # The deadline may have passed before its timer fires. A negative time is invalid.
-        left = None if call.deadline is None else max(0.0, call.deadline - now)
-        earlier = decode_frame(outline_of(call.frame))
-        assert isinstance(earlier, wire.Call)
-        outline = encode(
-            msgspec.structs.replace(
-                earlier,
-                number=call.number,
-                acked_below=self.session.acked_below,
-                object=earlier.object if "#" in earlier.object else self.handshake.object_name,
-                time_left=0.0 if call.is_given_up else left,
-            )
-        )
-        call.frame = with_outline(call.frame, outline)
+        call.update_frame(self.session.acked_below, self.handshake.object_name, now)
+        adapter = self.handshake.adapters.calls.get(call.method.key)
         try:
-            frame = self._frame_for_server(call)
+            frame = call.adapt(adapter, self.frame_bytes_max)
         except InvalidArgument as error:
             text = f"{call.method.name} may have been executed, and cannot be sent again: {error}"
             is_certain = not call.sent_count or call.has_waited
             self.answer(call, error if is_certain else OutcomeUnknown(text))
             return
-        self._effects.append(frame)
+        self.effects.append(frame)
         if call.streams is not None:
-            self._effects.append(Progressed(call))
-        if call.begun_at < self._liveness.begun_at:
+            self.effects.append(Progressed(call))
+        if call.begun_at < self.liveness.begun_at:
             call.begun_at, call.has_arrived = now, False
         call.sent_count += 1
         call.sent_at = now
         call.interval = interval
         call.resend_at = now + interval + travel_time(call.frame)
 
-    def _frame_for_server(self, call: PendingCall[WaiterT]) -> CallFrame:
-        """Return the call in the present server's form; raises `InvalidArgument`."""
-        frame, adapter = call.frame, self.handshake.adapters.calls.get(call.method.key)
-        before, call.adapter = call.adapter, adapter
-        # A stored reply has the form of the server that executed the call.
-        is_moved = call.sent_count and adapter is not before and not call.may_run_twice
-        if is_moved and not all(each.is_result_by_name for each in (adapter, before) if each):
-            raise InvalidArgument("the type of its result has changed on the server")
-        if adapter is not None:
-            own = decode_frame(joined(frame))
-            assert isinstance(own, wire.Call)
-            arguments = adapter.convert_arguments(own.arguments)
-            frame = encode(msgspec.structs.replace(own, arguments=arguments))
-        if len(frame) > self.frame_bytes_max:
-            raise too_large(call.method.name, frame, self.frame_bytes_max)
-        return frame
+    # Frames of the server. `core.RpcProtocol` passes each to one of the next three methods. They
+    # ignore frames in state DOWN: after a session has expired, the remaining frames of the same
+    # socket read belong to the old session, and their numbers could match calls of the new one.
 
-    # Replies.
-
-    def _answered(self, frame: wire.Reply | wire.Failure, now: float) -> None:
-        call = self.session.pending.get(frame.number)
-        if call is None:
-            if frame.number in self.waiting.calls:
-                self._effects.append(Answered(self.waiting.calls.pop(frame.number), frame))
+    def receive_reply(self, frame: wire.Reply | wire.Failure, now: float) -> None:
+        """End a call with the server's reply."""
+        if self.state is _DOWN:
             return
-        if type(frame) is wire.Failure and is_refusal(frame):
-            if call.sent_count > 1:
-                # The server refused this copy of the call, but may still execute an earlier copy.
-                # Reporting "not executed" could be wrong, so resend the call instead.
-                call.was_refused = True
-                call.interval = min(2 * call.interval, BACKOFF_MAX)
-                call.resend_at = now + call.interval
-                return
-            if self.handshake.is_durable:
-                self.session.note_refused(frame.number)
-        del self.session.pending[frame.number]
+        call = self.session.settle(frame.number)
         # One sample of the round-trip time per socket read is enough. The first reply is usually
         # that of the oldest call.
-        if call.sent_count == 1 and not self._effects and not call.is_poll:
+        if call is not None and call.sent_count == 1 and not self.effects and not call.is_poll:
             self.round_trip.measured(now - call.sent_at)
-        self._effects.append(Answered(call, frame))
-        if self.state is _LEAVING:
-            self._leave_when_done()
+        if call := call or self.waiting.calls.pop(frame.number, None):
+            self.was_answered = True
+            self.effects.append(Answered(call, frame))
+            if not self.state.takes_calls:
+                self._leave_when_done()
+        if self.waiting.missing:
+            self._resend_missing(now)
+
+    def receive_answer(self, frame: wire.Frame, now: float) -> None:
+        """Process any frame that belongs to a call."""
+        if self.state is _DOWN:
+            return
+        match frame:
+            case wire.Reply():
+                self.receive_reply(frame, now)
+            case wire.Failure():
+                self._failed(frame, now)
+            case wire.Working():
+                self._working(frame, now)
+            case wire.Chunk() | wire.Credit():
+                self._streamed(frame, now)
+        self._resend_missing(now)
+
+    def receive_control(self, frame: wire.Frame, now: float) -> None:
+        """Process a frame that concerns the connection, unless it comes too late."""
+        if self.state is _DOWN:
+            return
+        is_binding, asked = self.state is State.BINDING, self.handshake.asked
+        match frame:
+            case wire.Welcome() if self.state is State.GREETING:
+                self._welcome(frame, now)
+            case wire.Bound() if is_binding and frame.asked == asked:
+                self._bound(frame, now)
+            case wire.Unbound() if is_binding and frame.asked == asked:
+                self._unbound(frame, now)
+            case wire.Redirect() if self._is_unanswered(frame.number):
+                self._disconnect(redirection_of(frame))
+            case wire.Members():
+                self.effects.append(MembersChanged(frame.addresses))
+            case wire.Pong():
+                # The server does not have these waiting queries, so their answers were lost.
+                self.waiting.missing.update(dict.fromkeys(frame.missing))
+            case wire.Leaving() if self.state is State.BOUND:
+                self._server_stopping()
+            case wire.Goodbye():
+                self._disconnect(goodbye_of(frame, is_bound=self.state.is_bound))
+        self._resend_missing(now)
+
+    def _failed(self, frame: wire.Failure, now: float) -> None:
+        call = self.session.pending.get(frame.number)
+        if frame.kind == wire.EXPIRED:
+            if call is not None:
+                self._session_expired(frame.message, now)
+        elif call is None or not is_refusal(frame):
+            self.receive_reply(frame, now)
+        elif call.sent_count > 1:
+            # The server refused this copy of the call, but may still execute an earlier copy.
+            # Reporting "not executed" could be wrong, so resend the call instead.
+            call.was_refused = True
+            call.interval = min(2 * call.interval, BACKOFF_MAX)
+            call.resend_at = now + call.interval
+        else:
+            if self.handshake.is_durable:
+                self.session.note_refused(frame.number)
+            self.receive_reply(frame, now)
 
     def _working(self, frame: wire.Working, now: float) -> None:
         if frame.is_waiting and self.handshake.is_durable:
@@ -589,7 +627,7 @@ class OutgoingCalls(Generic[WaiterT]):
         call.streams.take(frame)
         call.interval = WORKING_INTERVAL
         call.resend_at = now + WORKING_INTERVAL
-        self._effects.append(Progressed(call))
+        self.effects.append(Progressed(call))
         self.send_streams(call, now)
 
     # Events that the driver reports.
@@ -603,14 +641,14 @@ class OutgoingCalls(Generic[WaiterT]):
             # has expired. The server would then execute late copies of calls that
             # `_session_expired` has already resent in a new session.
             self.session.session_id = self._new_session_id()
-        self._has_greeted = True
-        self._liveness.begin(now)
+        self._has_greeted, self.was_answered = True, False
+        self.liveness.begin(now)
         self._begin_step(State.GREETING, now)
 
     def attached(self, now: float) -> None:
         """Resend the pending calls over a new connection that needs no handshake (callbacks)."""
         self.state = State.BOUND
-        self._liveness.begin(now)
+        self.liveness.begin(now)
         for call in list(self.session.pending.values()):
             self._send_call(call, self.round_trip.interval, now)
         self.due = self._next_due()
@@ -626,10 +664,6 @@ class OutgoingCalls(Generic[WaiterT]):
         self._stop_waiting()
         self._fail_reassignable(is_gone=not stays)
 
-    def drain(self) -> None:
-        """Enter `LEAVING` also after a reconnect: another server gets the new calls."""
-        self._is_draining = True
-
     def _fail_reassignable(self, *, is_gone: bool) -> None:
         """With `is_balanced`, fail the calls that `Router` may send to another server."""
         if self._is_balanced:
@@ -640,60 +674,26 @@ class OutgoingCalls(Generic[WaiterT]):
                 elif call.may_run_twice and is_gone:
                     self.answer(call, Reassignable(text))
 
-    def frames_received(self, now: float) -> None:
-        """Record that frames of any kind arrived, so the server is alive."""
-        self._liveness.frame_received(now)
-
-    def receive(self, frame: wire.Frame, now: float) -> None:
-        """Process an answer or a frame of the handshake; see `core.RpcProtocol`."""
-        # Ignore frames in state DOWN. After a session has expired, the remaining frames of the same
-        # socket read belong to the old session, and their call numbers could match calls of the new
-        # session.
-        if self.state is not _DOWN:
-            _HANDLERS[type(frame)](self, frame, now)
-            if self.waiting.missing and self.state is _BOUND:
-                self._resend_missing(now)
-
-    def bytes_received(self, now: float) -> None:
-        """Record that a part of a large frame arrived, so the server is alive."""
-        self._liveness.bytes_received(now)
-
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether the transport's write buffer is full.
 
         While the write buffer is full, no pings are sent, and the transport is responsible for
         detecting a dead server.
         """
-        self._liveness.set_sending_paused(now, is_paused=is_paused)
+        self.liveness.set_sending_paused(now, is_paused=is_paused)
         self.due = self._next_due()
 
     def time_passed(self, now: float) -> None:
         """Handle deadlines, repeat calls, send pings, and leave a silent server."""
+        # Usually the call for which the timer was set has been answered, and nothing is due.
+        self.due = self._next_due()
+        if now < self.due:
+            return
         if self.waiting.calls:
             self._check_waiting(now)
-        unconfirmed, later = 0, now + self.round_trip.interval
-        for call in list(self.session.pending.values()):
-            if call.end(self._liveness.received_at) <= now:
-                self._time_out(call)
-            elif self._is_sending(call):
-                if call.interval < WORKING_INTERVAL and not call.was_refused:
-                    unconfirmed += 1
-                    if unconfirmed > RESENT_CALLS_MAX:
-                        call.resend_at = max(call.resend_at, later)
-                self._repeat(call, now)
-        if self.state is State.DOWN:
-            self.due = self._next_due()
-            return
-        if not self.state.is_bound and self.handshake.due <= now:
-            self._send_handshake(now)
-        ping_at, gone_at = self._liveness_deadlines()
-        if gone_at <= now:
-            # A server that is only busy, for example in C code that holds the GIL, still accepts a
-            # new connection. A machine that is gone does not, and the client then moves on.
-            silence = Unreachable("the server no longer answers")
-            self._disconnect(Disconnect(silence, stays=self.must_stay))
-        elif ping_at <= now:
-            self._ping(now)
+        self._check_pending(now)
+        if self.state is not _DOWN:
+            self._check_connection(now)
         self.due = self._next_due()
 
     def start_new_session(self, why: str) -> None:
@@ -735,12 +735,12 @@ class OutgoingCalls(Generic[WaiterT]):
                 text = f"{call.method.name}: the server changed and has forgotten the references"
                 self.answer(call, Unreachable(text))
         pending = self.session.pending.values()
-        self._effects.append(ReferencesLost([n for call in pending for n in call.exported or ()]))
+        self.effects.append(ReferencesLost([n for call in pending for n in call.exported or ()]))
 
     # Pings and the handshake.
 
     def _ping(self, now: float) -> None:
-        self._liveness.ping(now, is_busy=bool(self.session.pending))
+        self.liveness.ping(now, is_busy=bool(self.session.pending))
         self._send_if_bound(self.ping_frame())
 
     def ping_frame(self) -> wire.Ping:
@@ -757,14 +757,12 @@ class OutgoingCalls(Generic[WaiterT]):
     def _send_handshake(self, now: float) -> None:
         is_greeted = self.state is State.BINDING
         frame = self.handshake.next_frame(self.session.session_id, now, is_greeted=is_greeted)
-        self._effects.append(frame)
+        self.effects.append(frame)
         self.due = self._next_due()
 
-    # Handlers for the frames that the server sends.
+    # Steps of the handshake, and the end of a session or connection.
 
     def _welcome(self, frame: wire.Welcome, now: float) -> None:
-        if self.state is not State.GREETING:
-            return
         if (disconnect := check_version(frame)) is not None:
             self._disconnect(disconnect)
             return
@@ -785,8 +783,6 @@ class OutgoingCalls(Generic[WaiterT]):
         self.lose_references()
 
     def _bound(self, frame: wire.Bound, now: float) -> None:
-        if self.state is not State.BINDING or frame.asked != self.handshake.asked:
-            return
         if self.handshake.bound(frame):
             self.lose_references()
         if frame.cluster:
@@ -796,12 +792,12 @@ class OutgoingCalls(Generic[WaiterT]):
             self._is_cluster_replaced = False
             for call in list(self.session.pending.values()):
                 self.answer(call, ClusterReplaced(_CLUSTER_REPLACED))
-        self.state = State.LEAVING if self._is_draining else State.BOUND
+        self.state = State.LEAVING if self.is_draining else State.BOUND
         self.is_failure_permanent = False
         self.failure = Unreachable("the connection was lost")
-        self._effects.append(Connected())
+        self.effects.append(Connected())
         for call in list(self.session.pending.values()):
-            if call.has_waited and self.state is _BOUND:
+            if call.has_waited and self.state.takes_calls:
                 self.session.settle(call.number)
                 self.waiting.add(call, now)
                 self.waiting.missing[call.number] = None
@@ -811,18 +807,10 @@ class OutgoingCalls(Generic[WaiterT]):
         self.due = self._next_due()
 
     def _unbound(self, frame: wire.Unbound, now: float) -> None:
-        if self.state is not State.BINDING or frame.asked != self.handshake.asked:
-            return
         if frame.code == wire.EXPIRED:
             self._session_expired(frame.message, now)
         else:
             self._disconnect(refusal_of(frame))
-
-    def _failed(self, frame: wire.Failure, now: float) -> None:
-        if frame.kind != wire.EXPIRED:
-            self._answered(frame, now)
-        elif frame.number in self.session.pending:
-            self._session_expired(frame.message, now)
 
     def _session_expired(self, message: str, now: float) -> None:
         """Reconnect with a new session, because the current session has expired.
@@ -863,48 +851,28 @@ class OutgoingCalls(Generic[WaiterT]):
             if is_plain and call.made_at > certain_after:
                 call.sent_count = 0
             if call.sent_count and not call.may_run_twice:
-                self._effects.append(Answered(call, SessionExpired(message)))
+                self.effects.append(Answered(call, SessionExpired(message)))
             else:
                 self.session.take_over(call)
         self.lose_references()
 
-    def _redirected(self, frame: wire.Redirect, _now: float) -> None:
-        number = frame.number
-        is_unanswered = number in self.session.pending or number in self.waiting.calls
-        if not (is_unanswered if number else self.state is State.BINDING):
-            return  # ignore a stale redirect: its request is no longer pending
-        if frame.address is None:
-            reason = f": {frame.reason}" if frame.reason else ""
-            self._disconnect(Disconnect(NoLeader(f"the cluster has no leader{reason}")))
-        else:
-            self._disconnect(
-                Disconnect(Unreachable(f"redirected to {frame.address}"), frame.address)
-            )
+    def _is_unanswered(self, number: int) -> bool:
+        """Return whether a call still needs its answer; the number 0 stands for the `Bind`."""
+        if number == 0:
+            return self.state is State.BINDING
+        return number in self.session.pending or number in self.waiting.calls
 
-    def _members_changed(self, frame: wire.Members, _now: float) -> None:
-        self._effects.append(MembersChanged(frame.addresses))
-
-    def _goodbye(self, frame: wire.Goodbye, _now: float) -> None:
-        kind: type[LiferaftError] = ConnectionLost if self.state.is_bound else Unreachable
-        error = ProtocolError if frame.is_final else kind
-        self._disconnect(Disconnect(error(f"the server ended the connection: {frame.reason}")))
-
-    def _server_stopping(self, _frame: wire.Leaving, _now: float) -> None:
-        if self.state is State.BOUND:
-            self.state = State.LEAVING
-            self._effects.append(ServerLeaving())
-            self._fail_reassignable(is_gone=False)
-            self._leave_when_done()
+    def _server_stopping(self) -> None:
+        self.state = State.LEAVING
+        self.effects.append(ServerLeaving())
+        self._fail_reassignable(is_gone=False)
+        self._leave_when_done()
 
     def _leave_when_done(self) -> None:
         """Disconnect from a stopping server once it has answered all calls sent to it."""
         if self.state is State.LEAVING and not self.session.has_sent_calls:
             self._send_if_bound(wire.Goodbye("the server stops", is_final=True))
             self._disconnect(Disconnect(ConnectionLost("the server stops"), is_graceful=True))
-
-    def _pong(self, frame: wire.Pong, _now: float) -> None:
-        """Note the waiting queries that the server does not have: their answers were lost."""
-        self.waiting.missing.update(dict.fromkeys(frame.missing))
 
     def _disconnect(self, effect: Disconnect) -> None:
         self.failure, self.is_failure_permanent = effect.reason, effect.is_permanent
@@ -917,21 +885,4 @@ class OutgoingCalls(Generic[WaiterT]):
                     text = f"{call.method.name} may have been executed, and then {effect.reason}"
                     error = unsent_error(effect.reason)
                     self.answer(call, error if call.may_run_twice else OutcomeUnknown(text))
-        self._effects.append(effect)
-
-
-_HANDLERS: Final[dict[type, Callable[..., None]]] = {
-    wire.Welcome: OutgoingCalls._welcome,  # noqa: SLF001 - the class's own table
-    wire.Reply: OutgoingCalls._answered,  # noqa: SLF001
-    wire.Bound: OutgoingCalls._bound,  # noqa: SLF001
-    wire.Unbound: OutgoingCalls._unbound,  # noqa: SLF001
-    wire.Failure: OutgoingCalls._failed,  # noqa: SLF001
-    wire.Redirect: OutgoingCalls._redirected,  # noqa: SLF001
-    wire.Working: OutgoingCalls._working,  # noqa: SLF001
-    wire.Chunk: OutgoingCalls._streamed,  # noqa: SLF001
-    wire.Credit: OutgoingCalls._streamed,  # noqa: SLF001
-    wire.Members: OutgoingCalls._members_changed,  # noqa: SLF001
-    wire.Pong: OutgoingCalls._pong,  # noqa: SLF001
-    wire.Goodbye: OutgoingCalls._goodbye,  # noqa: SLF001
-    wire.Leaving: OutgoingCalls._server_stopping,  # noqa: SLF001
-}
+        self.effects.append(effect)

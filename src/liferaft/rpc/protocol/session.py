@@ -7,12 +7,18 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from liferaft.errors import InvalidArgument
+from liferaft.rpc.protocol.liveness import Liveness
 from liferaft.rpc.protocol.retransmission import SLOW_FRAME_BYTES
 from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import MethodSignature
-from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.buffers import CallFrame, outline_of, with_outline
+from liferaft.rpc.wire.call_limits import too_large
+from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
+from liferaft.transport.frames import joined
 
 WaiterT = TypeVar("WaiterT")
 
@@ -61,31 +67,52 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     # always has the client's own form.
     adapter: Adapter | None = None
 
-    def end(self, received_at: float) -> float:
-        """Return when the call times out, assuming that nothing arrives after `received_at`."""
+    def end(self, liveness: Liveness) -> float:
+        """Return when the call times out, assuming that nothing more arrives from the server."""
         end = math.inf if self.deadline is None else self.deadline
         if self.silence_max is not None:
-            end = min(end, max(self.made_at, received_at) + self.silence_max)
+            end = min(end, max(self.made_at, liveness.quiet_since) + self.silence_max)
         return end
 
-    def due(self, received_at: float, *, is_sending: bool) -> float | None:
+    def due(self, liveness: Liveness, *, is_sending: bool) -> float:
         """Return when the call must be sent again or given up, whichever is first."""
-        if self.streams is not None:
-            return self._due_with(self.streams, received_at, is_sending=is_sending)
         if not is_sending:
-            return self.deadline
-        if self.deadline is None or self.resend_at < self.deadline:
-            return self.resend_at
-        return self.deadline
+            return self.end(liveness)
+        of_streams = None if self.streams is None else self.streams.due()
+        return min(
+            self.end(liveness), self.resend_at, math.inf if of_streams is None else of_streams
+        )
 
-    def _due_with(
-        self, streams: "CallStreams", received_at: float, *, is_sending: bool
-    ) -> float | None:
-        due = self.end(received_at)
-        if is_sending:
-            of_streams = streams.due()
-            due = min(due, self.resend_at, math.inf if of_streams is None else of_streams)
-        return None if due == math.inf else due
+    def update_frame(self, acked_below: int, main_object: str, now: float) -> None:
+        """Write the present number and deadline of the call into its frame."""
+        # The deadline may have passed before its timer fires. A negative time is invalid.
+        left = None if self.deadline is None else max(0.0, self.deadline - now)
+        earlier = decode_frame(outline_of(self.frame))
+        assert isinstance(earlier, wire.Call)
+        present = msgspec.structs.replace(
+            earlier,
+            number=self.number,
+            acked_below=acked_below,
+            object=earlier.object if "#" in earlier.object else main_object,
+            time_left=0.0 if self.is_given_up else left,
+        )
+        self.frame = with_outline(self.frame, encode(present))
+
+    def adapt(self, adapter: Adapter | None, frame_bytes_max: int) -> CallFrame:
+        """Return the frame in the present server's form; raises `InvalidArgument`."""
+        frame, before, self.adapter = self.frame, self.adapter, adapter
+        # A stored reply has the form of the server that executed the call.
+        is_moved = self.sent_count and adapter is not before and not self.may_run_twice
+        if is_moved and not all(each.is_result_by_name for each in (adapter, before) if each):
+            raise InvalidArgument("the type of its result has changed on the server")
+        if adapter is not None:
+            own = decode_frame(joined(frame))
+            assert isinstance(own, wire.Call)
+            arguments = adapter.convert_arguments(own.arguments)
+            frame = encode(msgspec.structs.replace(own, arguments=arguments))
+        if len(frame) > frame_bytes_max:
+            raise too_large(self.method.name, frame, frame_bytes_max)
+        return frame
 
     @property
     def arrives_at(self) -> float:
@@ -126,17 +153,11 @@ class OutgoingSession(Generic[WaiterT]):
     def __init__(self, session_id: bytes) -> None:
         self.session_id = session_id
         self.next_number = 1
+        self.acked_below = 1
+        """The lowest number without a reply. Calls with lower numbers are never resent."""
         self.pending: dict[int, PendingCall[WaiterT]] = {}
         # A heap of the numbers of refused calls, for which a server stores no reply.
         self._refused: list[int] = []
-
-    @property
-    def acked_below(self) -> int:
-        """The lowest number without a reply. Calls with lower numbers are never resent."""
-        # Calls are inserted in ascending order, so the first key is the lowest call number.
-        for number in self.pending:
-            return number
-        return self.next_number
 
     @property
     def has_sent_calls(self) -> bool:
@@ -145,25 +166,19 @@ class OutgoingSession(Generic[WaiterT]):
 
     def count_unacknowledged(self) -> int:
         """Return the number of calls from `acked_below` on for which a server may store a reply."""
-        first = next(iter(self.pending), self.next_number)
-        while self._refused and self._refused[0] < first:
+        while self._refused and self._refused[0] < self.acked_below:
             heapq.heappop(self._refused)
-        return self.next_number - first - len(self._refused)
+        return self.next_number - self.acked_below - len(self._refused)
 
     def note_refused(self, number: int) -> None:
         """Record that a call has ended with a refusal."""
         heapq.heappush(self._refused, number)
         self.count_unacknowledged()  # This removes the old numbers.
 
-    def add(
-        self, method: MethodSignature, frame: CallFrame, deadline: float | None, waiter: WaiterT
-    ) -> PendingCall[WaiterT]:
-        """Store a call under the next number until it is answered."""
-        number = self.next_number
-        self.next_number = number + 1
-        call = PendingCall(number, method, frame, deadline, waiter)
-        self.pending[number] = call
-        return call
+    def skip_to(self, number: int) -> None:
+        """Continue with this number, because the calls below it were made elsewhere."""
+        assert not self.pending
+        self.next_number = self.acked_below = number
 
     def take_over(self, call: PendingCall[WaiterT]) -> None:
         """Move a call from a different session into this one, and give it the next number."""
@@ -173,4 +188,8 @@ class OutgoingSession(Generic[WaiterT]):
 
     def settle(self, number: int) -> PendingCall[WaiterT] | None:
         """Remove and return the answered call; None if the call is no longer pending."""
-        return self.pending.pop(number, None)
+        call = self.pending.pop(number, None)
+        if number == self.acked_below:
+            # Calls are inserted in ascending order, so the first key is the lowest call number.
+            self.acked_below = next(iter(self.pending), self.next_number)
+        return call

@@ -30,9 +30,12 @@ class CallQueue:
     @property
     def is_needed(self) -> bool:
         """Whether a new call must wait."""
-        calls = self._calls
-        return calls.handshake.is_durable is not False and (
-            self.count > 0 or calls.session.count_unacknowledged() >= SENT_TO_CLUSTER_MAX
+        session = self._calls.session
+        # The first comparison is for speed: it ignores refused calls, and is nearly always true.
+        if not self.count and session.next_number - session.acked_below < SENT_TO_CLUSTER_MAX:
+            return False
+        return self._calls.handshake.is_durable is not False and (
+            self.count > 0 or session.count_unacknowledged() >= SENT_TO_CLUSTER_MAX
         )
 
     async def wait_for_room(self, name: str, time_left: float | None) -> float | None:

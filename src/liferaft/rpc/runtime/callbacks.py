@@ -162,7 +162,7 @@ class CallbackConnection(CallDriver):
             timing=Timing(NEVER, NEVER, NEVER, NEVER),
             calls_back=True,
         )
-        calls.session.next_number = first_number
+        calls.session.skip_to(first_number)
         super().__init__(
             calls,
             interface=interface,
@@ -190,17 +190,15 @@ class CallbackConnection(CallDriver):
 
     def frame_received(self, frame: wire.Frame) -> None:
         """Process a frame of the client; raises `ProtocolError` for an invalid one."""
-        now = self._loop.time()
-        self._calls.frames_received(now)
-        self._calls.receive(frame, now)
+        now = self._calls.liveness.received_at = self._loop.time()
+        self._calls.receive_answer(frame, now)
         self._flush()
 
     def close(self, reason: str = "the client is gone") -> None:
         """Fail every call with `ConnectionLost(reason)`. Later calls raise `StubClosed`."""
         if self.is_closed:
             return
-        self._why_closed = f"is closed: {reason}"
+        self._set_closed(f"is closed: {reason}")
         self._calls.fail_all(ConnectionLost(reason))
         self._flush()
         self._send = None
-        self._cancel_timer()

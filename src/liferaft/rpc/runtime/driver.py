@@ -7,7 +7,8 @@ classes make the connection: `client.connection.ClientConnection` connects to a 
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -18,16 +19,14 @@ from liferaft.rpc.context import call_chain
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.effects import (
     Answered,
-    Connected,
-    Disconnect,
-    MembersChanged,
+    ConnectionChange,
     Outcome,
     Progressed,
     ReferencesLost,
-    ServerLeaving,
 )
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.session import PendingCall
+from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.runtime.call_queue import CallQueue
 from liferaft.rpc.runtime.connection import CallRequest, Connection
 from liferaft.rpc.runtime.interception import Interceptor
@@ -40,16 +39,13 @@ from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.call_limits import check_metadata
 from liferaft.rpc.wire.codec import decode_failure, mark_as_call_error
 from liferaft.rpc.wire.values import ENCODING_ERRORS
+from liferaft.transport.loan import SocketLoan
 
 Waiter = Any
 """A future, or another object with `done` and `set_result`."""
 
 UNANSWERED_MAX: Final = 16_384
 """Maximum number of unanswered calls on one connection, including the queued calls."""
-
-
-class Moved(Exception):
-    """A call was not sent, because its server began to stop while it was queued. Internal."""
 
 
 class CallDriver(Connection):
@@ -72,8 +68,10 @@ class CallDriver(Connection):
         """Create the driver. `interceptors` apply to the calls of referenced objects."""
         self.interface = interface
         self.timeout = ambient.checked_seconds("timeout", timeout)
-        self.is_draining = False
-        """Whether new calls to the main object must go to another connection."""
+        self.loan: SocketLoan | None = None
+        """Set while threads use the socket. It must end before `_calls` gets another event."""
+        # Takes the new calls to the main object, once the server has begun to stop.
+        self._call_elsewhere: Callable[[CallRequest], Awaitable[Any]] | None = None
         self._interceptors = interceptors
         self._calls = calls
         self._loop: asyncio.AbstractEventLoop
@@ -81,7 +79,7 @@ class CallDriver(Connection):
         # Completes the sentence "the stub ..."; empty while the connection is open.
         self._why_closed = ""
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at: float | None = None
+        self._timer_at = math.inf
         self._references: ConnectionReferences | None = None
         self._first_reference = first_reference
         self._queue = CallQueue(calls)
@@ -95,6 +93,11 @@ class CallDriver(Connection):
     @override
     def is_closed(self) -> bool:
         return bool(self._why_closed)
+
+    @property
+    def clock(self) -> Callable[[], float]:
+        """The clock of the connection's event loop."""
+        return self._loop.time
 
     @property
     def unanswered(self) -> list[PendingCall[Waiter]]:
@@ -111,19 +114,20 @@ class CallDriver(Connection):
     @override
     async def call(self, request: CallRequest) -> Any:
         method = request.method
-        if request.time_left is None and (left := ambient.time_left()) is not None:
-            request.time_left = left
+        if request.time_left is None:
+            request.time_left = ambient.time_left()
+        if not method.has_streams:
+            if request.time_left is None:
+                request.time_left = self.timeout
+            if self._queue.is_needed:
+                self.check_callable(request)
+                request.time_left = await self._queue.wait_for_room(method.name, request.time_left)
+        if self._call_elsewhere is not None and request.object_name is None:
+            return await self._call_elsewhere(request)
         if method.has_streams:
             streamed = self.start_streaming(request)
             return self.read(request, streamed.call, await streamed.result())
-        if request.time_left is None:
-            request.time_left = self.timeout
-        if self._queue.is_needed:
-            self._check_callable(request)
-            request.time_left = await self._queue.wait_for_room(method.name, request.time_left)
-            if self.is_draining and request.object_name is None:
-                raise Moved
-        self._check_callable(request)
+        self.check_callable(request)
         if method.has_references:
             return await self._call_with_references(request)
         call = self.start(request, self._loop.create_future(), call_chain.current.get())
@@ -158,7 +162,7 @@ class CallDriver(Connection):
 
     @override
     def start_streaming(self, request: CallRequest) -> StreamedCall:
-        self._check_callable(request)
+        self.check_callable(request)
         assert isinstance(request.arguments, tuple), "streams cannot be encoded in advance"
         streamed = StreamedCall(
             request.method,
@@ -168,13 +172,8 @@ class CallDriver(Connection):
         )
         rest = msgspec.structs.replace(request, arguments=streamed.write(request.arguments))
         try:
-            streamed.call = self.start(
-                rest,
-                streamed.outcome,
-                call_chain.current.get(),
-                streams=streamed.streams,
-                silence_max=self.timeout,
-            )
+            chain = call_chain.current.get()
+            streamed.call = self.start(rest, streamed.outcome, chain, streams=streamed.streams)
         except LiferaftError:
             streamed.outcome.cancel()
             raise
@@ -200,15 +199,18 @@ class CallDriver(Connection):
         request: CallRequest,
         waiter: Waiter,
         chain: call_chain.Chain,
+        *,
         sent_at: float | None = None,
-        **options: Any,
+        exported: list[int] | None = None,
+        streams: CallStreams | None = None,
     ) -> PendingCall[Waiter]:
-        """Send a call, whose outcome `waiter` gets. `options` are those of `OutgoingCalls.call`.
+        """Send a call, whose outcome `waiter` gets; see `OutgoingCalls.call`.
 
         `sent_at` is given for a call that a thread has sent itself. Raises `InvalidArgument`, or
         the error of a connection that has failed for good.
         """
-        self._end_loan()
+        if self.loan is not None:
+            self.loan.end()  # The calls of threads get their numbers first.
         now = self._loop.time() if sent_at is None else sent_at
         try:
             call = self._calls.call(
@@ -220,7 +222,9 @@ class CallDriver(Connection):
                 metadata=self._metadata(request, chain) if request.metadata or chain else None,
                 object_name=request.object_name,
                 is_sent=sent_at is not None,
-                **options,
+                exported=exported,
+                streams=streams,
+                silence_max=self.timeout,
             )
         except ENCODING_ERRORS as error:
             _raise_unfit(request, error)
@@ -228,7 +232,9 @@ class CallDriver(Connection):
         return call
 
     def _end_loan(self) -> None:
-        """Take back the socket if threads use it, before a call gets its number."""
+        """Take back the socket if threads use it."""
+        if self.loan is not None:
+            self.loan.end()
 
     def cancel(self, call: PendingCall[Waiter]) -> None:
         """Give up a call, and tell the server."""
@@ -277,7 +283,8 @@ class CallDriver(Connection):
             where = f"{self.interface.name}.{request.method.name}"
             raise StubClosed(f"{where}: the stub {self._why_closed}")
 
-    def _check_callable(self, request: CallRequest) -> None:
+    def check_callable(self, request: CallRequest) -> None:
+        """Raise `StubClosed`, `Overloaded` or `DeadlineExceeded` if the call cannot start."""
         if self._why_closed:
             self._check_open(request)
         if len(self._calls.session.pending) + self._queue.count >= UNANSWERED_MAX:
@@ -292,9 +299,14 @@ class CallDriver(Connection):
 
     def _flush(self) -> None:
         """Carry out the effects of the events that were reported to `_calls`."""
-        for effect in self._calls.take_effects():
+        effects, self._calls.effects = self._calls.effects, []
+        for effect in effects:
             if isinstance(effect, Answered):
-                self._answered(effect.call, effect.outcome)
+                call = effect.call
+                if call.exported is not None:
+                    self._settle_references(call, effect.outcome)
+                if not call.waiter.done():
+                    call.waiter.set_result(effect.outcome)
             elif isinstance(effect, CallFrame):
                 if self._send is not None:
                     self._send(effect)
@@ -308,38 +320,34 @@ class CallDriver(Connection):
         if self._queue.count:
             self._queue.wake()
         due = self._calls.due
-        if due is not None and (self._timer_at is None or due < self._timer_at):
-            self._cancel_timer()
-            if not self._why_closed:
-                self._timer, self._timer_at = self._loop.call_at(due, self._time_passed), due
+        if due < self._timer_at and not self._why_closed:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_at(due, self._time_passed), due
 
-    def _answered(self, call: PendingCall[Waiter], outcome: Outcome) -> None:
-        if call.exported is not None:
-            self._connection_references().settle(call, outcome)
-            if call.waiter.done() and isinstance(outcome, wire.Reply):
-                # The call was cancelled. Decoding the result releases the references in it.
-                self.read(CallRequest(call.method, ()), call, outcome)
-        if not call.waiter.done():
-            call.waiter.set_result(outcome)
+    def _settle_references(self, call: PendingCall[Waiter], outcome: Outcome) -> None:
+        self._connection_references().settle(call, outcome)
+        if call.waiter.done() and isinstance(outcome, wire.Reply):
+            # The call was cancelled. Decoding the result releases the references in it.
+            self.read(CallRequest(call.method, ()), call, outcome)
 
     def _references_lost(self, effect: ReferencesLost) -> None:
         if self._references is not None:
             self._references.table.clear(effect.kept)
 
-    def _connection_changed(
-        self, effect: Connected | MembersChanged | ServerLeaving | Disconnect
-    ) -> None:
+    def _connection_changed(self, effect: ConnectionChange) -> None:
         """Handle an effect that only the end that makes the connection can carry out."""
 
     def _time_passed(self) -> None:
-        self._timer = self._timer_at = None
+        self._timer, self._timer_at = None, math.inf
+        self._end_loan()
         self._calls.time_passed(self._loop.time())
         self._flush()
 
-    def _cancel_timer(self) -> None:
+    def _set_closed(self, why: str) -> None:
+        self._why_closed = why
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
 
     # References.
 

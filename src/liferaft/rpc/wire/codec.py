@@ -102,19 +102,9 @@ class ArgumentsCodec:
         self.hint: Any = tuple.__class_getitem__(tuple(types))
         self._codec = ValueCodec(self.hint)
         self.classes = self._codec.classes
-
-    def pack(self, arguments: tuple[Any, ...] | msgspec.Raw) -> tuple[Any, ...] | msgspec.Raw:
-        """Check the arguments and prepare them for a frame, unless they are encoded already.
-
-        Raises `InvalidArgument` for an argument that would not arrive unchanged.
-        """
-        if not isinstance(arguments, tuple):
-            return arguments
-        try:
-            packed: tuple[Any, ...] = self._codec.pack(arguments)
-        except ENCODING_ERRORS as error:
-            raise self.error(arguments, error) from error
-        return packed
+        self.pack: Final[Callable[[tuple[Any, ...]], tuple[Any, ...]]] = self._codec.pack
+        """Checks the arguments and prepares them for a frame. It raises one of `ENCODING_ERRORS`
+        for an argument that would not arrive unchanged; `error` finds the parameter."""
 
     def encode(self, arguments: tuple[Any, ...]) -> msgspec.Raw:
         """Encode the arguments; raises `InvalidArgument` if an argument cannot be sent."""
