@@ -21,6 +21,7 @@ from liferaft.storage.directory import (
 )
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.inspection import inspect
+from tests.replicated.commands import ALICE, BOB, Log, encode_call
 from tests.storage.logs import make_entries, open_log
 
 GOLDEN = Path(__file__).parents[1] / "storage" / "golden" / "version-1"
@@ -174,6 +175,27 @@ def test_inspect_prints_requested_entries(data: Path, run: Run) -> None:
     assert "The log has" not in one
     assert line_6 == more.splitlines()[-3]
     assert "The log has entries 1 to 6: 1 of the 4 requested." in more
+
+
+def test_inspect_names_each_command_of_an_entry(tmp_path: Path, run: Run) -> None:
+    log = Log()
+    shared = log.calls((ALICE, encode_call(4, "write", "x")), (BOB, encode_call(9, "erase")))
+
+    async def make() -> None:
+        disk = SystemDisk()
+        path = str(tmp_path)
+        (await open_directory(disk, path, Identity("blue", "n1"), disk_id="d1")).close()
+        opened = await open_log(disk, path)
+        await opened.store([shared, log.call(BOB, 10, "erase")], HardState(1))
+        await opened.log.close()
+        await disk.close()
+
+    asyncio.run(make())
+    _, out, _ = run("inspect", tmp_path, "--entries", "1:2")
+
+    assert f"\n  1.1: 'Book.write', call 4 of session {'61' * 16}, b'\\x91\\xa1x'\n" in out
+    assert "\n  1.2: 'Book.erase', call 9 " in out
+    assert "\n  2: 'Book.erase', call 10 " in out
 
 
 @pytest.mark.parametrize("entries", ["5:2", "0:3", "0", "first", "1:2:3", "-1", ":"])

@@ -6,7 +6,7 @@ wrong settings or a wrong disk, and a node that fails does not fail the test.
 
 import asyncio
 import random as random_module
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from random import Random
 
 from liferaft.cluster.config import NodeConfig
@@ -39,11 +39,11 @@ class ListMachine:
         self.corrected_index = 0
         self.checkpoints = Checkpoints()  # No entry passes them, so the states are not compared.
 
-    def apply(self, entry: Entry) -> bytes:
+    def apply(self, entry: Entry, _until: float, /) -> list[bytes]:
         assert entry.index > self.applied_index
         self.applied_index = entry.index
         self.lines.append(entry.data)
-        return b"%d" % len(self.lines)
+        return [b"%d" % len(self.lines)]
 
     def snapshot(self) -> Iterator[bytes]:
         yield b"%d" % self.applied_index
@@ -96,7 +96,8 @@ class AwaitedProposal:
     def __init__(self) -> None:
         self.outcome: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
 
-    def applied(self, outcome: bytes) -> None:
+    def applied(self, results: Sequence[bytes]) -> None:
+        (outcome,) = results
         self.outcome.set_result(outcome)
 
     def lost(self, leader: NodeId | None) -> None:
@@ -193,7 +194,7 @@ class NodeCluster:
         for _ in range(count):
             while True:
                 waiting = AwaitedProposal()
-                (await self.leader()).driver.propose([data], [waiting])
+                (await self.leader()).driver.propose(data, waiting)
                 if await waiting.outcome is not None:
                     break
                 await asyncio.sleep(0.01)

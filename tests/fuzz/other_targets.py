@@ -13,7 +13,7 @@ from liferaft.errors import (
 )
 from liferaft.raft.types import Entry
 from liferaft.recipes.todo import TodoList
-from liferaft.replicated.command import CommandKind, pack
+from liferaft.replicated.command import CommandKind, pack, pieces_of_calls
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import SectionKind, read_sections, write_sections
 from liferaft.rpc.wire import frames
@@ -39,9 +39,7 @@ def run_entry(data: bytes) -> None:
 def run_commands(data: bytes) -> None:
     """The pieces are frames of a client. Replicas can apply every call that a server accepts."""
     replicas = [new_machine(), new_machine()]
-    opening = pack(
-        CommandKind.OPEN_SESSION, session=SESSION, wall_now=1.0, reading=1, seed=1, frame=b""
-    )
+    opening = pack(CommandKind.OPEN_SESSION, session=SESSION, wall_now=1.0, reading=1, seed=1)
     for machine in replicas:
         machine.apply(Entry(1, 1, 0, opening))
     for index, frame in enumerate(pieces(data), 2):
@@ -51,16 +49,21 @@ def run_commands(data: bytes) -> None:
             continue
         if not isinstance(call, frames.Call):
             continue
-        command = pack(
-            CommandKind.CALL, session=SESSION, wall_now=2.0, reading=2, seed=index, frame=frame
-        )
-        answers = [machine.apply(Entry(1, index, 0, command)) for machine in replicas]
+        # The repeated frame checks that a frame ends where the next command begins.
+        entry = Entry(1, index, 0, calls(frame, frame, seed=index))
+        answers = [reply for machine in replicas for reply in machine.apply(entry)]
         if call.method in ("items", "get", "size"):
             answers += [joined(machine.execute_query(call)) for machine in replicas]
         if any(not isinstance(decode_frame(a), frames.Reply | frames.Failure) for a in answers):
             raise Broken("the reply is invalid")
         if replicas[0].digest() != replicas[1].digest():
             raise Broken("two replicas differ")
+
+
+def calls(*call_frames: bytes, seed: int = 7) -> bytes:
+    """Return the data of an entry with these commands."""
+    body = b"".join(pieces_of_calls([(SESSION, frame) for frame in call_frames]))
+    return pack(CommandKind.CALL, wall_now=2.0, reading=2, seed=seed, body=body)
 
 
 def new_machine() -> ReplicatedMachine:
@@ -93,13 +96,10 @@ def command_examples() -> Iterable[bytes]:
 
 
 def entry_examples() -> Iterable[bytes]:
-    opening = pack(
-        CommandKind.OPEN_SESSION, session=SESSION, wall_now=1.0, reading=1, seed=1, frame=b""
-    )
-    commands = [
-        pack(CommandKind.CALL, session=SESSION, wall_now=2.0, reading=2, seed=7, frame=frame)
-        for frame in client_frames()
-    ]
+    opening = pack(CommandKind.OPEN_SESSION, session=SESSION, wall_now=1.0, reading=1, seed=1)
+    commands = [calls(frame) for frame in client_frames()]
+    yield join([opening, calls(*client_frames())])
+    yield join([opening, calls()])
     yield join([opening, *commands])
     yield join([commands[0]])
     yield join([opening[:-1]])
@@ -136,15 +136,10 @@ def snapshot_bytes_examples() -> Iterable[bytes]:
 
 def written_machine() -> ReplicatedMachine:
     machine = new_machine()
-    opening = pack(
-        CommandKind.OPEN_SESSION, session=SESSION, wall_now=1.0, reading=1, seed=1, frame=b""
-    )
+    opening = pack(CommandKind.OPEN_SESSION, session=SESSION, wall_now=1.0, reading=1, seed=1)
     machine.apply(Entry(1, 1, 0, opening))
     for index, frame in enumerate(client_frames(), 2):
-        command = pack(
-            CommandKind.CALL, session=SESSION, wall_now=2.0, reading=2, seed=index, frame=frame
-        )
-        machine.apply(Entry(1, index, 0, command))
+        machine.apply(Entry(1, index, 0, calls(frame, seed=index)))
     return machine
 
 

@@ -5,10 +5,10 @@ from typing import Any
 import msgspec
 
 from liferaft.raft.types import Entry, EntryKind
-from liferaft.replicated.command import NO_SESSION, CommandKind, pack
+from liferaft.replicated.command import NO_SESSION, CommandKind, pack, pieces_of_calls
 from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.rpc.wire.frames import Call, Failure, Reply
+from liferaft.rpc.wire.frames import Call, Failure, Frame, Reply
 
 ALICE = b"a" * 16
 BOB = b"b" * 16
@@ -43,14 +43,18 @@ class Log:
         seed: int = 7,
     ) -> Entry:
         frame = encode_call(number, method, *arguments, acked_below=acked_below, name=object_name)
-        return self._entry(
-            CommandKind.CALL,
-            session=session,
-            clock=clock,
-            wall_now=wall_now,
-            seed=seed,
-            frame=frame,
-        )
+        return self.calls((session, frame), clock=clock, wall_now=wall_now, seed=seed)
+
+    def calls(
+        self,
+        *calls: tuple[bytes, bytes],
+        clock: float = 100.0,
+        wall_now: float = 100.0,
+        seed: int = 7,
+    ) -> Entry:
+        """Return one entry for several pairs of a session and a result of `encode_call`."""
+        body = b"".join(pieces_of_calls(calls))
+        return self._entry(CommandKind.CALL, clock=clock, wall_now=wall_now, seed=seed, body=body)
 
     def _entry(
         self,
@@ -60,7 +64,7 @@ class Log:
         session: bytes = NO_SESSION,
         wall_now: float = 100.0,
         seed: int = 0,
-        frame: bytes = b"",
+        body: bytes = b"",
     ) -> Entry:
         data = pack(
             kind,
@@ -68,7 +72,7 @@ class Log:
             wall_now=wall_now,
             reading=round(clock * MICROSECONDS),
             seed=seed,
-            frame=frame,
+            body=body,
         )
         self.last_index += 1
         return Entry(term=self.term, index=self.last_index, kind=EntryKind.COMMAND, data=data)
@@ -82,15 +86,21 @@ def encode_call(
     return encode(Call(number, acked_below, name, method, None, raw))
 
 
-def result_of(answer: bytes) -> Any:
+def _frame_in(answer: bytes | list[bytes]) -> Frame:
+    """Decode a reply, or the only reply of an entry."""
+    (reply,) = answer if isinstance(answer, list) else [answer]
+    return decode_frame(reply)
+
+
+def result_of(answer: bytes | list[bytes]) -> Any:
     """Return the result in a `Reply`."""
-    frame = decode_frame(answer)
+    frame = _frame_in(answer)
     assert isinstance(frame, Reply), frame
     return msgspec.msgpack.decode(frame.result)
 
 
-def failure_of(answer: bytes) -> Failure:
+def failure_of(answer: bytes | list[bytes]) -> Failure:
     """Return the `Failure` in a reply."""
-    frame = decode_frame(answer)
+    frame = _frame_in(answer)
     assert isinstance(frame, Failure), frame
     return frame

@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from liferaft.errors import InvariantViolated
-from liferaft.replicated.command import Command, CommandKind, pack, unpack
+from liferaft.replicated.command import CommandKind, Envelope, pack, unpack
+from tests.replicated.commands import ALICE, BOB, Log, encode_call
 
 
 @given(
@@ -13,30 +14,30 @@ from liferaft.replicated.command import Command, CommandKind, pack, unpack
     wall_now=st.floats(allow_nan=False),
     reading=st.integers(0, 2**64 - 1),
     seed=st.integers(0, 2**64 - 1),
-    frame=st.binary(),
+    body=st.binary(),
 )
 def test_a_packed_command_can_be_unpacked(
-    session: bytes, wall_now: float, reading: int, seed: int, frame: bytes
+    session: bytes, wall_now: float, reading: int, seed: int, body: bytes
 ) -> None:
     data = pack(
-        CommandKind.CALL,
+        CommandKind.CODE,
         session=session,
         wall_now=wall_now,
         reading=reading,
         seed=seed,
-        frame=frame,
+        body=body,
     )
 
-    assert Command(CommandKind.CALL, session, wall_now, reading, seed, frame) == unpack(data)
+    assert Envelope(CommandKind.CODE, session, wall_now, reading, seed, body, []) == unpack(data)
 
 
-def test_the_client_frame_is_the_last_part_of_the_entry() -> None:
-    data = pack(
-        CommandKind.CALL, session=b"s" * 16, wall_now=1.0, reading=3, seed=2, frame=b"the frame"
-    )
+def test_an_entry_has_the_sessions_and_the_unchanged_frames() -> None:
+    first, second = encode_call(4, "write", "x"), encode_call(9, "erase")
+    data = Log().calls((ALICE, first), (BOB, second)).data
 
-    assert data.endswith(b"the frame")
-    assert 41 == len(data) - len(b"the frame")
+    assert b"\xdc\0\2\x92\xc4\x10" + ALICE + first + b"\x92\xc4\x10" + BOB + second == data[41:]
+    found = [(session, call.number) for session, call in unpack(data).calls]
+    assert [(ALICE, 4), (BOB, 9)] == found
 
 
 def test_an_entry_that_is_too_short_stops_the_node() -> None:

@@ -12,7 +12,6 @@ from liferaft.errors import ConfigurationError, InterfaceError, InvariantViolate
 from liferaft.raft.types import Entry, EntryKind
 from liferaft.replicated import machine as machine_module
 from liferaft.replicated import sessions as sessions_module
-from liferaft.replicated.command import CommandKind, pack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import monotonic, now, random, uuid4
 from liferaft.replicated.sessions import REPLIES_MAX, SESSION_IDLE_MAX
@@ -402,9 +401,7 @@ def test_only_marked_methods_are_queries() -> None:
 
 def test_an_entry_that_carries_no_call_ends_the_node_with_a_declared_error() -> None:
     log = Log()
-    data = pack(
-        CommandKind.CALL, session=ALICE, wall_now=100.0, reading=0, seed=7, frame=b"\x97\x06"
-    )
+    data = Log().calls((ALICE, b"\x97\x06")).data
 
     with pytest.raises(InvariantViolated, match="contains no valid call"):
         machine_after([log.opening(ALICE), Entry(1, 2, EntryKind.COMMAND, data)])
@@ -424,13 +421,13 @@ def test_an_accepted_frame_can_be_decoded_deeper_in_the_stack() -> None:
         except ProtocolError:
             continue
         let_in += 1
-        data = pack(CommandKind.CALL, session=ALICE, wall_now=100.0, reading=0, seed=7, frame=frame)
+        data = Log().calls((ALICE, frame)).data
         apply_deeper(machine, Entry(1, levels, EntryKind.COMMAND, data), calls=50)
 
     assert 0 < let_in
 
 
-def apply_deeper(machine: ReplicatedMachine, entry: Entry, *, calls: int) -> bytes:
+def apply_deeper(machine: ReplicatedMachine, entry: Entry, *, calls: int) -> list[bytes]:
     if calls:
         return apply_deeper(machine, entry, calls=calls - 1)
     return machine.apply(entry)

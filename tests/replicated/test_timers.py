@@ -64,7 +64,7 @@ class Alarms:
 class Replica:
     """A machine with its log. The leader's clock starts at 0."""
 
-    def __init__(self, *, skipped_entry: int = 0) -> None:
+    def __init__(self, *, skipped_entry: str = "") -> None:
         self.alarms, self.log = Alarms(), Log()
         self.machine = ReplicatedMachine({"Book": self.alarms}, skipped_entry=skipped_entry)
         self.apply(self.log.opening(ALICE, clock=0.0))
@@ -72,7 +72,7 @@ class Replica:
     def apply(self, entry: Entry) -> bytes:
         for _ in range(100):
             with contextlib.suppress(EntryUnfinished):
-                return self.machine.apply(entry)
+                return self.machine.apply(entry)[0]
         raise AssertionError("the entry does not end")
 
     def call(self, method: str, *arguments: object, at: float = 0.0) -> bytes:
@@ -199,7 +199,7 @@ def test_a_timer_without_memory_halts_the_node() -> None:
 
 
 def test_a_skipped_entry_drops_its_timers(caplog: pytest.LogCaptureFixture) -> None:
-    replica = Replica(skipped_entry=3).arm("memory")
+    replica = Replica(skipped_entry="3").arm("memory")
     before, entry = list(replica.machine.digest_pieces()), replica.log.time(clock=1.0)
     with pytest.raises(CannotApply, match="is skipped") as halted:
         replica.apply(entry)

@@ -31,7 +31,7 @@ from liferaft.cluster.upgrades.active_code import ActiveCode, can_execute, ids_o
 from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError, StorageError
 from liferaft.node.loader import load_objects
 from liferaft.raft.types import COMMAND, Entry
-from liferaft.replicated.command import NO_SESSION, CommandKind, pack, unpack
+from liferaft.replicated.command import CommandKind, command_name, pack, unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import read_machine_head
 from liferaft.replicated.state.old_layout import OldLayout
@@ -74,12 +74,12 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class _Outcome(msgspec.Struct, frozen=True):
-    """The reply to each command by its index, the final state's digest, and its snapshot.
+    """The reply to each command by its name, the final state's digest, and its snapshot.
 
     `shapes` has a hash of the type of each attribute, by object and attribute.
     """
 
-    results: dict[int, bytes]
+    results: dict[str, bytes]
     parts: Digest = {}
     snapshot: list[bytes] = []
     shapes: dict[str, dict[str, str]] = {}
@@ -104,16 +104,16 @@ class _Recording:
         self.active, changed_at = codes.get(bases[0], ActiveCode()), 0
         has_commands = bases[0] > 0
         for entry in self.entries_after(bases[0]):
-            command = unpack(entry.data)
-            is_change = command.frame and command.kind in (
+            envelope = unpack(entry.data)
+            is_change = envelope.body and envelope.kind in (
                 CommandKind.OPEN_SESSION,
                 CommandKind.CODE,
             )
-            if is_change and (change := change_in(command.frame, self.active)):
+            if is_change and (change := change_in(envelope.body, self.active)):
                 if has_commands and change.classes != self.active.classes:
                     changed_at = entry.index
                 self.active = change
-            elif command.kind == CommandKind.CALL:
+            elif envelope.kind == CommandKind.CALL:
                 has_commands = True
         # Earlier classes executed the commands before the change, so the active ones could compute
         # other results for them.
@@ -144,11 +144,11 @@ class _Recording:
         if self.snapshot is not None:
             machine.prepare(read_state(self._disk, self.snapshot)).install()
         machine.accept_changed_code(until=self.last + 1)
-        results: dict[int, bytes] = {}
+        results: dict[str, bytes] = {}
         for entry in self.entries_after(self.base):
-            reply = _apply(machine, entry)
-            if unpack(entry.data).kind == CommandKind.CALL:
-                results[entry.index] = reply
+            replies = _apply(machine, entry)
+            if calls := _named_calls(entry):
+                results.update(zip(calls, replies, strict=True))
         parts = b"".join(digested(machine.digest_pieces() if is_compared else ()))
         return _Outcome(results, msgspec.msgpack.decode(parts, type=Digest))
 
@@ -347,24 +347,33 @@ def _with_old_code(task: str, copy: Path, old_code: Path, file: Path) -> None:
     file.write_bytes(msgspec.msgpack.encode(replace(outcome, shapes=shapes)))
 
 
-def _apply(machine: ReplicatedMachine, entry: Entry) -> bytes:
+def _apply(machine: ReplicatedMachine, entry: Entry) -> list[bytes]:
+    replies: list[bytes] = []
     while True:
-        with contextlib.suppress(EntryUnfinished):  # one timer has run
-            return machine.apply(entry)
+        try:
+            return replies + machine.apply(entry)
+        except EntryUnfinished as step:
+            replies += step.results
+
+
+def _named_calls(entry: Entry) -> dict[str, Call]:
+    """Return the clients' commands in an entry by their `command_name`."""
+    calls = unpack(entry.data).calls
+    return {command_name(entry.index, at, len(calls)): call for at, (_, call) in enumerate(calls)}
 
 
 def _difference(
     recording: _Recording, machine: ReplicatedMachine, old: _Outcome, new: _Outcome
 ) -> str:
-    for entry in recording.entries_after(recording.base):
-        before, after = old.results.get(entry.index, b""), new.results.get(entry.index, b"")
+    entries = recording.entries_after(recording.base)
+    for name, call in (each for entry in entries for each in _named_calls(entry).items()):
+        before, after = old.results[name], new.results[name]
         if before == after:
             continue
-        call = msgspec.msgpack.decode(unpack(entry.data).frame, type=Call)
         if not _differ_only_in_form(machine, call, before, after):
             arguments = _value_text(call.arguments).removeprefix("[").removesuffix("]")
             return (
-                f"entry {entry.index}: {call.object}.{call.method}({arguments}) has a different"
+                f"entry {name}: {call.object}.{call.method}({arguments}) has a different"
                 f" result\n  old class: {_reply_text(before)}\n  new class: {_reply_text(after)}"
             )
     if parts := differing_parts(old.parts, new.parts):
@@ -397,13 +406,12 @@ def _try_upgrade(machine: ReplicatedMachine, index: int) -> str:
     change = replace(change, environments=(versions.report.environment,))
     data = pack(
         CommandKind.CODE,
-        session=NO_SESSION,
         wall_now=time.time(),
         reading=log_time.reading,
         seed=0,
-        frame=msgspec.msgpack.encode(replace(change, revision=change.revision + 1)),
+        body=msgspec.msgpack.encode(replace(change, revision=change.revision + 1)),
     )
-    if failure := _apply(machine, Entry(log_time.term, index, COMMAND, data)):
+    if failure := _apply(machine, Entry(log_time.term, index, COMMAND, data))[0]:
         return f"{UPGRADE_METHOD} {_reply_text(failure)}"
     machine.prepare(machine.snapshot())
     return ""

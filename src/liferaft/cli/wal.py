@@ -12,8 +12,9 @@ from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.errors import ConfigurationError, DataDirectoryError
+from liferaft.errors import ConfigurationError, DataDirectoryError, InvariantViolated
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState
+from liferaft.replicated.command import command_name, unpack
 from liferaft.storage.directory import (
     lock_directory,
     lock_path,
@@ -35,7 +36,7 @@ from liferaft.storage.repair import next_backup_directory
 from liferaft.storage.repair import repair as repair_directory
 
 DATA_SHOWN_MAX: Final = 80
-"""Number of bytes printed of an entry's data: enough for a command's session and method name."""
+"""Number of bytes printed of an entry's data, and of the arguments of each command."""
 
 wal = App(name="wal", help="Inspect, verify and repair the log of a node.")
 
@@ -235,10 +236,25 @@ def _print_entries(entries: Iterable[Entry], inspection: Inspection, first: int,
         data = f" {_shortened(entry.data)}" if entry.data else ""
         size = f"{len(entry.data)} bytes"
         print(f"{entry.index}: term {entry.term}, {_kind(entry.kind)}, {size}{data}")
+        for line in _commands(entry):
+            print(f"  {line}")
         count += 1
     if count < last - first + 1:
         held = _entries(inspection.first, inspection.last)
         print(f"The log has {held}: {count} of the {last - first + 1} requested.")
+
+
+def _commands(entry: Entry) -> list[str]:
+    """Describe the clients' commands in an entry, under the names that `--skip-entry` takes."""
+    try:
+        calls = unpack(entry.data).calls if entry.kind == EntryKind.COMMAND else []
+    except InvariantViolated:
+        return []  # Another version of liferaft has written the entry, so only its data is shown.
+    return [
+        f"{command_name(entry.index, position, len(calls))}: {f'{call.object}.{call.method}'!a},"
+        f" call {call.number} of session {session.hex()}, {_shortened(bytes(call.arguments))}"
+        for position, (session, call) in enumerate(calls)
+    ]
 
 
 def _kind(kind: int) -> str:

@@ -52,7 +52,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
 
     - `accepts_changed_code`: whether this node executes commands that were written for a different
       version of the hosted classes or another environment, and keeps a state that differs.
-    - `skipped_entry`: the index of a command that is not executed.
+    - `skipped_entry`: a command that is not executed, such as "7", or "7.2" for the second of
+      several commands in entry 7.
     """
 
     node_id: NodeId
@@ -74,7 +75,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     token: str = ""
     former_names: dict[str, str] = {}
     accepts_changed_code: bool = False
-    skipped_entry: int = 0
+    skipped_entry: str = ""
 
     @property
     def address(self) -> str:

@@ -1,5 +1,6 @@
 """`NodeSettings`: the settings of a node as users write them; `liferaft.settings` reads them."""
 
+import re
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Literal
@@ -88,7 +89,7 @@ class NodeSettings:
     """Size of a log file in bytes."""
 
     snapshot_entries: int = SnapshotPolicy().entries
-    """Take a snapshot after this number of log entries, and then delete older entries."""
+    """Take a snapshot after this number of commands, and then delete older log entries."""
 
     snapshot_log_bytes: int = SnapshotPolicy().log_bytes
     """Also take a snapshot after this number of bytes in the log."""
@@ -166,14 +167,16 @@ class NodeSettings:
     environment have changed since the entries were written. Use it only if a log message asks for
     it. See docs/guides/upgrades.md."""
 
-    skip_entry: int = 0
-    """Skip the command at this log index, which no node can execute. Use it only if a log message
-    asks for it."""
+    skip_entry: str = ""
+    """Skip this command, which no node can execute: a log index such as 7, or 7.2 for the second of
+    several commands in entry 7. Use it only if a log message asks for it."""
 
     def node_config(self) -> NodeConfig:
         """Return the checked configuration; raises `ConfigurationError` or `AddressError`."""
-        if self.skip_entry < 0:
-            raise ConfigurationError(f"--skip-entry is {self.skip_entry}: give a log index")
+        if not re.fullmatch(r"([1-9][0-9]{0,19}(\.[1-9][0-9]*)?)?", self.skip_entry):
+            raise ConfigurationError(
+                f"--skip-entry is {self.skip_entry}: give a log index, such as 7 or 7.2"
+            )
         # The name of a backup has its time in whole seconds. The negation also refuses NaN.
         if not (self.backup_interval >= 1 and self.backup_keep >= 1):
             raise ConfigurationError("--backup-interval and --backup-keep must be at least 1")

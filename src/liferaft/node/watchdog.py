@@ -1,8 +1,8 @@
 """Reports a node whose event loop is blocked, typically by a command that never ends.
 
 The loop runs in its own thread, which a signal cannot interrupt. So a second thread watches it. It
-writes the stacks of all threads to stderr, and logs the command and its log index, which the
-operator needs for `--skip-entry`.
+writes the stacks of all threads to stderr, and logs the command and its place in the log, which
+the operator needs for `--skip-entry`.
 
 That thread cannot run while a command holds the GIL, for example in a regular expression. A timer
 of CPU time then makes `faulthandler` write the stacks. It reads them without the GIL, which can
@@ -127,5 +127,6 @@ def _describe(innermost: FrameType) -> str:
         elif frame.f_code is ReplicatedObject.execute_timer.__code__:
             method = "in the timer {}.{}, ".format(*frame.f_locals["timer"])
         elif frame.f_code is ReplicatedMachine.apply.__code__:
-            entry = f"at entry {frame.f_locals['entry'].index}, "
+            progress = frame.f_locals["self"].progress
+            entry = f"at entry {progress.name if progress else frame.f_locals['entry'].index}, "
     return f"{entry}{method}in line {innermost.f_lineno} of {innermost.f_code.co_filename}"

@@ -21,7 +21,6 @@ from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Apply
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import Item, TodoList
-from liferaft.replicated.command import unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import CommandContext, running
 from liferaft.rpc.client.connection import ClientConnection
@@ -70,9 +69,10 @@ class Writes:
         execute = hosted.execute
 
         def counted(call: frames.Call) -> CallFrame:
-            context = running.context
-            if isinstance(context, CommandContext) and (entry := context.entry) is not None:
-                places = self._executed.setdefault((unpack(entry.data).session, call.number), set())
+            progress = machine.progress
+            if isinstance(running.context, CommandContext) and progress is not None:
+                entry, (session, _) = progress.entry, progress.envelope.calls[progress.position]
+                places = self._executed.setdefault((session, call.number), set())
                 places.add((entry.index, entry.term))
             return execute(call)
 

@@ -19,8 +19,6 @@ from liferaft.sim.world import World
 
 Status = Literal["memory", "synced", "committed", "applied"]
 
-_decode_call: Final = msgspec.msgpack.Decoder(Call).decode
-
 
 class Label(msgspec.Struct, frozen=True):
     """The name of a call or an entry: one word, and a longer text."""
@@ -48,13 +46,14 @@ def label_of_call(call: Call) -> Label:
 
 
 def label_of_entry(entry: Entry) -> Label:
-    """Return the name of a log entry."""
+    """Return the name of a log entry. The word "milk+2" stands for three commands."""
     if entry.kind in (NOOP, CONFIGURATION):
         return _EMPTY if entry.kind == NOOP else _MEMBERS
-    command = unpack(entry.data)
-    if command.kind == CommandKind.CALL:
-        return label_of_call(_decode_call(command.frame))
-    return _SESSION if command.kind == CommandKind.OPEN_SESSION else _INTERNAL
+    envelope = unpack(entry.data)
+    if labels := [label_of_call(call) for _, call in envelope.calls]:
+        word = f"{labels[0].word}+{len(labels) - 1}" if labels[1:] else labels[0].word
+        return Label(word, ", ".join(label.text for label in labels), is_call=True)
+    return _SESSION if envelope.kind == CommandKind.OPEN_SESSION else _INTERNAL
 
 
 class Cell(msgspec.Struct, frozen=True):

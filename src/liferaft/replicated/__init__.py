@@ -5,15 +5,15 @@ executes the commands, and the subpackage `serving` answers the clients.
 
 A command passes through the package in these steps:
 
-1. `serving.dispatcher.ReplicatedDispatcher` collects the calls of one socket read, and starts them
-   in `flush`. A call that was already executed gets the stored reply. `serving.admission` refuses a
-   new call if the node is overloaded.
-2. `serving.proposer.Proposer` puts a header before the client's frame (`command`): the session, the
-   leader's clocks and a random seed. The proposer passes header and frame to the driver of the
-   `cluster` package.
+1. `serving.dispatcher.ReplicatedDispatcher` passes it to `serving.commands.OpenCommands`. A call
+   that was already executed gets the stored reply. `serving.admission` refuses a new call if the
+   node is overloaded.
+2. Before the next turn of the driver of the `cluster` package, the frames of all connections become
+   one entry (`command`). `serving.proposer.Proposer` adds the leader's clocks and a random seed.
 3. When the entry is committed, `ReplicatedMachine.apply` runs the due timers and then the method
-   (`hosted_object`) on every node, and stores the reply in the session table (`sessions`).
-4. The leader's dispatcher sends the reply to the client.
+   (`hosted_object`) for each command on every node, and stores the reply in the session table
+   (`sessions`).
+4. The leader's `OpenCommands` sends the reply to the client.
 
 A query is not written to the log. The dispatcher waits until the driver permits a linearizable
 read, and executes the method on the present state. If the method raises `NotYet`, `serving.waiting`

@@ -1,6 +1,6 @@
 """Log time: the cluster's monotonic clock, a part of the replicated state.
 
-The leader writes a reading of its own monotonic clock into each command (`LeaderClock`). The state
+The leader writes a reading of its own monotonic clock into each entry (`LeaderClock`). The state
 machine adds up the differences between the readings of one term (`LogTime`). So log time is the
 same on every replica, never goes back, and depends on no wall clock.
 """

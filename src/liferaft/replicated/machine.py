@@ -2,15 +2,19 @@
 
 `ReplicatedMachine` applies one command at a time, in log order. `hosted_object` calls the method.
 
-An entry first runs the timers that are due at its log time, one per call of `apply`. Between these
-steps the machine answers queries: the entry is committed, so every replica passes through the same
-states. Snapshots and digests are taken only between entries, because each must describe the state
-at one log index.
+An entry has one or more commands (`command`). The timers that are due run before each of them, also
+those that an earlier command of the same entry has armed. `apply` works in steps: one timer, or the
+commands that fit into a time slice. Between two steps the node sends heartbeats and answers
+queries: the entry is committed, so every replica passes through the same states. The steps differ
+between the replicas, so no result may depend on them. Snapshots and digests are taken only between
+entries, because each must describe the state at one log index.
 
 Invariant: two machines that applied the same entries have the same state, sessions and timers.
 """
 
 import logging
+import math
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
@@ -35,11 +39,9 @@ from liferaft.errors import (
 )
 from liferaft.raft.types import Entry
 from liferaft.replicated.command import (
-    COPIED_BYTES_MAX,
-    HEADER_BYTES,
-    PREFIX_BYTES,
-    Command,
     CommandKind,
+    Envelope,
+    command_name,
     unpack,
 )
 from liferaft.replicated.hosted_object import ReplicatedObject, Supervision
@@ -65,12 +67,13 @@ from liferaft.transport.frames import joined
 
 _log: Final = logging.getLogger("liferaft.replicated")
 
-_decode_call: Final = msgspec.msgpack.Decoder(Call).decode
-_CALL: Final = int(CommandKind.CALL)
 _OPEN_SESSION: Final = int(CommandKind.OPEN_SESSION)
 _TIME: Final = int(CommandKind.TIME)
 _CODE: Final = int(CommandKind.CODE)
 _VERDICT: Final = int(CommandKind.VERDICT)
+
+_SEED_STEP: Final = 1 << 64
+"""Added to the 64-bit seed of an entry for each command, so that no two commands share a seed."""
 
 _SESSIONS_FULL: Final = (
     f"the cluster has {SESSIONS_MAX} clients that made a call within the last minute: try again "
@@ -122,14 +125,22 @@ class Prepared:
         return contents
 
 
-class _AppliedPrefix(msgspec.Struct, frozen=True):
-    """The values that consecutive calls with the same term and prefix share; see `command`."""
+class EntryProgress(msgspec.Struct):
+    """How far an entry is applied."""
 
-    term: int
-    data: bytes
-    log_time: float
-    # None if the session has expired.
-    session: Session | None
+    entry: Entry
+    envelope: Envelope
+    # `TimerQueue.armed_count` before the timers of the present command began to run.
+    armed_count: int
+    # The present command in `envelope.calls`.
+    position: int = 0
+    # The command that the operator skips.
+    skipped_position: int | None = None
+
+    @property
+    def name(self) -> str:
+        """The `command_name` of the present command."""
+        return command_name(self.entry.index, self.position, len(self.envelope.calls))
 
 
 class ReplicatedMachine:
@@ -151,7 +162,7 @@ class ReplicatedMachine:
         *,
         node_id: str = "",
         accepts_changed_code: bool = False,
-        skipped_entry: int = 0,
+        skipped_entry: str = "",
         former_names: Mapping[str, str] | None = None,
         wall_clock: Callable[[], float] = time.time,
         environment: dict[str, str] | None = None,
@@ -166,7 +177,7 @@ class ReplicatedMachine:
         self._node_id = node_id
         self.accepts_changed_code = accepts_changed_code
         self._accepted_until = 0
-        self._skipped_entry = skipped_entry
+        self.skip(skipped_entry)
         self._is_skip_confirmed = False
         # Whether an entry was only partly applied, or the state differs from that of the cluster.
         self._is_state_wrong = False
@@ -174,6 +185,8 @@ class ReplicatedMachine:
         self._is_state_foreign = False
         self.corrected_index = 0
         """The index of the last verdict or installed snapshot. Earlier digests are outdated."""
+        supervision = supervision or Supervision()
+        self._work_clock = supervision.clock
         self.objects: Final = {
             name: ReplicatedObject(name, instance, supervision)
             for name, instance in objects.items()
@@ -185,89 +198,122 @@ class ReplicatedMachine:
         self.applied_index = 0
         self.log_time = LogTime()
         self.timers: Final = Timers(objects)
-        # `_timers_index` is the index of the last entry that ran a timer. `_armed_count` is the
-        # number of timers that had been armed before the current entry began.
-        self._timers_index = 0
-        self._armed_count = 0
+        self.progress: EntryProgress | None = None
+        """The entry that has begun to change the state; None between entries."""
         self._context: Final = CommandContext(self.log_time, self.timers)
         self.wakeups: Final = self._context.wakeups
         self._query_context: Final = QueryContext(wall_clock)
         self.checkpoints: Final = Checkpoints()
-        # The batch of the last applied entry, if that entry was a call. It is only a cache.
-        self._prefix: _AppliedPrefix | None = None
         # Two objects that share a mutable value would get separate copies from a snapshot. Writing
         # a trial snapshot finds such values before the node starts.
         for _ in self.snapshot():
             pass
 
-    def apply(self, entry: Entry) -> bytes:
-        """Execute the command in an entry and return the encoded reply.
+    def skip(self, name: str) -> None:
+        """Leave out the command with this `command_name`, once `override` has confirmed it."""
+        self._skipped_name = name
+        self._skipped_index = int(name.partition(".")[0] or 0)
 
-        If a timer is due, this method runs only that timer and raises `EntryUnfinished`. The caller
-        must then pass the same entry again.
+    def apply(self, entry: Entry, until: float = math.inf) -> list[bytes]:
+        """Execute the commands of an entry, and return their encoded replies.
 
-        Raises `CannotApply` if the command was written for a different version of the code, if
-        the operator wants to skip it, or if there is too little memory.
+        Raises `EntryUnfinished` after a timer, before a timer, and between two commands if the
+        clock of `Supervision` has reached `until`. The caller must then pass the same entry again,
+        and gets only the remaining replies.
+
+        Raises `CannotApply` if a command was written for a different version of the code, if the
+        operator wants to skip one, or if there is too little memory.
         """
-        index, data = entry.index, entry.data
-        if index <= self.applied_index:
-            raise InvariantViolated(f"entry {index} is to be applied after {self.applied_index}")
-        if self.timers.queue.pending and self._run_due_timer(entry):
-            raise EntryUnfinished
-        # Consecutive calls often share a prefix. Unpack it only for the first call, and apply it
-        # only after the checks below, which may raise.
-        prefix = self._prefix
-        if prefix is None or prefix.term != entry.term or prefix.data != data[:PREFIX_BYTES]:
-            prefix = self._prefix = None
-            command = unpack(data)
-            if command.kind != _CALL:
-                return self._apply_internal(entry, command)
-        try:
-            call = _decode_call(
-                (data if len(data) < COPIED_BYTES_MAX else memoryview(data))[HEADER_BYTES:]
+        if entry.index <= self.applied_index:
+            raise InvariantViolated(
+                f"entry {entry.index} is to be applied after {self.applied_index}"
             )
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            # Leaders accept only calls that can be decoded, so a different version of liferaft must
-            # have written this entry.
-            raise InvariantViolated(f"a command contains no valid call: {error}") from error
-        if self.versions.differs or index == self._skipped_entry:
-            call, obstacle = self.versions.for_own_class(call, is_initial=self.is_initial)
-            self._check_applicable(index, call.object, call.method, obstacle)
-        self.applied_index = index
-        if prefix is None:
-            prefix = self._prefix = self._apply_prefix(entry, command)
-        answer = self._execute_once(entry, call, prefix.session)
-        if self.wakeups.check is not None:
-            self.wakeups.check(f"{call.object}.{call.method}")
-        self.checkpoints.passed(index, prefix.log_time, is_call=True)
-        return answer
+        progress = self.progress
+        if progress is None:
+            envelope = unpack(entry.data)
+            progress = EntryProgress(entry, envelope, self.timers.queue.armed_count)
+            if self.versions.differs or entry.index == self._skipped_index:
+                self._check_commands(progress)
+            self._context.wall_now, self._context.new_seed = envelope.wall_now, envelope.seed
+        if self.timers.queue.pending and self._run_due_timer(progress):
+            raise EntryUnfinished
+        if progress.envelope.calls:
+            return self._execute_calls(progress, until)
+        self.progress = None
+        return [self._apply_internal(entry, progress.envelope)]
 
-    def _apply_prefix(self, entry: Entry, command: Command) -> _AppliedPrefix:
-        """Advance log time and mark the session as active. A repetition would change nothing."""
-        self.is_initial = False
-        self._context.wall_now = command.wall_now
-        self.log_time.advance(entry.term, command.reading)
-        log_time = self.log_time.now / MICROSECONDS
-        session = self.sessions.touch(command.session, log_time)
-        return _AppliedPrefix(entry.term, entry.data[:PREFIX_BYTES], log_time, session)
+    def _check_commands(self, progress: EntryProgress) -> None:
+        """Convert the commands of an entry for this node's class, or raise `CannotApply`.
 
-    def _apply_internal(self, entry: Entry, command: Command) -> bytes:
-        """Apply an entry that is not the call of a client."""
-        if command.kind == _VERDICT:
-            self._apply_verdict(entry.index, msgspec.msgpack.decode(command.frame, type=Verdict))
+        All commands are checked before the first one runs. A node that halted inside the entry
+        would have the state of no log index, and could neither store it nor continue from it.
+        """
+        index, calls = progress.entry.index, progress.envelope.calls
+        names = [command_name(index, at, len(calls)) for at in range(len(calls) or 1)]
+        if self._skipped_name in names:
+            progress.skipped_position = names.index(self._skipped_name)
+        elif index == self._skipped_index:
+            # Do not guess: the other commands of the entry may have been acknowledged.
+            _log.error(
+                "--skip-entry %s skips nothing, because entry %d has only %s",
+                self._skipped_name,
+                index,
+                f"the commands {names[0]} to {names[-1]}" if names[1:] else f"the command {index}",
+            )
+        for position, (session_id, logged) in enumerate(calls):
+            call, obstacle = self.versions.for_own_class(logged, is_initial=self.is_initial)
+            self._check_applicable(index, names[position], call.object, call.method, obstacle)
+            calls[position] = session_id, call
+
+    def _execute_calls(self, progress: EntryProgress, until: float) -> list[bytes]:
+        """Execute the remaining commands of an entry, or as many as belong to this step."""
+        entry, envelope, calls = progress.entry, progress.envelope, progress.envelope.calls
+        self.progress, self.is_initial = progress, False
+        self.log_time.advance(entry.term, envelope.reading)
+        log_time, timers = self.log_time.now / MICROSECONDS, self.timers.queue
+        recursion_limit, replies = sys.getrecursionlimit(), []
+        while True:
+            session_id, call = calls[progress.position]
+            session = self.sessions.touch(session_id, log_time)
+            replies.append(self._execute_once(progress, call, session))
+            if self.wakeups.check is not None:
+                self.wakeups.check(f"{call.object}.{call.method}")
+            if len(calls) == progress.position + 1:
+                break
+            progress.position += 1
+            self._context.new_seed = envelope.seed + progress.position * _SEED_STEP
+            # `ApplyQueue` undoes a command's recursion limit only at the end of a step.
+            sys.setrecursionlimit(recursion_limit)
+            # Log time stands still inside an entry, so only a newly armed timer can be due.
+            if timers.armed_count != progress.armed_count:
+                progress.armed_count = timers.armed_count
+                if timers.first_due(self.log_time.now, progress.armed_count) is not None:
+                    raise EntryUnfinished(replies)
+            if self._work_clock() >= until:
+                raise EntryUnfinished(replies)
+        self.progress, self.applied_index = None, entry.index
+        self.checkpoints.passed(entry.index, log_time, is_call=True)
+        return replies
+
+    def _apply_internal(self, entry: Entry, envelope: Envelope) -> bytes:
+        """Apply an entry that has no calls of clients."""
+        if envelope.kind == _VERDICT:
+            self._apply_verdict(entry.index, msgspec.msgpack.decode(envelope.body, type=Verdict))
             return b""
-        if command.kind == _CODE:
-            return self._change_code(entry, command)
-        if command.kind not in (_OPEN_SESSION, _TIME):
-            raise InvariantViolated(f"entry {entry.index} has the unknown kind {command.kind}")
-        is_opening = command.kind == _OPEN_SESSION
-        self.log_time.advance(entry.term, command.reading)
+        if envelope.kind == _CODE:
+            return self._change_code(entry, envelope)
+        if envelope.kind not in (_OPEN_SESSION, _TIME):
+            raise InvariantViolated(
+                f"entry {entry.index} has no calls, or the unknown kind {envelope.kind}"
+            )
+        is_opening = envelope.kind == _OPEN_SESSION
+        self.log_time.advance(entry.term, envelope.reading)
         log_time, answer = self.log_time.seconds, b""
-        if command.frame and (first := change_in(command.frame, self.versions.active)):
+        if envelope.body and (first := change_in(envelope.body, self.versions.active)):
             self.versions.check_not_lower(first)
             self._activate(replace(first, since=log_time), entry.index, is_loaded=True)
         self.applied_index = entry.index
-        if is_opening and not self.sessions.open(command.session, log_time):
+        if is_opening and not self.sessions.open(envelope.session, log_time):
             answer = encode_failure(0, Overloaded(_SESSIONS_FULL))
         self.checkpoints.passed(entry.index, log_time)
         return answer
@@ -285,44 +331,39 @@ class ReplicatedMachine:
             )
         self.applied_index = self.corrected_index = index
 
-    def _run_due_timer(self, entry: Entry) -> bool:
-        """Run the next timer that is due at the log time of `entry`; return False if none is."""
-        command = unpack(entry.data[:HEADER_BYTES])
-        versions = self.versions
-        if command.kind in (_CODE, _VERDICT):
+    def _run_due_timer(self, progress: EntryProgress) -> bool:
+        """Run the next timer that is due before the present command; return False if none is."""
+        entry, envelope, versions = progress.entry, progress.envelope, self.versions
+        if envelope.kind in (_CODE, _VERDICT):
             return False  # The timer would need the code or the state that this entry replaces.
-        queue = self.timers.queue
-        if self._timers_index != entry.index:
-            # A timer that is armed during this entry must not run until a later entry. Otherwise a
-            # timer that arms itself without a delay would run for ever.
-            self._armed_count = queue.armed_count
-        timer = queue.first_due(self.log_time.at(entry.term, command.reading), self._armed_count)
+        queue, now = self.timers.queue, self.log_time.at(entry.term, envelope.reading)
+        # A timer that one of these timers arms must wait for the next command. Otherwise a timer
+        # that arms itself without a delay would run for ever.
+        timer = queue.first_due(now, progress.armed_count)
         if timer is None:
             return False
         name, method, arguments = timer
         obstacle = versions.obstacle(versions.active, name, method, is_initial=False)
-        self._check_applicable(entry.index, name, method, obstacle)
-        self._timers_index = entry.index
-        self.log_time.advance(entry.term, command.reading)
+        self._check_applicable(entry.index, progress.name, name, method, obstacle)
+        self.progress = progress
+        self.log_time.advance(entry.term, envelope.reading)
         queue.remove(timer)
-        if entry.index == self._skipped_entry:
+        if progress.position == progress.skipped_position:
             _log.warning("skipped the timer %s.%s with the arguments %r", name, method, arguments)
             return True
-        context = self._context
-        context.entry, context.wall_now = entry, command.wall_now
         try:
-            with running_in(context):
+            with running_in(self._context):
                 self.objects[name].execute_timer(self.timers, timer)
         except MemoryError as error:
-            raise self._out_of_memory(entry.index, name, method) from error
+            raise self._out_of_memory(progress.name, name, method) from error
         if self.wakeups.check is not None:
             self.wakeups.check(f"{name}.{method}")
         return True
 
-    def _change_code(self, entry: Entry, command: Command) -> bytes:
+    def _change_code(self, entry: Entry, envelope: Envelope) -> bytes:
         """Apply an entry that changes the active code; return the failure of `liferaft_upgrade`."""
         versions, answer = self.versions, b""
-        change = change_in(command.frame, versions.active)
+        change = change_in(envelope.body, versions.active)
         if change is not None:
             rises = versions.rises_in(change)
             # A new name may belong to a renamed object whose version rises. A node that does not
@@ -334,22 +375,22 @@ class ReplicatedMachine:
                 obstacle = versions.obstacle(
                     change, name, UPGRADE_METHOD, is_initial=self.is_initial
                 )
-                self._check_applicable(entry.index, name, UPGRADE_METHOD, obstacle)
-            self.log_time.advance(entry.term, command.reading)
+                self._check_applicable(
+                    entry.index, str(entry.index), name, UPGRADE_METHOD, obstacle
+                )
+            self.log_time.advance(entry.term, envelope.reading)
             if change.cluster != versions.active.cluster and versions.active.revision:
-                wall = round(command.wall_now * MICROSECONDS)
+                wall = round(envelope.wall_now * MICROSECONDS)
                 change = replace(change, generation=max(change.generation + 1, wall))
             self._context.generation = change.generation
             for name in filter(self.objects.__contains__, rises):
-                failure = self._upgrade(entry, command, self.objects[name], rises[name])
+                failure = self._upgrade(entry, self.objects[name], rises[name])
                 answer = answer or failure
             self._activate(replace(change, since=self.log_time.seconds), entry.index)
         self.applied_index = entry.index
         return answer
 
-    def _upgrade(
-        self, entry: Entry, command: Command, hosted: ReplicatedObject, versions: range
-    ) -> bytes:
+    def _upgrade(self, entry: Entry, hosted: ReplicatedObject, versions: range) -> bytes:
         self.is_initial = False
         self.wakeups.wakes_all = True  # The result of any query may depend on the version.
         self.checkpoints.has_changes = True
@@ -360,15 +401,13 @@ class ReplicatedMachine:
                 hosted.name,
                 attribute,
             )
-        if entry.index == self._skipped_entry:
+        if str(entry.index) == self._skipped_name:
             return b""
-        context = self._context
-        context.entry, context.wall_now = entry, command.wall_now
         try:
-            with running_in(context):
+            with running_in(self._context):
                 return hosted.upgrade(versions)
         except MemoryError as error:
-            raise self._out_of_memory(entry.index, hosted.name, UPGRADE_METHOD) from error
+            raise self._out_of_memory(str(entry.index), hosted.name, UPGRADE_METHOD) from error
 
     def _activate(self, active: ActiveCode, index: int, *, is_loaded: bool = False) -> None:
         """Set the active code at the entry `index`. With `is_loaded`, the state is new too."""
@@ -377,21 +416,25 @@ class ReplicatedMachine:
         self.versions.activate(active)
         self._is_state_foreign = self.versions.is_inactive and (is_loaded or self._is_state_foreign)
 
-    def _check_applicable(self, index: int, name: str, method: str, obstacle: str) -> None:
-        """Raise `CannotApply` if this node must not make the call; see `VersionGate.obstacle`."""
+    def _check_applicable(
+        self, index: int, command: str, name: str, method: str, obstacle: str
+    ) -> None:
+        """Raise `CannotApply` if this node must not make a call; see `VersionGate.obstacle`.
+
+        `command` is the `command_name` of the call, or of the command that follows a timer.
+        """
         if obstacle and index > self._accepted_until:
-            # If timers of this entry have run, the entry is partly applied.
-            self._is_state_wrong = self._timers_index == index
+            self._is_state_wrong = self.progress is not None
             raise CannotApply(
-                f"entry {index} calls {name}.{method}, {obstacle}",
+                f"entry {command} calls {name}.{method}, {obstacle}",
                 "Start one node with the old code and environment, or restart one with"
                 " --accept-changed-code to execute it with the present ones.",
                 may_be_accepted=True,
                 is_state_lost=self._is_state_wrong,
             )
-        if index == self._skipped_entry and not self._is_skip_confirmed:
+        if command == self._skipped_name and not self._is_skip_confirmed:
             raise CannotApply(
-                f"entry {index}, a call of {name}.{method}, is skipped in a few seconds"
+                f"entry {command}, a call of {name}.{method}, is skipped in a few seconds"
             )
 
     def override(self, halt: Halt, last_index: int) -> bool:
@@ -434,9 +477,9 @@ class ReplicatedMachine:
             self.timers.queue,
             {name: hosted.state for name, hosted in self.objects.items()},
         ):
-            if self._timers_index > self.applied_index:
+            if self.progress is not None:
                 raise InvariantViolated(
-                    f"a snapshot was taken between the steps of entry {self._timers_index}"
+                    f"a snapshot was taken between the steps of entry {self.progress.entry.index}"
                 )
             if self.applied_index != index:
                 raise InvariantViolated(
@@ -478,11 +521,10 @@ class ReplicatedMachine:
             self.objects[name].state.install(pieces)
         self.is_initial = False
         self.sessions.replace(contents.sessions)
-        self._prefix = None
-        self._context.reset(self.log_time)
+        self._context.log_time = self.log_time
         self.wakeups.wakes_all = True
         self.timers.queue = prepared.timers
-        self._timers_index = 0
+        self.progress = None
         self._is_state_wrong = False
 
     def execute_query(self, call: Call) -> CallFrame:
@@ -555,7 +597,7 @@ class ReplicatedMachine:
             raise NoSuchObject(f"there is no object {name!r}")
         return encoded_state(name, hosted.instance)
 
-    def _execute_once(self, entry: Entry, call: Call, session: Session | None) -> bytes:
+    def _execute_once(self, progress: EntryProgress, call: Call, session: Session | None) -> bytes:
         """Execute a call and store its reply, unless the session shows that it was executed."""
         if session is None:
             return encode_expired(call.number)
@@ -571,17 +613,16 @@ class ReplicatedMachine:
         hosted = self.objects.get(call.object)
         if hosted is None:
             return _missing(call)
-        if self.applied_index == self._skipped_entry:
+        if progress.position == progress.skipped_position:
             skipped = OutcomeUnknown("the operator of the cluster skipped this command")
             reply = encode_failure(call.number, skipped)
         else:
-            context = running.context = self._context
-            context.entry = entry
+            running.context = self._context
             try:
                 frame = hosted.execute(call)
                 reply = frame if type(frame) is bytes else joined(frame)
             except MemoryError as error:
-                raise self._out_of_memory(entry.index, call.object, call.method) from error
+                raise self._out_of_memory(progress.name, call.object, call.method) from error
             finally:
                 running.context = None
         if len(reply) > FRAME_BYTES_MAX:
@@ -596,12 +637,12 @@ class ReplicatedMachine:
         self.sessions.keep_reply(session, call.number, reply)
         return reply
 
-    def _out_of_memory(self, index: int, name: str, method: str) -> CannotApply:
+    def _out_of_memory(self, command: str, name: str, method: str) -> CannotApply:
         """Mark the state as incomplete, and return the error that halts the node."""
         self._is_state_wrong = True
         return CannotApply(
-            f"there was too little memory for entry {index}, a call of {name}.{method}",
-            f"Restart the nodes with more memory, or one of them with --skip-entry {index} to leave"
-            " it out.",
+            f"there was too little memory for entry {command}, a call of {name}.{method}",
+            f"Restart the nodes with more memory, or one of them with --skip-entry {command} to"
+            " leave it out.",
             is_state_lost=True,
         )

@@ -19,6 +19,7 @@ from liferaft.replicated.hosted_object import Supervision
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.serving.admission import WAIT_MIN, Admission
+from liferaft.replicated.serving.commands import OpenCommands
 from liferaft.replicated.serving.dispatcher import (
     READ_ONLY_MODES,
     ReadOnlyDispatcher,
@@ -90,6 +91,15 @@ def replicated_node(
             pause_max=config.raft.election_timeout,
             run_in_thread=disk.run_concurrently,
         )
+        commands = OpenCommands(
+            machine=machine,
+            driver=driver,
+            addresses=addresses,
+            proposer=proposer,
+            admission=admission,
+            counts=counts,
+            command_bytes_max=FRAME_BYTES_MAX - ENVELOPE_BYTES_MAX,
+        )
         queue = QueryQueue(work_clock, driver.event_log.loop_blocked)
         waiting = WaitingQueries(
             machine,
@@ -108,13 +118,11 @@ def replicated_node(
                     name,
                     machine=machine,
                     driver=driver,
-                    addresses=addresses,
                     proposer=proposer,
-                    admission=admission,
+                    commands=commands,
                     queue=queue,
                     waiting=waiting,
                     counts=counts,
-                    command_bytes_max=FRAME_BYTES_MAX - ENVELOPE_BYTES_MAX,
                     reads=reads,
                 )
             for mode in READ_ONLY_MODES:

@@ -1,7 +1,7 @@
 """The names that a replicated class uses: `query`, time, random numbers, timers and wake-ups.
 
 If a command reads the clock of its node or draws a random number there, the states of the replicas
-differ. So the leader writes its clock readings and a random seed into each command, and `now`,
+differ. So the leader writes its clock readings and a random seed into each entry, and `now`,
 `monotonic`, `random` and `uuid4` use them while the command is executed. Outside of replicated
 objects, these four functions use the local clocks and random source, so a class can also be served
 without a cluster. Only `after` and `cancel_timer` need a cluster. `depends_on` and `changed` wake
@@ -25,14 +25,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 import msgspec
 
 from liferaft.errors import UsageError
-from liferaft.replicated.command import unpack
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.rpc.context import replica
 from liferaft.rpc.schema.interface import QUERY
 
 if TYPE_CHECKING:
-    from liferaft.raft.types import Entry
     from liferaft.replicated.timers import Timers
 
 ArgumentsT = TypeVarTuple("ArgumentsT")
@@ -73,35 +71,27 @@ class QueryContext:
 class CommandContext:
     """The context of a running command or timer.
 
-    The state machine sets `entry` before each call, and `wall_now` once for the calls of a batch.
-    Unit tests have no log entry, and pass a `seed` instead.
+    The state machine sets `wall_now` for each entry, and `new_seed` for each command. Unit tests
+    have no log entry, and pass a `seed` instead.
     """
 
     def __init__(self, log_time: LogTime, timers: "Timers", seed: int = 0) -> None:
         self.log_time = log_time
         self.timers: Final = timers
         self.wakeups: Final = Wakeups()
-        self.entry: Entry | None = None
         self.wall_now = 0.0
         self.generation = 0
         self._generator = random_module.Random(seed)
-        self._seeded_index: int | None = None
-
-    def reset(self, log_time: LogTime) -> None:
-        """Switch to the log time of a restored snapshot.
-
-        The random generator will be seeded again, because a partly applied entry may be rerun.
-        """
-        self.log_time = log_time
-        self._seeded_index = None
+        self.new_seed: int | None = None
+        """The seed with which `generator` starts again at its next use."""
 
     @property
     def generator(self) -> random_module.Random:
-        """The random number generator that the timers and the command of one entry share."""
+        """The random number generator that a command shares with the timers that run before it."""
         # Seed on first use, because seeding takes longer than most commands.
-        if self.entry is not None and self._seeded_index != self.entry.index:
-            self._seeded_index = self.entry.index
-            self._generator.seed(unpack(self.entry.data).seed)
+        if self.new_seed is not None:
+            self._generator.seed(self.new_seed)
+            self.new_seed = None
         return self._generator
 
 

@@ -1,10 +1,10 @@
 """Pending timers: method calls that the state machine makes at a later log time.
 
 `Timers` is a part of the replicated state. Commands change it through `object_api.after` and
-`object_api.cancel_timer`. Each log entry first runs the timers that are due at its log time, and
-then its own command (`ReplicatedMachine.apply`). Only the state machine decides that a timer is
-due; no message or entry refers to a specific timer. So a leader that was paused cannot end a lease
-that another leader has renewed. When no client calls, the leader appends an entry that only
+`object_api.cancel_timer`. Before each command, the state machine runs the timers that are due at
+the log time of its entry (`ReplicatedMachine.apply`). Only the state machine decides that a timer
+is due; no message or entry refers to a specific timer. So a leader that was paused cannot end a
+lease that another leader has renewed. When no client calls, the leader appends an entry that only
 advances log time (`proposer`).
 
 Timers run in the order of their due times. Timers with equal due times run in the order in which

@@ -18,7 +18,7 @@ class Machine:
         self.applying = ApplyQueue(self._apply, lambda: self.now)
         self._impossible = impossible
 
-    def _apply(self, entry: Entry) -> None:
+    def _apply(self, entry: Entry, _until: float) -> None:
         if entry.index == self._impossible:
             raise CannotApply("impossible")
         self.now += SLICE / 2
@@ -55,7 +55,7 @@ def test_a_slice_applies_an_entry_however_long_it_takes() -> None:
     applied: list[int] = []
     now = 0.0
 
-    def apply(entry: Entry) -> None:
+    def apply(entry: Entry, _until: float) -> None:
         nonlocal now
         now += 10 * SLICE
         applied.append(entry.index)
@@ -71,7 +71,7 @@ def test_a_slice_ends_with_the_entry_that_an_earlier_slice_began() -> None:
     """Otherwise each slice would end inside an entry, and a snapshot would wait for ever."""
     begun: set[int] = set()
 
-    def apply(entry: Entry) -> None:
+    def apply(entry: Entry, _until: float) -> None:
         if entry.index not in begun:
             begun.add(entry.index)
             raise EntryUnfinished
@@ -106,7 +106,7 @@ def depth_of_commands(*, below: int) -> int:
         except RecursionError:
             return depth
 
-    def apply(_: Entry) -> None:
+    def apply(_: Entry, _until: float) -> None:
         found.append(deeper(0))
 
     applying = ApplyQueue(apply, lambda: 0.0)
@@ -138,7 +138,7 @@ def test_a_huge_recursion_limit_is_not_used_for_measuring() -> None:
     """Measuring the stack with it would need all memory."""
     applied: list[Entry] = []
 
-    def apply(entry: Entry) -> None:
+    def apply(entry: Entry, _until: float) -> None:
         applied.append(entry)
 
     applying = ApplyQueue(apply, lambda: 0.0)
@@ -165,7 +165,7 @@ def test_commands_can_recurse_equally_deep_in_every_process() -> None:
 def test_a_limit_that_a_command_sets_does_not_hold_for_the_next_one() -> None:
     limits: list[int] = []
 
-    def apply(_: Entry) -> None:
+    def apply(_: Entry, _until: float) -> None:
         limits.append(sys.getrecursionlimit())
         sys.setrecursionlimit(limits[-1] + 100)
 

@@ -4,7 +4,7 @@ import asyncio
 import errno
 import itertools
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
@@ -51,11 +51,11 @@ class Machine(ListMachine):
         self.applied: list[bytes] = []
         self._fails_at = fails_at
 
-    def apply(self, entry: Entry) -> bytes:
+    def apply(self, entry: Entry, _until: float, /) -> list[bytes]:
         if entry.data == self._fails_at:
             raise ZeroDivisionError("a bug")
         self.applied.append(entry.data)
-        return b"done"
+        return [b"done"]
 
 
 class Client:
@@ -64,7 +64,8 @@ class Client:
     def __init__(self) -> None:
         self.learned: list[object] = []
 
-    def applied(self, outcome: bytes) -> None:
+    def applied(self, results: Sequence[bytes]) -> None:
+        (outcome,) = results
         self.learned.append(outcome)
 
     def lost(self, leader: NodeId | None) -> None:
@@ -194,7 +195,7 @@ async def test_trap_40_waiting_clients_learn_at_once_that_the_node_lost_its_lead
     async with driven("a", "b", "c") as world:
         await asyncio.sleep(10 * DISK_SECONDS)
         await become_leader(world)
-        world.driver.propose([b"x"], [client])
+        world.driver.propose(b"x", client)
         await asyncio.sleep(DISK_SECONDS)
         world.driver.post(Received(AppendEntries(9, "b", "a", 0, 0, (), 0, 1)))
         await asyncio.sleep(DISK_SECONDS)
@@ -305,7 +306,8 @@ async def test_a_failed_driver_rejects_each_command_of_a_batch() -> None:
     await cluster.start()
     driver = cluster.nodes["n1"].driver
     driver.fail(LiferaftError("failed"))
-    driver.propose([b"x", b"y"], waiting)
+    for client in waiting:
+        driver.propose(b"x", client)
     await cluster.stop()
 
     assert all(each.outcome.done() for each in waiting)

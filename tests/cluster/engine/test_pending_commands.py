@@ -1,5 +1,7 @@
 """Commands are matched with the log entries that contain them."""
 
+from collections.abc import Sequence
+
 import pytest
 
 from liferaft.cluster.engine.pending import Proposals
@@ -14,7 +16,8 @@ class Client:
     def __init__(self) -> None:
         self.fate: list[tuple[str, object]] = []
 
-    def applied(self, outcome: bytes) -> None:
+    def applied(self, results: Sequence[bytes]) -> None:
+        (outcome,) = results
         self.fate.append(("applied", outcome))
 
     def lost(self, leader: NodeId | None) -> None:
@@ -33,7 +36,7 @@ def accepted(*, first: int, clients: int, term: int = 1) -> tuple[Proposals, lis
     proposals = Proposals()
     waiting = [Client() for _ in range(clients)]
     for client in waiting:
-        proposals.add([b""], [client])
+        proposals.add(b"", client)
     proposals.take()
     proposals.accepted(Accepted(term=term, first=first, count=clients))
     return proposals, waiting
@@ -42,7 +45,7 @@ def accepted(*, first: int, clients: int, term: int = 1) -> tuple[Proposals, lis
 def test_all_waiting_commands_form_one_batch() -> None:
     proposals = Proposals()
     for data in (b"a", b"b", b"c"):
-        proposals.add([data], [Client()])
+        proposals.add(data, Client())
 
     assert (b"a", b"b", b"c") == proposals.take()
     assert () == proposals.take()
@@ -71,7 +74,7 @@ def test_a_command_of_another_node_has_no_proposal_here() -> None:
 
 def test_a_rejected_batch_gets_the_name_of_the_leader() -> None:
     proposals, client = Proposals(), Client()
-    proposals.add([b""], [client])
+    proposals.add(b"", client)
     proposals.take()
 
     proposals.rejected(Rejected(leader="n2"))
@@ -91,7 +94,7 @@ def test_after_a_lost_leadership_each_command_is_lost_once() -> None:
 def test_commands_of_a_new_term_replace_those_at_the_same_indexes() -> None:
     proposals, [first] = accepted(first=7, clients=1, term=1)
     second = Client()
-    proposals.add([b""], [second])
+    proposals.add(b"", second)
     proposals.take()
 
     proposals.accepted(Accepted(term=3, first=7, count=1))
@@ -102,8 +105,27 @@ def test_commands_of_a_new_term_replace_those_at_the_same_indexes() -> None:
 
 def test_a_batch_with_another_size_than_proposed_violates_an_invariant() -> None:
     proposals = Proposals()
-    proposals.add([b""], [Client()])
+    proposals.add(b"", Client())
     proposals.take()
 
-    with pytest.raises(InvariantViolated, match="1 commands were proposed and 2 accepted"):
+    with pytest.raises(InvariantViolated, match="1 entries were proposed and 2 accepted"):
         proposals.accepted(Accepted(term=1, first=1, count=2))
+
+
+def test_the_commands_of_an_entry_are_counted() -> None:
+    proposals = Proposals()
+    proposals.add(b"", Client(), 3)
+    proposals.add(b"", Client(), 2)
+    proposals.take()
+    proposals.accepted(Accepted(term=1, first=7, count=2))
+    proposals.claim(command(1, 7))
+
+    assert ([5], 2) == (proposals.accepted_counts, len(proposals))
+
+
+def test_the_results_of_a_step_go_only_to_the_proposal_of_the_same_term() -> None:
+    proposals, [client] = accepted(first=7, clients=1, term=1)
+    proposals.partly_applied(command(2, 7), [b"of another client"])
+    proposals.partly_applied(command(1, 7), [b"own"])
+
+    assert [("applied", b"own")] == client.fate

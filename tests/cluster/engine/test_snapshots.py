@@ -100,7 +100,8 @@ async def test_a_conflicting_log_that_is_longer_than_the_installed_snapshot_is_r
     name = deposed.config.node_id
     others = [node_id for node_id in cluster.peers if node_id != name]
     await cluster.stop(*others)
-    deposed.driver.propose([b"lost"] * 200, [AwaitedProposal() for _ in range(200)])
+    for _ in range(200):
+        deposed.driver.propose(b"lost", AwaitedProposal())
     await asyncio.sleep(1)
     assert deposed.driver.core.last_index > 200
     await cluster.stop(name)
@@ -339,11 +340,11 @@ async def test_no_snapshot_is_taken_without_a_configuration() -> None:
         position=lambda: Position(10, 1, members[0]),
         event_log=EventLog("n1"),
     )
-    snapshots.after_turn(10, 1000)
+    snapshots.after_turn(10, 10, 1000)
     await asyncio.sleep(1)
     before = store.newest
     members[0] = Configuration(("n1",))
-    snapshots.after_turn(10, 1000)
+    snapshots.after_turn(10, 10, 1000)
     await asyncio.sleep(1)
     await snapshots.stop()
 

@@ -14,12 +14,12 @@ from tests.client.reports import leader
 def test_each_appended_command_counts_as_pending_and_then_as_applied_or_lost() -> None:
     recorder = Recorder()
 
-    def turn(applied_index: int, *effects: Effect) -> NodeStatus:
-        recorder(Turn(Mock(), [], effects, applied_index, 0.001))
+    def turn(applied_index: int, *effects: Effect, commands: int = 0) -> NodeStatus:
+        recorder(Turn(Mock(), [], effects, applied_index, 0.001, [commands]))
         return recorder.complete(leader())
 
-    turn(0, RoleChanged("leader", 1, "n1"), Accepted(1, 1, 3))
-    leading = turn(3, Accepted(1, 4, 2))
+    turn(0, RoleChanged("leader", 1, "n1"), Accepted(1, 3, 1), commands=3)
+    leading = turn(3, Accepted(1, 4, 1), commands=2)
     deposed = turn(9, RoleChanged("follower", 2, "n2"))
 
     assert (3, 2, 0) == (leading.commands, leading.commands_pending, leading.leader_changes)

@@ -331,7 +331,7 @@ def test_an_operator_can_skip_a_command_that_needs_too_much_memory(
 
         async def skip() -> None:
             await cluster.restart("n1")
-            machine(cluster, "n1")._skipped_entry = index
+            machine(cluster, "n1").skip(str(index))
 
         cluster.run(skip)
 
@@ -439,7 +439,7 @@ def test_a_command_is_not_skipped_while_no_majority_can_be_asked(
         halt = cluster.world.nodes["n1"].driver.halt
         assert halt is not None
         cluster.run(cluster.restart("n1"))
-        machine(cluster, "n1")._skipped_entry = halt.index
+        machine(cluster, "n1").skip(str(halt.index))
         cluster.sleep(2.0)
         cluster.kill("n2", "n3")
         cluster.sleep(10.0)

@@ -19,11 +19,12 @@ MUTANTS = (
         "answer_a_command_before_its_commit",
         Edit(
             "Proposals.accepted",
-            "self._accepted[index] = (effect.term, proposal)",
-            "self._accepted[index] = (effect.term, proposal)\n"
+            "count += pending.count",
+            "count += pending.count\n"
             "from msgspec import Raw\n"
             "from liferaft.rpc.wire import codec, frames\n"
-            "if request := getattr(proposal, 'request', None):\n"
+            "for call_id in getattr(pending.proposal, 'call_ids', ()):\n"
+            "    request = pending.proposal.commands._requests[call_id]\n"
             "    reply = frames.Reply(request.call.number, Raw(codec.encode(None)))\n"
             "    request.answer(codec.encode(reply))",
         ),
@@ -156,8 +157,8 @@ MUTANTS = (
         "seed_each_replica_differently",
         Edit(
             "ReplicatedMachine._execute_once",
-            "context.entry = entry",
-            "context.generator.seed(id(self))",
+            "running.context = self._context",
+            "running.context = self._context\nself._context.new_seed = id(self)",
         ),
         failure=46,
         test="test_time_and_random_numbers_come_from_the_entry",
@@ -237,8 +238,8 @@ MUTANTS = (
     Mutant(
         "give_each_replica_its_own_time",
         Edit(
-            "ReplicatedMachine._apply_prefix",
-            "command.wall_now",
+            "ReplicatedMachine.apply",
+            "envelope.wall_now",
             "__import__('asyncio').get_running_loop().time()",
         ),
         failure=46,
@@ -255,5 +256,83 @@ MUTANTS = (
         Edit("Driver._run", "self.fail(failure)", "pass"),
         failure=47,
         test="test_trap_47_an_exception_in_apply_stops_the_node",
+    ),
+    Mutant(
+        "answer_with_the_step_of_another_terms_entry",
+        Edit("Proposals.partly_applied", "term == entry.term", "True"),
+        failure=40,
+        test="test_the_results_of_a_step_go_only_to_the_proposal_of_the_same_term",
+    ),
+    Mutant(
+        "forget_the_collected_commands_at_a_stop",
+        Edit("Driver.stop", "self._collect()", "pass"),
+        failure=40,
+        test="test_a_command_that_is_collected_when_the_node_stops_is_redirected",
+    ),
+    Mutant(
+        "run_an_entry_in_its_first_session",
+        Edit(
+            "ReplicatedMachine._execute_calls",
+            "self.sessions.touch(session_id, log_time)",
+            "self.sessions.touch(calls[0][0], log_time)",
+        ),
+        failure=41,
+        test="test_each_command_of_an_entry_runs_once_in_its_own_session",
+    ),
+    Mutant(
+        "look_for_timers_only_before_an_entry",
+        Edit(
+            "ReplicatedMachine._execute_calls",
+            "timers.armed_count != progress.armed_count",
+            "False",
+        ),
+        failure=46,
+        test="test_a_command_sees_no_overdue_timer_of_an_earlier_command_of_its_entry",
+    ),
+    Mutant(
+        "give_the_commands_of_an_entry_one_seed",
+        Edit("ReplicatedMachine._execute_calls", "progress.position * _SEED_STEP", "0"),
+        failure=46,
+        test="test_the_random_numbers_of_a_command_do_not_depend_on_the_others_in_its_entry",
+    ),
+    Mutant(
+        "keep_a_recursion_limit_inside_an_entry",
+        Edit("ReplicatedMachine._execute_calls", "sys.setrecursionlimit(recursion_limit)", "pass"),
+        failure=46,
+        test="test_a_recursion_limit_does_not_hold_for_the_next_command_of_the_entry",
+    ),
+    Mutant(
+        "never_interrupt_an_entry",
+        Edit("ReplicatedMachine._execute_calls", "self._work_clock() >= until", "False"),
+        failure=46,
+        test="test_a_long_entry_is_interrupted_when_its_time_slice_ends",
+    ),
+    Mutant(
+        "check_only_the_first_command_of_an_entry",
+        Edit("ReplicatedMachine._check_commands", "enumerate(calls)", "enumerate(calls[:1])"),
+        failure=46,
+        test="test_a_command_for_other_code_halts_the_node_before_the_first_command_of_its_entry",
+    ),
+    Mutant(
+        "skip_all_commands_of_an_entry",
+        Edit(
+            "ReplicatedMachine._execute_once",
+            "progress.position == progress.skipped_position",
+            "progress.skipped_position is not None",
+        ),
+        failure=47,
+        test="test_only_the_named_command_of_an_entry_is_skipped",
+    ),
+    Mutant(
+        "take_a_snapshot_inside_an_entry",
+        Edit("ReplicatedMachine.snapshot", "self.progress is not None", "False"),
+        failure=30,
+        test="test_inside_an_entry_there_is_no_snapshot_and_no_checkpoint",
+    ),
+    Mutant(
+        "continue_an_entry_after_a_snapshot",
+        Edit("ReplicatedMachine.install", "self.progress = None", "pass"),
+        failure=30,
+        test="test_a_snapshot_replaces_a_partly_applied_entry",
     ),
 )

@@ -46,7 +46,7 @@ class Host:
         if self.queue and not is_stalled:
             ticket = self.queue.popleft()
             self.waits.setdefault(ticket.session, []).append(self.now - ticket.admitted_at)
-            self.admission.done(ticket, self.now, is_applied=True)
+            self.admission.done([ticket], self.now, is_applied=True)
 
     def run(self, seconds: float, *sessions: bytes, each_tick: int = 2) -> list[float | None]:
         """Let each session send this number of commands per tick; return the answers, None if
@@ -219,16 +219,3 @@ def test_a_queue_that_stays_slow_refuses_a_deadline_above_the_permitted_wait() -
         host.pass_tick()
 
     assert host.ask(b"hasty", time_left=2.0) is not None
-
-
-def test_a_batch_counts_with_all_its_commands_and_is_accepted_only_far_from_overload() -> None:
-    admission = Admission(wait_max=WAIT_MAX, queue_bytes_max=2**22)
-    ticket = admission.admit_batch(b"a", COMMANDS_SHARED - 2, 2**21 - 10, 100.0)
-    assert ticket is not None
-
-    assert admission.admit_batch(b"a", 3, 10, 100.0) is None
-    assert admission.admit_batch(b"a", 2, 11, 100.0) is None
-    assert admission.admit_batch(b"a", 2, 10, 100.0 + WAIT_MAX) is None
-    admission.done(ticket, 100.0 + WAIT_MAX, is_applied=True)
-    assert admission.admit_batch(b"a", 3, 11, 100.0 + WAIT_MAX) is not None
-    assert 3 == len(admission)

@@ -1,17 +1,15 @@
-"""The calls of one socket read start together, and each is treated as it would be alone."""
+"""Calls that arrive together start together, and each is treated as it would be alone."""
 
 import asyncio
-from random import Random
-from typing import Any, Self
+import math
+from typing import Any, Self, cast
 from unittest import mock
 
 import msgspec
-import pytest
 from msgspec.structs import replace
 
-from liferaft.replicated.command import LARGE_COMMAND_BYTES, CommandKind, pack_batch, unpack
-from liferaft.replicated.serving.admission import Admission
-from liferaft.replicated.serving.dispatcher import BATCH_COMMANDS_MAX
+from liferaft.replicated.command import LARGE_COMMAND_BYTES
+from liferaft.replicated.serving.commands import ENTRY_BYTES_MAX
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from tests.replicated.serving.test_dispatcher import Stranger, adding, running, simulated
@@ -32,6 +30,8 @@ class Bound:
         self.driver = self.world.nodes["n1"].driver
         (self.connection,) = self.world.nodes["n1"].server._transports
         self.dispatcher: Any = self.connection._protocol.bound["TodoList"]
+        self.world.nodes["n1"].machine.checkpoints.next_time = math.inf  # A comparison needs an entry.
+        self.commands = cast("Any", self.dispatcher)._commands
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -46,12 +46,49 @@ class Bound:
 
 
 @simulated
-async def test_a_command_before_an_invalid_frame_is_not_left_for_the_next_client() -> None:
-    """It would join that client's batch, and the whole batch would run in the wrong session."""
+async def test_the_commands_of_two_connections_share_an_entry() -> None:
     async with Bound() as node:
-        node.connection.frames_received([encode(adding(1)), b"\xc1"])
+        other = Stranger(b"o" * 16)
+        await other.bind(node.world, "n1")
+        other.heard.clear()
+        before = node.driver.core.last_index
+        for number, connection in enumerate(node.world.nodes["n1"].server._transports):
+            connection.frames_received([encode(adding(1, f"item {number}"))])
 
-        assert [] == node.dispatcher._commands
+        assert ["Reply"] == await node.answers()
+        assert [wire.Reply] == [type(each) for each in other.heard]
+        assert node.stranger.heard != other.heard
+        assert before + 1 == node.driver.core.last_index
+
+
+@simulated
+async def test_a_command_that_is_collected_when_the_node_stops_is_redirected() -> None:
+    async with Bound() as node:
+        node.read(adding(1))
+        await node.driver.stop()
+        node.read(adding(2))
+
+        assert ["Redirect"] * 2 == await node.answers()
+
+
+@simulated
+async def test_a_collected_command_is_refused_if_the_leader_has_begun_to_refuse() -> None:
+    async with Bound() as node:
+        node.read(adding(1))
+        node.driver.refuse_commands("test", is_active=True)
+
+        assert ["Redirect"] == await node.answers()
+
+
+@simulated
+async def test_the_commands_of_an_entry_count_toward_the_next_snapshot() -> None:
+    async with Bound() as node:
+        snapshots: Any = node.driver._snapshots
+        snapshots._policy = replace(snapshots._policy, entries=20, ratio=0.0, log_bytes=2**30)
+        node.read(*map(adding, range(1, 21)))
+        await node.answers()
+
+        assert snapshots.store.newest.index < 10
 
 
 @simulated
@@ -77,32 +114,34 @@ async def test_a_batch_of_a_forgotten_session_is_answered() -> None:
 @simulated
 async def test_a_large_command_in_a_batch_is_not_copied_on_the_event_loop() -> None:
     async with Bound() as node:
-        node.dispatcher._admission._bytes_shared = 2 * LARGE_COMMAND_BYTES
+        node.commands._admission._bytes_shared = 2 * LARGE_COMMAND_BYTES
         node.read(adding(1), adding(2, "x" * LARGE_COMMAND_BYTES))
+        node.driver._collect()
 
         assert 1 == len(node.dispatcher._proposer._large_proposals)
         await node.answers()
 
 
 @simulated
-async def test_a_long_read_is_divided_into_batches() -> None:
+async def test_commands_that_do_not_fit_into_an_entry_begin_the_next_one() -> None:
     async with Bound() as node:
-        node.read(*map(adding, range(1, BATCH_COMMANDS_MAX + 3)))
+        before = node.driver.core.last_index
+        node.read(*(adding(number, "x" * (ENTRY_BYTES_MAX // 3)) for number in range(1, 6)))
 
-        tickets = node.dispatcher._admission._tickets
-        assert [BATCH_COMMANDS_MAX, 2] == [ticket.count for ticket in tickets]
+        assert ["Reply"] * 5 == await node.answers()
+        assert before + 3 == node.driver.core.last_index
 
 
 @simulated
-async def test_a_rejected_batch_returns_its_ticket_and_adds_no_throughput() -> None:
+async def test_a_rejected_batch_returns_its_tickets_and_adds_no_throughput() -> None:
     async with Bound() as node:
         node.driver.refuse_commands("test", is_active=True)
         node.read(adding(1), adding(2))
-        admission = node.dispatcher._admission
+        answers, admission = await node.answers(), node.commands._admission
 
-        assert (0, {}) == (len(admission), node.dispatcher._pending)
+        assert (0, {}) == (len(admission), node.commands._requests)
         assert 0 == admission.throughput.per_second(asyncio.get_running_loop().time())
-        assert ["Redirect"] * 2 == await node.answers()
+        assert ["Redirect"] * 2 == answers
 
 
 @simulated
@@ -140,40 +179,22 @@ async def test_a_repeated_bind_adds_no_work_to_each_read() -> None:
         assert (node.dispatcher,) == node.connection._protocol._batch_dispatchers
 
 
-def test_each_command_of_a_batch_has_its_own_seed() -> None:
-    commands = pack_batch(
-        CommandKind.CALL, session=b"s", wall_now=0, reading=0, random=Random(1), frames=[b""] * 3
-    )
-
-    assert 3 == len({unpack(command).seed for command in commands})
-
-
-def test_the_expected_wait_counts_commands_and_not_batches() -> None:
-    admission = Admission(wait_max=1.0, queue_bytes_max=2**22)
-    first, second, _ = (admission.admit_batch(b"a", 32, 32, 100.0) for _ in range(3))
-    assert first is not None
-    assert second is not None
-    admission.done(first, 100.0, is_applied=True)
-    admission.throughput.add(100.4, 31)
-    admission.done(second, 100.5, is_applied=True)
-
-    assert pytest.approx(0.5) == admission.admit(b"b", 1, now=100.5, deadline=100.5)
-
-
 @simulated
-async def test_each_applied_command_of_a_batch_counts_at_once_toward_the_throughput() -> None:
+async def test_each_step_of_a_long_entry_is_answered_and_counts_toward_the_throughput() -> None:
     async with Bound() as node:
-        with mock.patch.object(node.dispatcher._admission.throughput, "add") as add:
+        node.dispatcher._machine._work_clock = lambda: math.inf
+        with mock.patch.object(node.commands._admission.throughput, "add") as add:
             node.read(adding(1), adding(2), adding(3))
             await node.answers()
 
         assert [1, 1, 1] == [call.args[1] for call in add.call_args_list]
+        assert [1, 2, 3] == [getattr(each, "number", 0) for each in node.stranger.heard]
 
 
 @simulated
 async def test_the_copy_of_a_refused_command_in_the_same_read_is_refused() -> None:
     async with Bound() as node:
-        with mock.patch.object(node.dispatcher._admission, "admit", return_value=1.0) as admit:
+        with mock.patch.object(node.commands._admission, "admit", return_value=1.0) as admit:
             node.read(adding(1), adding(1))
 
         assert (["Overloaded"] * 2, 1) == (await node.answers(), admit.call_count)

@@ -154,13 +154,14 @@ async def test_a_single_node_is_a_cluster_of_its_own() -> None:
 class Stranger:
     """A client without the RPC library, which can send frames that the library never sends."""
 
-    def __init__(self) -> None:
+    def __init__(self, session: bytes = b"s" * 16) -> None:
+        self.session = session
         self.heard: list[wire.Frame] = []
 
     async def bind(self, world: World, node_id: str) -> None:
         self.transport = await world.network.host("stranger").connect(Address("memory", node_id))
         self.transport.start(self)
-        await self.say(wire.Hello("liferaft", 1, b"s" * 16))
+        await self.say(wire.Hello("liferaft", 1, self.session))
         await self.say(wire.Bind("", {}, is_resumed=False))
 
     async def say(self, frame: wire.Frame) -> list[wire.Frame]:
@@ -235,7 +236,7 @@ def adding(number: int, text: str = "milk", time_left: float | None = None) -> w
 
 
 @pytest.mark.parametrize(
-    ("reads", "answers", "entries"),
+    ("reads", "answers", "commands"),
     [
         pytest.param([list(map(adding, range(2, 72)))], ["Reply"] * 70, 70, id="several batches"),
         pytest.param([[adding(2), adding(2)]], ["Working", "Reply"], 1, id="twice in one read"),
@@ -256,7 +257,7 @@ def adding(number: int, text: str = "milk", time_left: float | None = None) -> w
     ],
 )
 def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
-    reads: list[list[wire.Call]], answers: list[str], entries: int
+    reads: list[list[wire.Call]], answers: list[str], commands: int
 ) -> None:
     async def run() -> None:
         world = await running(1)
@@ -268,8 +269,8 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
         (connection,) = node.server._transports
         connection._protocol._in_flight_max = 70
         dispatcher = connection._protocol.bound["TodoList"]
-        dispatcher._command_bytes_max = 2000
-        before = node.driver.core.last_index
+        dispatcher._commands._command_bytes_max = 2000
+        before = node.driver._executor.applied_commands
         node.machine.checkpoints.next_time = float("inf")  # A comparison needs an entry.
 
         for calls in reads:
@@ -279,8 +280,8 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
         assert answers == [
             getattr(each, "type_name", type(each).__name__) for each in stranger.heard
         ]
-        assert entries == node.driver.core.last_index - before
-        assert (0, {}) == (len(dispatcher._admission), dispatcher._pending)
+        assert commands == node.driver._executor.applied_commands - before
+        assert (0, {}) == (len(dispatcher._commands._admission), dispatcher._commands._requests)
         await world.stop()
 
     run_simulated(run)
@@ -294,7 +295,7 @@ async def test_a_batch_of_commands_that_the_active_version_lacks_is_refused() ->
     stranger.heard.clear()
     server: Any = world.nodes["n1"].server
     (connection,) = server._transports
-    connection._protocol.bound["TodoList"]._versions = SimpleNamespace(
+    connection._protocol.bound["TodoList"]._commands._versions = SimpleNamespace(
         differs=True, is_inactive=False, for_log=mock.Mock(side_effect=NoSuchObject("too new"))
     )
 

@@ -28,7 +28,7 @@ class History:
         code = ReplicatedMachine({"Till": cls()}).versions.first_code()
         self.active = msgspec.msgpack.decode(code, type=ActiveCode)
         self.entries = [
-            self.log._entry(CommandKind.OPEN_SESSION, session=ALICE, clock=100.0, frame=code)
+            self.log._entry(CommandKind.OPEN_SESSION, session=ALICE, clock=100.0, body=code)
         ]
 
     def call(self, method: str, *arguments: object, clock: float = 100.0) -> None:
@@ -44,7 +44,7 @@ class History:
     def write(self, change: ActiveCode, *, clock: float = 100.0) -> None:
         self.active = replace(change, revision=change.revision + 1)
         frame = msgspec.msgpack.encode(self.active)
-        self.entries.append(self.log._entry(CommandKind.CODE, clock=clock, frame=frame))
+        self.entries.append(self.log._entry(CommandKind.CODE, clock=clock, body=frame))
 
     def replay(self, instance: object, start: ReplicatedMachine | None = None) -> ReplicatedMachine:
         """Apply the log to an object, from the beginning or from a snapshot of `start`."""
@@ -224,14 +224,14 @@ def test_a_higher_version_executes_no_command_that_would_have_another_effect(
         history.replay(cls())
 
 
-def test_a_halt_after_the_timers_of_an_entry_needs_the_state_of_another_node() -> None:
+def test_a_node_halts_before_the_timers_of_an_entry_whose_command_it_cannot_execute() -> None:
     history = History()
     history.call("sell_later", 1.0, 1)
     history.call("refund", 1, clock=102.0)
     with pytest.raises(CannotApply) as halt:
         history.replay(Second())
 
-    assert halt.value.is_state_lost
+    assert not halt.value.is_state_lost
 
 
 def test_the_old_class_reads_a_snapshot_of_the_new_class() -> None:

@@ -37,10 +37,11 @@ class ApplyQueue:
     entry (`EntryUnfinished`).
     """
 
-    def __init__(self, apply: Callable[[Entry], None], clock: Callable[[], float]) -> None:
+    def __init__(self, apply: Callable[[Entry, float], None], clock: Callable[[], float]) -> None:
         """Make an empty queue.
 
-        `apply` applies one entry. `clock` returns seconds.
+        `apply` applies one entry, and gets the time at which the slice ends. `clock` returns
+        seconds.
         """
         self._apply = apply
         self._clock = clock
@@ -85,7 +86,7 @@ class ApplyQueue:
                 sys.setrecursionlimit(limit)
                 entry = waiting.popleft()
                 try:
-                    apply(entry)
+                    apply(entry, began + SLICE)
                     if entry is last:
                         break
                 except EntryUnfinished:

@@ -128,6 +128,7 @@ class Driver:
         self.record_time: Callable[[], None] = lambda: None
         """Lets a leader propose an entry with its clock. Call it before the term ends in an orderly
         way, because log time omits the time after the last entry of a term."""
+        self._propose_collected: Callable[[], None] | None = None
         self._changes = Changes()
         self._snapshots = snapshots(self.post, self._position, self.wait_between_entries)
         self._loop = asyncio.get_running_loop()
@@ -186,6 +187,7 @@ class Driver:
         self._wake_applied_waiters()
         if self._entry_ended is not None:
             self._entry_ended.set()
+        self._collect()
         self._proposals.take()
         while self._proposals.is_asked:
             self._proposals.rejected(Rejected(leader=None))
@@ -215,6 +217,7 @@ class Driver:
         await transferred
 
     def _post_after_time(self, event: Event) -> None:
+        self._collect()
         self.record_time()
         self._executor.queue_proposals()
         self.post(event)
@@ -241,14 +244,29 @@ class Driver:
         self._executor.events.append(event)
         self._schedule()
 
-    def propose(self, commands: Sequence[bytes], proposals: Sequence[Proposal]) -> None:
-        """Queue commands. Each proposal gets the outcome of the command at the same position."""
+    def propose(self, data: bytes, proposal: Proposal, count: int = 1) -> None:
+        """Queue an entry with `count` commands. `proposal` gets their outcomes."""
         if self.is_stopped or (self._refusal_reasons and self.core.role == "leader"):
-            for proposal in proposals:
-                proposal.rejected(None, is_overloaded=False)
+            proposal.rejected(None, is_overloaded=False)
             return
-        self._proposals.add(commands, proposals)
+        self._proposals.add(data, proposal, count)
         self._schedule()
+
+    def propose_before_turn(self, propose: Callable[[], None]) -> None:
+        """Schedule a turn, and call `propose` just before it, instead of any earlier function.
+
+        The caller can collect commands until then, and pass them to `Driver.propose` as one entry.
+        """
+        if self.is_stopped:
+            propose()
+        else:
+            self._propose_collected = propose
+            self._schedule()
+
+    def _collect(self) -> None:
+        propose, self._propose_collected = self._propose_collected, None
+        if propose is not None:
+            propose()
 
     def refuse_commands(self, reason: str, *, is_active: bool) -> None:
         """Add or remove a reason to refuse commands.
@@ -358,6 +376,8 @@ class Driver:
             self.fail(failure)
 
     def _take_turn(self) -> None:
+        if self._propose_collected is not None:
+            self._collect()  # While this turn counts as scheduled, proposing schedules no other.
         self._is_scheduled = False
         executor, applying = self._executor, self.applying
         events, effects = executor.run_turn(self._loop.time())
@@ -386,12 +406,15 @@ class Driver:
             self._wake_leader_waiters()
         if self._applied_waiters:
             self._wake_applied_waiters()
-        self._snapshots.after_turn(applied_index, self._log.written_bytes)
+        self._snapshots.after_turn(
+            applied_index, executor.applied_commands, self._log.written_bytes
+        )
         if has_entries and applying:
             self._schedule()
         self._arm_timer(self.core.deadline)
         self.event_log.turn_ended(self.core)
-        turn = Turn(self.core, events, effects, applied_index, applying.slice_seconds)
+        counts = self._proposals.accepted_counts
+        turn = Turn(self.core, events, effects, applied_index, applying.slice_seconds, counts)
         for observer in self._observers:
             observer(turn)
 

@@ -31,21 +31,26 @@ class EntryUnfinished(Exception):
     """The state machine has executed one step of an entry, and needs the same entry again.
 
     This signal is an exception instead of a return value, so that the common single-step entry
-    needs no extra check.
+    needs no extra check. `results` belong to the commands that this step has executed.
     """
+
+    def __init__(self, results: Sequence[bytes] = ()) -> None:
+        super().__init__()
+        self.results: Final = results
 
 
 class CommandMachine(Protocol):
     """Executes the commands of the log. Equal entries must give equal results on all nodes."""
 
-    def apply(self, entry: Entry) -> bytes:
-        """Execute the command of an entry and return its result.
+    def apply(self, entry: Entry, until: float, /) -> Sequence[bytes]:
+        """Execute the commands of an entry, and return one result for each.
 
-        Raises `CannotApply` if this node cannot execute the command but another node may be able
+        Raises `CannotApply` if this node cannot execute a command but another node may be able
         to. Any other exception stops the node, because its state would be wrong without the entry.
 
         A machine divides long work into steps by raising `EntryUnfinished` after each step except
-        the last.
+        the last, which returns only the remaining results. No step should continue after the time
+        `until` of the driver's `work_clock`.
         """
 
 
@@ -70,6 +75,8 @@ class Executor:
         self.proposals: Final = Proposals()
         self.reads: Final = Reads()
         self.applied_index = core.commit_index
+        self.applied_commands = 0
+        """The number of commands that this executor has applied."""
         self._core = core
         self._machine = machine
         self._deliver = deliver
@@ -90,6 +97,7 @@ class Executor:
     def run_turn(self, now: float) -> tuple[Sequence[Event], Sequence[Effect]]:
         """Pass all queued work to the core and execute the effects; return events and effects."""
         self.queue_proposals()
+        self.proposals.accepted_counts = []
         events, self.events = self.events, []
         events.extend(self.reads.take(now))
         core, handlers = self._core, self._handlers
@@ -122,13 +130,21 @@ class Executor:
             for target, messages in outbox.items():
                 self._deliver(target, tuple(messages))
 
-    def apply(self, entry: Entry) -> None:
-        """Apply the next committed entry, and pass the result to a client that waits for it."""
+    def apply(self, entry: Entry, until: float) -> None:
+        """Apply the next committed entry, and pass the results to clients that wait for them."""
         if entry.kind == COMMAND:
-            outcome = self._machine.apply(entry)
+            try:
+                results = self._machine.apply(entry, until)
+            except EntryUnfinished as step:
+                # Answer now. Otherwise a quick command would wait for the slow ones after it, and
+                # a long entry would look like a pause to the overload protection.
+                self.applied_commands += len(step.results)
+                self.proposals.partly_applied(entry, step.results)
+                raise
+            self.applied_commands += len(results)
             proposal = self.proposals.claim(entry)
             if proposal is not None:
-                proposal.applied(outcome)
+                proposal.applied(results)
         else:
             # If this node proposed a command at the same index, report that command as lost.
             self.proposals.claim(entry)

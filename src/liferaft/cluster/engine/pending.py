@@ -35,10 +35,14 @@ from liferaft.raft.types import Entry, NodeId
 
 
 class Proposal(Protocol):
-    """Waits for the outcome of a command. Exactly one of the methods is called, once."""
+    """Waits for the outcome of the commands of one entry. Each command gets exactly one outcome.
 
-    def applied(self, outcome: bytes) -> None:
-        """Handle the result of the applied command."""
+    If the entry is applied in several steps, `applied` is called for each step that has results,
+    and `lost` may follow for the remaining commands.
+    """
+
+    def applied(self, results: Sequence[bytes]) -> None:
+        """Handle the results of the next commands."""
 
     def lost(self, leader: NodeId | None) -> None:
         """Handle an unknown outcome: `leader` or a later one may still apply the command."""
@@ -59,9 +63,9 @@ class AwaitedEntry:
         if error := await asyncio.shield(self._error):
             raise error
 
-    def applied(self, outcome: bytes) -> None:
+    def applied(self, results: Sequence[bytes]) -> None:
         """See `Proposal`."""
-        del outcome
+        del results
         self._error.set_result(None)
 
     def lost(self, leader: NodeId | None) -> None:
@@ -77,64 +81,85 @@ class AwaitedEntry:
         self._error.set_result(ChangeRefused(text))
 
 
+class _Pending(msgspec.Struct):
+    """A proposal, and the number of commands in its entry."""
+
+    proposal: Proposal
+    count: int
+
+
 class Proposals:
     """Matches commands with the log entries that contain them."""
 
     def __init__(self) -> None:
-        self._commands: list[bytes] = []
-        self._queued: list[Proposal] = []
-        self._asked: deque[list[Proposal]] = deque()
-        self._accepted: dict[int, tuple[int, Proposal]] = {}
+        self._entries: list[bytes] = []
+        self._queued: list[_Pending] = []
+        self._asked: deque[list[_Pending]] = deque()
+        self._accepted: dict[int, tuple[int, _Pending]] = {}
+        self._count = 0
+        self.accepted_counts: list[int] = []
+        """The number of commands for each `Accepted` effect of the present turn."""
 
     def __len__(self) -> int:
-        """Return the number of commands without an outcome."""
-        return len(self._queued) + sum(map(len, self._asked)) + len(self._accepted)
+        """Return the number of commands in the entries without an outcome."""
+        return self._count
 
     @property
     def is_asked(self) -> bool:
         """Whether a batch from `take` still waits for the core to accept or reject it."""
         return bool(self._asked)
 
-    def add(self, commands: Sequence[bytes], proposals: Sequence[Proposal]) -> None:
-        """Queue commands for the next `take`. Each command has its own proposal."""
-        self._commands += commands
-        self._queued += proposals
+    def add(self, data: bytes, proposal: Proposal, count: int = 1) -> None:
+        """Queue an entry with `count` commands for the next `take`."""
+        self._entries.append(data)
+        self._queued.append(_Pending(proposal, count))
+        self._count += count
 
     def take(self) -> tuple[bytes, ...]:
-        """Return all queued commands, for one `Proposed` event; may be empty."""
+        """Return the data of all queued entries, for one `Proposed` event; may be empty."""
         if not self._queued:
             return ()
-        commands = tuple(self._commands)
+        entries = tuple(self._entries)
         self._asked.append(self._queued)
-        self._commands, self._queued = [], []
-        return commands
+        self._entries, self._queued = [], []
+        return entries
 
     def accepted(self, effect: Accepted) -> None:
         """Assign the oldest unanswered batch to the log indexes at which it was appended."""
-        proposals = self._asked.popleft()
-        if len(proposals) != effect.count:
+        batch, count = self._asked.popleft(), 0
+        if len(batch) != effect.count:
             raise InvariantViolated(
-                f"{len(proposals)} commands were proposed and {effect.count} accepted"
+                f"{len(batch)} entries were proposed and {effect.count} accepted"
             )
-        for index, proposal in enumerate(proposals, effect.first):
+        for index, pending in enumerate(batch, effect.first):
             if index in self._accepted:
                 self._lose(index, None)
-            self._accepted[index] = (effect.term, proposal)
+            self._accepted[index] = (effect.term, pending)
+            count += pending.count
+        self.accepted_counts.append(count)
 
     def rejected(self, effect: Rejected) -> None:
         """Reject the oldest unanswered batch."""
-        for proposal in self._asked.popleft():
-            proposal.rejected(effect.leader, is_overloaded=effect.is_overloaded)
+        for pending in self._asked.popleft():
+            self._count -= pending.count
+            pending.proposal.rejected(effect.leader, is_overloaded=effect.is_overloaded)
 
     def claim(self, entry: Entry) -> Proposal | None:
-        """Return the proposal whose command is in this entry, None if it was not proposed here."""
+        """Remove and return the proposal of this entry, None if it was not proposed here."""
         if entry.index not in self._accepted:
             return None
-        term, proposal = self._accepted.pop(entry.index)
+        term, pending = self._accepted.pop(entry.index)
+        self._count -= pending.count
         if term != entry.term:
-            proposal.lost(None)
+            pending.proposal.lost(None)
             return None
-        return proposal
+        return pending.proposal
+
+    def partly_applied(self, entry: Entry, results: Sequence[bytes]) -> None:
+        """Pass on the results of a step that is not the last one of its entry."""
+        term, pending = self._accepted.get(entry.index, (0, None))
+        if results and pending is not None and term == entry.term:
+            pending.proposal.applied(results)
 
     def lose_all(self, leader: NodeId | None) -> None:
         """Report all appended commands as lost, because this node no longer leads."""
@@ -142,9 +167,10 @@ class Proposals:
             self._lose(index, leader)
 
     def _lose(self, index: int, leader: NodeId | None) -> None:
-        _, proposal = self._accepted.pop(index, (0, None))
-        if proposal is not None:
-            proposal.lost(leader)
+        _, pending = self._accepted.pop(index, (0, None))
+        if pending is not None:
+            self._count -= pending.count
+            pending.proposal.lost(leader)
 
 
 class Changes:

@@ -45,7 +45,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     and has at least `ratio` times the size of the previous snapshot. The last condition keeps a
     large state from being rewritten for a few small changes.
 
-    - `entries`: number of log entries; a node applies them again when it starts.
+    - `entries`: number of log entries, or of the commands in them, whichever is higher; a node
+      applies them again when it starts.
     - `log_bytes`: size of the log in bytes.
     - `ratio`: minimum size of the log relative to the previous snapshot.
     - `fetch_bytes_per_second`: maximum speed at which a node fetches a snapshot from another one.
@@ -285,6 +286,7 @@ class Snapshots:
         self._fetched_for: Snapshot | None = None
         self._fetched: tuple[Snapshot, Prepared] | None = None
         self._is_fetch_reported = False
+        self._commands_at_last = 0
         self._log_bytes_at_last = 0
 
     async def stop(self) -> None:
@@ -293,22 +295,23 @@ class Snapshots:
 
     # Taking a snapshot.
 
-    def after_turn(self, applied_index: int, log_bytes: int) -> None:
+    def after_turn(self, applied_index: int, commands: int, log_bytes: int) -> None:
         """Start to take a snapshot if the policy requires one.
 
-        `log_bytes` is the number of bytes written to the log so far. This method also frees the
-        decoded copy of a fetched snapshot, because the core has decided by now whether to restore
-        that snapshot.
+        `commands` and `log_bytes` count the commands applied and the bytes written to the log so
+        far. This method also frees the decoded copy of a fetched snapshot, because the core has
+        decided by now whether to restore that snapshot.
         """
         if self._is_fetch_reported:
             self._fetched, self._is_fetch_reported = None, False
         newest = self.store.newest
         index, size_bytes = (0, 0) if newest is None else (newest.index, newest.size_bytes)
         grown_bytes = log_bytes - self._log_bytes_at_last
-        if not self._policy.is_due(applied_index - index, grown_bytes, size_bytes):
+        grown = max(applied_index - index, commands - self._commands_at_last)
+        if not self._policy.is_due(grown, grown_bytes, size_bytes):
             return
         if self._taking is None and self._loop.time() >= self._take_after and self._may_take():
-            self._log_bytes_at_last = log_bytes
+            self._commands_at_last, self._log_bytes_at_last = commands, log_bytes
             self._begin(is_awaited=False)
 
     async def take(self) -> Snapshot:

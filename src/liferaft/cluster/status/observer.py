@@ -19,6 +19,7 @@ class Turn(msgspec.Struct, frozen=True):
     """The driver has passed `events` to the Raft core, and carried out its `effects`.
 
     `apply_seconds` is the time for which the node last applied entries without a break.
+    `command_counts` has the number of commands for each `Accepted` effect, which counts entries.
     """
 
     core: RaftCore
@@ -26,6 +27,7 @@ class Turn(msgspec.Struct, frozen=True):
     effects: Sequence[Effect]
     applied_index: int
     apply_seconds: float
+    command_counts: Sequence[int] = ()
 
 
 Observation: TypeAlias = Turn | RoleChanged | NodeEvent

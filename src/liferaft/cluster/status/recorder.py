@@ -35,7 +35,7 @@ class Recorder:
         self._leader_changes = 0
         self._applied_index = 0
         self._led_term = 0
-        # The appended batches that are not applied yet: last index, size, and time of the append.
+        # The appended batches that are not applied yet: last index, commands, time of the append.
         self._batches: deque[tuple[int, int, float]] = deque()
 
     def __call__(self, observation: Observation) -> None:
@@ -65,10 +65,10 @@ class Recorder:
         return sum(count for _, count, _ in self._batches)
 
     def _turn_ended(self, turn: Turn) -> None:
-        batches = self._batches
+        batches, counts = self._batches, iter(turn.command_counts)
         for effect in turn.effects:
             if type(effect) is Accepted:
-                batches.append((effect.first + effect.count - 1, effect.count, time.perf_counter()))
+                batches.append((effect.first + effect.count - 1, next(counts), time.perf_counter()))
             elif type(effect) is RoleChanged:
                 self._role_changed(effect)
         applied_index = turn.applied_index

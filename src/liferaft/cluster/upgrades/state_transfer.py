@@ -147,7 +147,7 @@ class StateTransfer:
                 f" {self._driver.core.last_index}, may not hold any more, and acknowledged changes"
                 " may be missing"
                 if halt.error.may_be_accepted
-                else "It skips that entry",
+                else "It skips the command that --skip-entry names",
             )
             self._driver.resume()
             self._storing.append(asyncio.create_task(self._store_decision()))

@@ -1,8 +1,9 @@
 """Answers clients. This code runs only on the node that a client calls, and is not deterministic.
 
 - `dispatcher`: receives the calls for one object, and redirects, refuses or answers them
+- `commands`: joins the commands of all connections into log entries, and sends their replies
 - `admission`: which commands a leader accepts when it is overloaded
-- `proposer`: adds the header to commands, and proposes entries that run timers
+- `proposer`: adds the header to entries, and proposes entries that run timers
 - `query_queue`: executes queries in time slices, between the commands and the heartbeats
 - `waiting`: queries that have no answer yet. The client's side of a watch is `rpc.client.watch`
 """

@@ -12,6 +12,7 @@ that makes a single call at a time.
 This module has no clock: `now` is a parameter, in seconds.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -43,12 +44,11 @@ the core enforces its own limit."""
 
 
 class Ticket(msgspec.Struct, eq=False, gc=False):
-    """Commands of one session that were accepted together."""
+    """An accepted command."""
 
     session: bytes
     size_bytes: int
     admitted_at: float
-    count: int = 1
 
 
 class _SessionUsage(msgspec.Struct, gc=False):
@@ -75,17 +75,15 @@ class Admission:
         # The unanswered commands in the order of arrival, which is nearly always the order of
         # completion.
         self._tickets: dict[Ticket, None] = {}
-        self._count = 0
         self._size_bytes = 0
         self._usage: dict[bytes, _SessionUsage] = {}
         # Before this time, no open command can have waited long enough for `_is_slow`.
         self._maybe_slow_at = 0.0
         self.throughput: Final = Throughput(wait_max / 2)
-        """The caller adds each applied command of a batch except the last, which `done` adds."""
 
     def __len__(self) -> int:
         """Return the number of open commands."""
-        return self._count
+        return len(self._tickets)
 
     def admit(
         self, session: bytes, size_bytes: int, *, now: float, deadline: float | None
@@ -95,7 +93,7 @@ class Admission:
         Pass each ticket to `done` exactly once. `deadline` is the time at which the client gives
         up.
         """
-        count = self._count
+        count = len(self._tickets)
         wait, limit = 0.0, COMMANDS_SHARED
         if now >= self._maybe_slow_at and self._is_slow(now):
             per_second = self.throughput.per_second(now)
@@ -106,43 +104,27 @@ class Admission:
         is_over_limit = is_full and not self._is_below_share(session, size_bytes, limit)
         if is_too_late or is_over_limit or count >= COMMANDS_MAX:
             return wait
-        return self._add(Ticket(session, size_bytes, now))
-
-    def admit_batch(self, session: bytes, count: int, size_bytes: int, now: float) -> Ticket | None:
-        """Accept `count` commands together if the node is far from overload.
-
-        Otherwise return None; the caller then passes each command to `admit`.
-        """
-        if (
-            self._count + count > COMMANDS_SHARED
-            or self._size_bytes + size_bytes > self._bytes_shared
-            or (now >= self._maybe_slow_at and self._is_slow(now))
-        ):
-            return None
-        return self._add(Ticket(session, size_bytes, now, count))
-
-    def _add(self, ticket: Ticket) -> Ticket:
+        ticket = Ticket(session, size_bytes, now)
         self._tickets[ticket] = None
-        self._count += ticket.count
-        self._size_bytes += ticket.size_bytes
-        usage = self._usage.get(ticket.session)
+        self._size_bytes += size_bytes
+        usage = self._usage.get(session)
         if usage is None:
-            usage = self._usage[ticket.session] = _SessionUsage()
-        usage.count += ticket.count
-        usage.size_bytes += ticket.size_bytes
+            usage = self._usage[session] = _SessionUsage()
+        usage.count += 1
+        usage.size_bytes += size_bytes
         return ticket
 
-    def done(self, ticket: Ticket, now: float, *, is_applied: bool) -> None:
-        """Remove the commands of a ticket. `is_applied` tells whether the last one was applied."""
-        del self._tickets[ticket]
-        self._count -= ticket.count
-        self._size_bytes -= ticket.size_bytes
-        usage = self._usage[ticket.session]
-        usage.count -= ticket.count
-        usage.size_bytes -= ticket.size_bytes
-        if not usage.count:
-            del self._usage[ticket.session]
-        self.throughput.add(now, 1 if is_applied else 0)
+    def done(self, tickets: Sequence[Ticket], now: float, *, is_applied: bool) -> None:
+        """Remove commands that were applied, or that were rejected or lost."""
+        for ticket in tickets:
+            del self._tickets[ticket]
+            self._size_bytes -= ticket.size_bytes
+            usage = self._usage[ticket.session]
+            usage.count -= 1
+            usage.size_bytes -= ticket.size_bytes
+            if not usage.count:
+                del self._usage[ticket.session]
+        self.throughput.add(now, len(tickets) if is_applied else 0)
 
     def _is_slow(self, now: float) -> bool:
         """Return whether the oldest command has waited for half of the permitted time.
@@ -165,7 +147,7 @@ class Admission:
         if not per_second:
             return self._wait_max
         waited = now - max(next(iter(self._tickets)).admitted_at, self.throughput.resumed_at)
-        return min(self._count / per_second, max(self._wait_max, waited))
+        return min(len(self._tickets) / per_second, max(self._wait_max, waited))
 
     def _is_below_share(self, session: bytes, size_bytes: int, limit: int) -> bool:
         """Return whether the session would stay within an equal share if this command is added.

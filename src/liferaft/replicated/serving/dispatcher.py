@@ -1,8 +1,8 @@
 """Answers the calls of clients for one replicated object on one node.
 
-`ReplicatedDispatcher` serves the object itself. A command becomes a log entry with the client's
-frame, which is unchanged if the client has the active class. A query is answered when the leader
-has confirmed that it still leads. A node that does not lead redirects the client to the leader.
+`ReplicatedDispatcher` serves the object itself. It passes a command to `commands.OpenCommands`,
+which writes it to the log. A query is answered when the leader has confirmed that it still leads. A
+node that does not lead redirects the client to the leader.
 
 `ReadOnlyDispatcher` serves the read modes that any node may answer (docs/explanation/reads.md). A
 client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
@@ -18,17 +18,15 @@ next leader, and the command is not executed twice (Raft dissertation, section 6
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from liferaft.cluster.admin.interface import QueryCounts
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Barrier, ReadKind
 from liferaft.errors import (
-    InvalidArgument,
     NoSuchObject,
     Overloaded,
     PermissionDenied,
@@ -37,10 +35,10 @@ from liferaft.errors import (
     SessionExpired,
 )
 from liferaft.raft.types import NodeId
-from liferaft.replicated.command import LARGE_COMMAND_BYTES, CommandKind
+from liferaft.replicated.command import CommandKind
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.serving.admission import Admission, Ticket
+from liferaft.replicated.serving.commands import OVERLOADED, OpenCommands
 from liferaft.replicated.serving.proposer import Proposer
 from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.serving.waiting import WaitingQueries
@@ -56,24 +54,12 @@ from liferaft.rpc.protocol.dispatch import (
 )
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import encode, encode_failure, is_by_name
-from liferaft.rpc.wire.frames import Call, Failure, is_poll
+from liferaft.rpc.wire.frames import Failure, is_poll
 
 LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election. Most elections take less."""
 
-BATCH_COMMANDS_MAX: Final = 32
-"""The maximum number of commands that share one ticket of `Admission`. A ticket is released only
-after its last command, so larger batches would make the queue look longer than it is."""
-
 READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
-
-_CALL: Final = CommandKind.CALL  # Looking up a member of an enum is slow in Python 3.11.
-
-_OVERLOADED: Final = (
-    "the leader refused the command, because its queue is too long or too slow (--wait-max): make"
-    " fewer calls at once, or try again with the interceptor `retry`"
-)
 
 
 def _refusal_of(hosted: ReplicatedObject, request: Request) -> Refused | None:
@@ -109,13 +95,11 @@ class ReplicatedDispatcher(BatchDispatcher):
         *,
         machine: ReplicatedMachine,
         driver: Driver,
-        addresses: Mapping[NodeId, str],
         proposer: Proposer,
-        admission: Admission,
+        commands: OpenCommands,
         queue: QueryQueue,
         waiting: WaitingQueries,
         counts: QueryCounts,
-        command_bytes_max: int,
         reads: ReadKind = ReadKind.QUORUM,
     ) -> None:
         self._hosted = machine.objects[name]
@@ -129,18 +113,13 @@ class ReplicatedDispatcher(BatchDispatcher):
         self._machine = machine
         self._driver = driver
         self._versions = machine.versions
-        self._addresses = addresses
+        self.address_of: Final = commands.address_of
         self._proposer = proposer
-        self._admission = admission
+        self._commands = commands
         self._queue = queue
         self._waiting = waiting
         self._counts = counts
-        self._command_bytes_max = command_bytes_max
-        self._loop = asyncio.get_running_loop()
-        # The open commands by session and call number.
-        self._pending: dict[bytes, dict[int, _Command]] = {}
-        # The calls since the last `flush`. They all came over one connection.
-        self._commands: list[Request] = []
+        # The queries since the last `flush`.
         self._queries: list[Request] = []
 
     async def admit(
@@ -162,17 +141,17 @@ class ReplicatedDispatcher(BatchDispatcher):
             raise SessionExpired("the session has expired: it was idle for too long")
         opening = _Opening(self)
         code = self._versions.first_code()
-        self._proposer.propose(CommandKind.OPEN_SESSION, opening, session=session, frame=code)
+        self._proposer.propose(CommandKind.OPEN_SESSION, opening, session=session, body=[code])
         await opening.future
 
     def dispatch(self, request: Request) -> None:
-        """Refuse a call, or keep it for `flush`."""
+        """Refuse a call, start a command, or keep a query for `flush`."""
         method = request.call.method
         refusal = None if method in self._unrestricted else _refusal_of(self._hosted, request)
         if refusal is not None:
             request.refuse(refusal)
         elif method not in self._hosted.read_calls:
-            self._commands.append(request)
+            self._commands.add(request, self._hosted.name)
         elif request.is_beyond_limit:
             request.refuse(too_many_in_flight())
         elif is_poll(request.call) and self._driver.core.role == "leader":
@@ -181,24 +160,10 @@ class ReplicatedDispatcher(BatchDispatcher):
             self._queries.append(request)
 
     def flush(self) -> None:
-        """Propose the collected commands, and ask the driver to confirm the collected queries."""
-        if self._commands:
-            requests, self._commands = self._commands, []
-            if len(requests) == 1:
-                self._propose(requests[0])
-            else:
-                for start in range(0, len(requests), BATCH_COMMANDS_MAX):
-                    batch = requests[start : start + BATCH_COMMANDS_MAX]
-                    if not self._try_propose_batch(batch):
-                        for request in batch:
-                            self._propose(request)
+        """Ask the driver to confirm the collected queries."""
         if self._queries:
             requests, self._queries = self._queries, []
             self._driver.read(_Queries(self, requests), self._reads)
-
-    def address_of(self, leader: NodeId | None) -> str | None:
-        """Return the leader's address for clients, None if it is unknown."""
-        return None if leader is None else self._addresses.get(leader)
 
     def answer(self, requests: list[Request]) -> None:
         """Answer confirmed queries, or let them wait."""
@@ -211,161 +176,6 @@ class ReplicatedDispatcher(BatchDispatcher):
             return None
         self._counts.answered[self._kind] += 1
         return self._waiting.answer(request, needs_leader=True)
-
-    def count_applied(self) -> None:
-        """Count an applied command that is not the last one of its batch.
-
-        If only whole batches were counted, a batch of slow commands would look like a pause of the
-        node, and `Admission` would underestimate the wait.
-        """
-        self._admission.throughput.add(self._loop.time(), 1)
-
-    def release(self, ticket: Ticket, *, is_applied: bool) -> None:
-        """Release a ticket whose last command was applied, rejected or lost."""
-        self._admission.done(ticket, self._loop.time(), is_applied=is_applied)
-        if not self._pending[ticket.session]:
-            del self._pending[ticket.session]
-
-    def _try_propose_batch(self, requests: list[Request]) -> bool:
-        """Propose commands together, unless one of them needs special handling.
-
-        Return False in that case, and change nothing. `_propose` handles all special cases, but
-        takes about three times as long per command.
-        """
-        session, now = requests[0].session, self._loop.time()
-        known = self._machine.sessions.get(session)
-        if known is None or self._versions.differs:
-            return False
-        numbers, frames, name = [], [], self._hosted.name
-        for request in requests:
-            call, deadline = request.call, request.deadline
-            is_late = deadline is not None and deadline <= now
-            if is_late or request.is_beyond_limit or is_by_name(call.arguments):
-                return False
-            numbers.append(call.number)
-            frames.append(request.frame if call.object == name else self._frame_of(request, call))
-        pending, size_bytes = self._pending.get(session, {}), sum(map(len, frames))
-        has_repeated_call = (
-            len(set(numbers)) < len(numbers)
-            or not known.replies.keys().isdisjoint(numbers)
-            or not pending.keys().isdisjoint(numbers)
-        )
-        if has_repeated_call or size_bytes >= min(LARGE_COMMAND_BYTES, self._command_bytes_max):
-            return False
-        ticket = self._admission.admit_batch(session, len(requests), size_bytes, now)
-        if ticket is None:
-            return False
-        commands = [_Command(self, request, pending) for request in requests]
-        commands[-1].ticket = ticket
-        pending.update(zip(numbers, commands, strict=True))
-        self._pending[session] = pending
-        self._proposer.propose_batch(_CALL, commands, session, frames)
-        return True
-
-    def _frame_of(self, request: Request, call: Call) -> bytes:
-        """Return the frame for the log, which names the object and not its view."""
-        if call is not request.call or READ_MODE_MARK in call.object:
-            return encode(replace(call, object=self._hosted.name))
-        return request.frame
-
-    def _propose(self, request: Request) -> None:
-        """Propose a command, unless it is a repetition or must be refused.
-
-        Batches skip this method, so each check here needs a condition in `_try_propose_batch`.
-        """
-        session, call = request.session, request.call
-        reply = self._machine.answered(session, call.number)
-        if reply is not None:
-            request.answer(reply)
-            return
-        pending = self._pending.get(session, {})
-        if call.number in pending:
-            # The client has sent the call again, perhaps on a different connection. Send the reply
-            # on the connection that the client used last.
-            pending[call.number].request = request
-            request.working()
-            return
-        if request.is_beyond_limit:
-            request.refuse(too_many_in_flight())
-            return
-        frame = self._frame_for_log(request)
-        if frame is None:
-            return
-        size_bytes = len(frame)
-        if size_bytes > self._command_bytes_max:
-            # Refuse the command: its log entry would be too large to send to the followers.
-            number, name = request.call.number, request.call.method
-            text = f"the arguments make {size_bytes} bytes; {self._command_bytes_max} are allowed"
-            request.answer(encode_failure(number, InvalidArgument(f"{name}: {text}")))
-            return
-        ticket = self._admission.admit(
-            request.session,
-            size_bytes,
-            now=self._loop.time(),
-            deadline=request.deadline,
-        )
-        if not isinstance(ticket, Ticket):
-            self._counts.refused_commands += 1
-            request.refuse(Overloaded(_OVERLOADED, max(RETRY_AFTER, ticket)))
-            return
-        command = pending[call.number] = _Command(self, request, pending, ticket)
-        self._pending[session] = pending
-        self._proposer.propose(_CALL, command, session=session, frame=frame)
-
-    def _frame_for_log(self, request: Request) -> bytes | None:
-        """Return the command as all nodes can read it; or answer it, and return None."""
-        call, core = request.call, self._driver.core
-        try:
-            if self._versions.differs or is_by_name(call.arguments):
-                call = self._versions.for_log(call)
-            return self._frame_of(request, call)
-        except (InvalidArgument, NoSuchObject) as error:
-            if core.role != "leader":
-                # The leader may have another class, or have activated the new version already.
-                request.redirect(self.address_of(core.leader))
-            elif self._versions.is_inactive:
-                request.redirect(None)  # This class was edited, and is about to become active.
-            else:
-                request.answer(encode_failure(call.number, error))
-            return None
-
-
-class _Command(msgspec.Struct, eq=False):
-    """A command of a client that waits until its entry is applied."""
-
-    dispatcher: ReplicatedDispatcher
-    request: Request
-    # The open commands of the same session.
-    pending: dict[int, "_Command"]
-    # Only the last command of a batch has the ticket.
-    ticket: Ticket | None = None
-
-    def applied(self, outcome: bytes) -> None:
-        # Like `_abandon`, but the command counts as applied. A shared helper would be slower.
-        del self.pending[self.request.call.number]
-        if self.ticket is not None:
-            self.dispatcher.release(self.ticket, is_applied=True)
-        else:
-            self.dispatcher.count_applied()
-        self.request.answer(outcome)
-
-    def lost(self, leader: NodeId | None) -> None:
-        # The client may safely send the command again: the session table prevents a second
-        # execution.
-        self._abandon()
-        self.request.redirect(self.dispatcher.address_of(leader))
-
-    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
-        self._abandon()
-        if is_overloaded:
-            self.request.refuse(Overloaded(_OVERLOADED, RETRY_AFTER))
-        else:
-            self.request.redirect(self.dispatcher.address_of(leader))
-
-    def _abandon(self) -> None:
-        del self.pending[self.request.call.number]
-        if self.ticket is not None:
-            self.dispatcher.release(self.ticket, is_applied=False)
 
 
 class _Queries(msgspec.Struct, eq=False):
@@ -389,11 +199,11 @@ class _Opening:
         self._dispatcher = dispatcher
         self.future: Final = asyncio.get_running_loop().create_future()
 
-    def applied(self, outcome: bytes) -> None:
+    def applied(self, results: Sequence[bytes]) -> None:
         if self.future.done():
             return
-        if outcome:
-            refusal = msgspec.msgpack.decode(outcome, type=Failure)
+        if results[0]:
+            refusal = msgspec.msgpack.decode(results[0], type=Failure)
             self.future.set_exception(Overloaded(refusal.message, RETRY_AFTER))
         else:
             self.future.set_result(None)
@@ -404,7 +214,7 @@ class _Opening:
 
     def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
         if is_overloaded and not self.future.done():
-            self.future.set_exception(Overloaded(_OVERLOADED, RETRY_AFTER))
+            self.future.set_exception(Overloaded(OVERLOADED, RETRY_AFTER))
         else:
             self.lost(leader)
 

@@ -1,4 +1,4 @@
-"""Proposes commands: adds the header with clocks and seed, and keeps log time up to date."""
+"""Proposes entries: adds the header with clocks and seed, and keeps log time up to date."""
 
 import asyncio
 import random as random_module
@@ -12,7 +12,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Proposal
 from liferaft.raft.configuration import is_outranked
 from liferaft.raft.types import NodeId
-from liferaft.replicated.command import LARGE_COMMAND_BYTES, NO_SESSION, CommandKind, pack_batch
+from liferaft.replicated.command import LARGE_COMMAND_BYTES, NO_SESSION, CommandKind, pack
 from liferaft.replicated.log_time import MICROSECONDS, LeaderClock
 from liferaft.replicated.machine import ReplicatedMachine
 
@@ -31,7 +31,7 @@ Timers that become due in quick succession share one entry and therefore one dis
 
 
 class Proposer:
-    """Passes the commands of one node to its driver.
+    """Passes the entries of one node to its driver.
 
     `pause_max` is the election timeout in seconds; see `LeaderClock`.
     """
@@ -70,44 +70,36 @@ class Proposer:
         proposal: Proposal,
         *,
         session: bytes = NO_SESSION,
-        frame: bytes = b"",
+        body: Sequence[bytes] = (),
+        count: int = 1,
     ) -> None:
-        """Propose a command; `proposal` receives its outcome."""
-        if len(frame) < LARGE_COMMAND_BYTES:
-            self.propose_batch(kind, [proposal], session, [frame])
-            return
-        (header,) = self._pack(kind, session, [b""])
-        term = self._driver.core.current_term
-        task = self._loop.create_task(self._propose_large(header, frame, proposal, term))
-        self._large_proposals.add(task)
-        task.add_done_callback(self._large_proposals.discard)
-
-    def propose_batch(
-        self, kind: CommandKind, proposals: Sequence[Proposal], session: bytes, frames: list[bytes]
-    ) -> None:
-        """Propose one command for each frame. The frames are copied, so they should be small."""
-        self._driver.propose(self._pack(kind, session, frames), proposals)
-
-    def _pack(self, kind: CommandKind, session: bytes, frames: list[bytes]) -> list[bytes]:
-        return pack_batch(
+        """Propose an entry with `count` commands. `body` has the pieces of its body."""
+        header = pack(
             kind,
             session=session,
             wall_now=self._wall_clock(),
             reading=self._clock.read(self._loop.time()),
-            random=self._random,
-            frames=frames,
+            seed=self._random.getrandbits(64),
         )
+        pieces = [header, *body]
+        if sum(map(len, pieces)) < LARGE_COMMAND_BYTES:
+            self._driver.propose(b"".join(pieces), proposal, count)
+            return
+        term = self._driver.core.current_term
+        task = self._loop.create_task(self._propose_large(pieces, proposal, count, term))
+        self._large_proposals.add(task)
+        task.add_done_callback(self._large_proposals.discard)
 
     def _propose_encoded(self, kind: CommandKind, value: object, proposal: Proposal) -> None:
-        self.propose(kind, proposal, frame=msgspec.msgpack.encode(value))
+        self.propose(kind, proposal, body=[msgspec.msgpack.encode(value)])
 
     async def _propose_large(
-        self, header: bytes, frame: bytes, proposal: Proposal, term: int
+        self, pieces: list[bytes], proposal: Proposal, count: int, term: int
     ) -> None:
-        """Join header and frame on another thread, so that the copy does not delay heartbeats."""
-        command = await self._run_in_thread(partial(b"".join, (header, frame)))
+        """Join the pieces on another thread, so that the copy does not delay heartbeats."""
+        data = await self._run_in_thread(partial(b"".join, pieces))
         if self._driver.core.current_term == term:
-            self._driver.propose([command], [proposal])
+            self._driver.propose(data, proposal, count)
         else:
             # The header has a clock reading from an earlier term. If it became the first reading of
             # this term, log time would include a period that another leader has already counted,
@@ -194,8 +186,8 @@ class _TimeEntry:
     def __init__(self, done: Callable[[], None]) -> None:
         self._done = done
 
-    def applied(self, outcome: bytes) -> None:
-        assert not outcome, "a time entry has no answer"
+    def applied(self, results: Sequence[bytes]) -> None:
+        assert not any(results), "a time entry has no answer"
         self._done()
 
     def lost(self, leader: NodeId | None) -> None:

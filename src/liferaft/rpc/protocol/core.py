@@ -170,7 +170,7 @@ class RpcProtocol:
                 else:
                     self._route(session, frame, now)
         finally:
-            # Flush also after an invalid frame, so that no call joins another connection's batch.
+            # Flush also after an invalid frame, so that no call waits for another read.
             if self._batch_dispatchers:
                 self._flush_batches()
 

@@ -1,5 +1,6 @@
 """Which edition of `Tally` and which environment each machine has, and the checks of their use."""
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -78,8 +79,8 @@ class ReleasedMachine(ReplicatedMachine):
         releases.machines[self._node_id] = self
 
     @override
-    def apply(self, entry: Entry) -> bytes:
-        reply = super().apply(entry)
+    def apply(self, entry: Entry, until: float = math.inf) -> list[bytes]:
+        replies = super().apply(entry, until)
         if unpack(entry.data).kind == CommandKind.CALL:
             self._releases.executed(self._node_id, self._environment, entry.index)
-        return reply
+        return replies

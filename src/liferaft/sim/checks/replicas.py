@@ -10,6 +10,7 @@ cannot be stored.
 """
 
 import dataclasses
+import math
 import pickle
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
@@ -161,7 +162,8 @@ class CheckedMachine(ReplicatedMachine):
         super().__init__(objects, **options)
         self._checker = checker
         self._instances = objects
-        self._unfinished: Entry | None = None
+        # The log index and the position of the command whose steps are being checked.
+        self._checked: tuple[int, int] | None = None
         self._timers_run: list[TimerCall] = []
         self._query_count = 0
         self._set_order = SetOrder(map(type, objects.values()))
@@ -169,29 +171,33 @@ class CheckedMachine(ReplicatedMachine):
         self._classes = tuple(self.versions.report.own.items())
 
     @override
-    def apply(self, entry: Entry) -> bytes:
+    def apply(self, entry: Entry, until: float = math.inf) -> list[bytes]:
         _, first_timer = next(iter(self.timers.queue), (0, None))
-        kind = unpack(entry.data).kind
-        is_checked = self._checker.is_checked(entry.index) and not self.versions.is_inactive
-        if entry is not self._unfinished:
-            if not is_checked or (first_timer is None and kind not in _RUNNING_CODE):
-                return super().apply(entry)
+        position = self.progress.position if self.progress else 0
+        if self.progress is None or self._checked != (entry.index, position):
+            is_checked = self._checker.is_checked(entry.index) and not self.versions.is_inactive
+            runs_code = first_timer is not None or unpack(entry.data).kind in _RUNNING_CODE
+            if not (is_checked and runs_code):
+                return super().apply(entry, until)
+            self._checked = entry.index, position
             self._timers_run.clear()
-            self._compare(entry, Moment.BEFORE)
+            self._compare(entry, position, Moment.BEFORE)
         try:
             # The nodes n2, n4 and so on have the changed order.
             with self._set_order.applied(is_changed=self._node_id[-1] in "02468"):
-                reply = super().apply(entry)
-        except EntryUnfinished:
-            assert first_timer is not None
-            self._unfinished = entry
-            self._timers_run.append(first_timer)
+                replies = super().apply(entry, -math.inf)  # at most one command per step
+        except EntryUnfinished as step:
+            if step.results:
+                self._compare(entry, position, Moment.AFTER, step.results[0])
+            else:
+                assert first_timer is not None
+                self._timers_run.append(first_timer)
             raise
-        if self._compare(entry, Moment.AFTER, reply):
+        if self._compare(entry, position, Moment.AFTER, replies[0]):
             self._check_storable(entry)
-        return reply
+        return replies
 
-    def _compare(self, entry: Entry, moment: Moment, reply: bytes = b"") -> bool:
+    def _compare(self, entry: Entry, position: int, moment: Moment, reply: bytes = b"") -> bool:
         state = _state_of(self._instances)
         state["the due time in microseconds of the timers"] = {
             call: due for due, call in self.timers.queue
@@ -199,9 +205,9 @@ class CheckedMachine(ReplicatedMachine):
         state["the result"] = _result_in(reply) if reply else None
         return self._checker.compare(
             self._node_id,
-            (entry.index, moment, self._classes),
+            (entry.index, position, moment, self._classes),
             state,
-            lambda: f" {moment.name.lower()} {_entry_text(entry, self._timers_run)}",
+            lambda: f" {moment.name.lower()} {_entry_text(entry, self._timers_run, position)}",
             moment.value,
         )
 
@@ -278,15 +284,15 @@ def _state_of(objects: Mapping[str, Any]) -> dict[str, object]:
     return state
 
 
-def _entry_text(entry: Entry, timers: Sequence[TimerCall]) -> str:
+def _entry_text(entry: Entry, timers: Sequence[TimerCall], position: int | None = None) -> str:
+    """Describe some timers, and the command at `position` or all commands of an entry."""
     # An entry can run thousands of timers, so show one call of each method.
     examples = {timer[:2]: timer for timer in timers}
     parts = [f"the timer {_call_text(*timer)}" for timer in examples.values()]
     if len(timers) > len(examples):
         parts.append(f"{len(timers) - len(examples)} more of these timers")
-    command = unpack(entry.data)
-    if command.kind == CommandKind.CALL:
-        call = msgspec.msgpack.decode(command.frame, type=Call)
+    calls = unpack(entry.data).calls
+    for _, call in calls if position is None else calls[position : position + 1]:
         parts.append(f"the command {_call_text(call.object, call.method, bytes(call.arguments))}")
     return " and ".join(parts) or f"entry {entry.index}"
 

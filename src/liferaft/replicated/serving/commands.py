@@ -1,0 +1,179 @@
+"""The commands of clients, from their arrival until their replies.
+
+`OpenCommands` checks each command, and collects those of all connections and all objects. Just
+before the driver's next turn they become one log entry. So the cost of an entry in Raft, in the log
+and on the network is shared, also if each client has only one call in flight. No command waits for
+others: the turn would be the first chance to append it anyway.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.cluster.admin.interface import QueryCounts
+from liferaft.cluster.engine.driver import Driver
+from liferaft.errors import InvalidArgument, NoSuchObject, Overloaded
+from liferaft.raft.types import NodeId
+from liferaft.replicated.command import CommandKind, pieces_of_calls
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.serving.admission import Admission, Ticket
+from liferaft.replicated.serving.proposer import Proposer
+from liferaft.rpc.protocol.dispatch import RETRY_AFTER, Request, too_many_in_flight
+from liferaft.rpc.wire.codec import encode, encode_failure, is_by_name
+
+ENTRY_BYTES_MAX: Final = 32 * 1024
+"""The maximum size of the frames that share an entry. A larger command gets its own entry. An entry
+is sent and decoded as a whole, so the limit is far below `RaftConfig.append_bytes_max`."""
+
+OVERLOADED: Final = (
+    "the leader refused the command, because its queue is too long or too slow (--wait-max): make"
+    " fewer calls at once, or try again with the interceptor `retry`"
+)
+
+_CALL: Final = CommandKind.CALL  # Looking up a member of an enum is slow in Python 3.11.
+
+_CallId = tuple[bytes, int]
+"""A client session and a call number."""
+
+
+class OpenCommands:
+    """The commands that one node has accepted and not yet answered."""
+
+    def __init__(
+        self,
+        *,
+        machine: ReplicatedMachine,
+        driver: Driver,
+        addresses: Mapping[NodeId, str],
+        proposer: Proposer,
+        admission: Admission,
+        counts: QueryCounts,
+        command_bytes_max: int,
+    ) -> None:
+        self._machine = machine
+        self._versions = machine.versions
+        self._driver = driver
+        self._addresses = addresses
+        self._proposer = proposer
+        self._admission = admission
+        self._counts = counts
+        self._command_bytes_max = command_bytes_max
+        self._loop = asyncio.get_running_loop()
+        self._requests: dict[_CallId, Request] = {}
+        # The next entry, with the session and the frame of each command, and the frames' size.
+        self._entry = _Entry(self)
+        self._calls: list[tuple[bytes, bytes]] = []
+        self._size_bytes = 0
+
+    def add(self, request: Request, name: str) -> None:
+        """Add a command of the object `name` to the next entry, unless it is a copy or refused."""
+        session, call, frame = request.session, request.call, request.frame
+        reply = self._machine.answered(session, call.number)
+        if reply is not None:
+            request.answer(reply)
+            return
+        call_id = session, call.number
+        if call_id in self._requests:
+            # The client has sent the call again, perhaps on a different connection. Send the reply
+            # on the connection that the client used last.
+            self._requests[call_id] = request
+            request.working()
+            return
+        if request.is_beyond_limit:
+            request.refuse(too_many_in_flight())
+            return
+        if self._versions.differs or call.object != name or is_by_name(call.arguments):
+            if (converted := self._frame_for_log(request, name)) is None:
+                return
+            frame = converted
+        size_bytes = len(frame)
+        if size_bytes > self._command_bytes_max:
+            # Refuse the command: its log entry would be too large to send to the followers.
+            text = f"the arguments make {size_bytes} bytes; {self._command_bytes_max} are allowed"
+            request.answer(encode_failure(call.number, InvalidArgument(f"{call.method}: {text}")))
+            return
+        ticket = self._admission.admit(
+            session, size_bytes, now=self._loop.time(), deadline=request.deadline
+        )
+        if not isinstance(ticket, Ticket):
+            self._counts.refused_commands += 1
+            request.refuse(Overloaded(OVERLOADED, max(RETRY_AFTER, ticket)))
+            return
+        if self._size_bytes + size_bytes > ENTRY_BYTES_MAX:
+            self._propose()
+        self._requests[call_id] = request
+        self._entry.call_ids.append(call_id)
+        self._entry.tickets.append(ticket)
+        self._calls.append((session, frame))
+        self._size_bytes += size_bytes
+        if len(self._calls) == 1:
+            self._driver.propose_before_turn(self._propose)
+
+    def address_of(self, leader: NodeId | None) -> str | None:
+        """Return the leader's address for clients, None if it is unknown."""
+        return None if leader is None else self._addresses.get(leader)
+
+    def close(self, entry: "_Entry", count: int, *, is_applied: bool) -> list[Request]:
+        """Remove the first `count` open commands of an entry; return their requests."""
+        call_ids, tickets = entry.call_ids[:count], entry.tickets[:count]
+        del entry.call_ids[:count], entry.tickets[:count]
+        self._admission.done(tickets, self._loop.time(), is_applied=is_applied)
+        return list(map(self._requests.pop, call_ids))
+
+    def _propose(self) -> None:
+        """Propose the collected commands as one entry."""
+        entry, calls = self._entry, self._calls
+        if calls:
+            self._entry, self._calls, self._size_bytes = _Entry(self), [], 0
+            self._proposer.propose(_CALL, entry, body=pieces_of_calls(calls), count=len(calls))
+
+    def _frame_for_log(self, request: Request, name: str) -> bytes | None:
+        """Return the command as all nodes can read it; or answer it, and return None.
+
+        The frame in the log names the object and not its view, and has the arguments of the active
+        class in their order.
+        """
+        core = self._driver.core
+        try:
+            call = self._versions.for_log(request.call)
+        except (InvalidArgument, NoSuchObject) as error:
+            if core.role != "leader":
+                # The leader may have another class, or have activated the new version already.
+                request.redirect(self.address_of(core.leader))
+            elif self._versions.is_inactive:
+                request.redirect(None)  # This class was edited, and is about to become active.
+            else:
+                request.answer(encode_failure(request.call.number, error))
+            return None
+        if call is request.call and call.object == name:
+            return request.frame
+        return encode(replace(call, object=name))
+
+
+class _Entry(msgspec.Struct, eq=False):
+    """The commands of one entry that have no reply yet; a `Proposal`."""
+
+    commands: OpenCommands
+    call_ids: list[_CallId] = []
+    tickets: list[Ticket] = []
+
+    def applied(self, results: Sequence[bytes]) -> None:
+        requests = self.commands.close(self, len(results), is_applied=True)
+        for request, reply in zip(requests, results, strict=True):
+            request.answer(reply)
+
+    def lost(self, leader: NodeId | None) -> None:
+        # The clients may safely send the commands again: the session table prevents a second
+        # execution.
+        for request in self.commands.close(self, len(self.call_ids), is_applied=False):
+            request.redirect(self.commands.address_of(leader))
+
+    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
+        if not is_overloaded:
+            self.lost(leader)
+            return
+        for request in self.commands.close(self, len(self.call_ids), is_applied=False):
+            request.refuse(Overloaded(OVERLOADED, RETRY_AFTER))
