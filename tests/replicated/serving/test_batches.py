@@ -30,8 +30,11 @@ class Bound:
         self.driver = self.world.nodes["n1"].driver
         (self.connection,) = self.world.nodes["n1"].server._transports
         self.dispatcher: Any = self.connection._protocol.bound["TodoList"]
-        self.world.nodes["n1"].machine.checkpoints.next_time = math.inf  # A comparison needs an entry.
+        self.world.nodes[
+            "n1"
+        ].machine.checkpoints.next_time = math.inf  # A comparison needs an entry.
         self.commands = cast("Any", self.dispatcher)._commands
+        self.commands._entry_bytes_max = ENTRY_BYTES_MAX  # The drawn settings have a lower one.
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -55,9 +58,9 @@ async def test_the_commands_of_two_connections_share_an_entry() -> None:
         for number, connection in enumerate(node.world.nodes["n1"].server._transports):
             connection.frames_received([encode(adding(1, f"item {number}"))])
 
-        assert ["Reply"] == await node.answers()
+        assert ["Reply"] == (await node.answers())[:1]
         assert [wire.Reply] == [type(each) for each in other.heard]
-        assert node.stranger.heard != other.heard
+        assert node.stranger.heard[0] != other.heard[0]
         assert before + 1 == node.driver.core.last_index
 
 

@@ -26,7 +26,7 @@ from liferaft.rpc.wire.codec import encode, encode_failure, is_by_name
 
 ENTRY_BYTES_MAX: Final = 32 * 1024
 """The maximum size of the frames that share an entry. A larger command gets its own entry. An entry
-is sent and decoded as a whole, so the limit is far below `RaftConfig.append_bytes_max`."""
+is decoded in one step, which must be short: this is about 100 commands of 256 bytes."""
 
 OVERLOADED: Final = (
     "the leader refused the command, because its queue is too long or too slow (--wait-max): make"
@@ -61,6 +61,8 @@ class OpenCommands:
         self._admission = admission
         self._counts = counts
         self._command_bytes_max = command_bytes_max
+        # Raft cannot divide an entry, so a larger one would defeat the limit of its messages.
+        self._entry_bytes_max = min(ENTRY_BYTES_MAX, driver.core.state.config.append_bytes_max)
         self._loop = asyncio.get_running_loop()
         self._requests: dict[_CallId, Request] = {}
         # The next entry, with the session and the frame of each command, and the frames' size.
@@ -102,7 +104,7 @@ class OpenCommands:
             self._counts.refused_commands += 1
             request.refuse(Overloaded(OVERLOADED, max(RETRY_AFTER, ticket)))
             return
-        if self._size_bytes + size_bytes > ENTRY_BYTES_MAX:
+        if self._size_bytes + size_bytes > self._entry_bytes_max:
             self._propose()
         self._requests[call_id] = request
         self._entry.call_ids.append(call_id)
