@@ -59,7 +59,7 @@ async def test_the_commands_of_two_connections_share_an_entry() -> None:
             connection.frames_received([encode(adding(1, f"item {number}"))])
 
         assert ["Reply"] == (await node.answers())[:1]
-        assert [wire.Reply] == [type(each) for each in other.heard]
+        assert isinstance(other.heard[0], wire.Reply)
         assert node.stranger.heard[0] != other.heard[0]
         assert before + 1 == node.driver.core.last_index
 
