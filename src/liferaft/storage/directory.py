@@ -21,6 +21,7 @@ cluster from a surviving node.
 
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from typing import Final, Self
 
 import msgspec
@@ -129,6 +130,7 @@ class DataDirectory(msgspec.Struct, frozen=True):
 # File names.
 
 
+@lru_cache(maxsize=16)  # Each write of the log needs the path of the newest segment.
 def segment_path(directory: str, number: int) -> str:
     """Return the path of a segment of the log. Sorted names are in the order of the numbers."""
     return f"{directory}/{number:0{_SEGMENT_DIGITS}d}{_SEGMENT_SUFFIX}"

@@ -110,7 +110,8 @@ class Batch:
             if self.entries and entries[0].index <= self.entries[-1].index:
                 del self.entries[max(0, entries[0].index - self.entries[0].index) :]
             self.entries += entries
-            self.data_bytes += sum([len(entry.data) for entry in entries])
+            for entry in entries:
+                self.data_bytes += len(entry.data)
 
     def parts(self) -> list[bytes]:
         """Return the parts of the record's body."""

@@ -60,6 +60,8 @@ _ITEM_HARD_STATE = 1
 _ITEM_RUN = 2
 
 _term_of = attrgetter("term")
+_kind_of = attrgetter("kind")
+_data_of = attrgetter("data")
 
 
 class FormatError(Exception):
@@ -195,13 +197,13 @@ def entry_parts(entries: Sequence[Entry]) -> list[bytes]:
     parts: list[bytes] = []
     for term, group in groupby(entries, _term_of):
         run = list(group)
-        data = [entry.data for entry in run]
+        data = list(map(_data_of, run))
         lengths = list(map(len, data))
         columns_bytes = len(run) * 5 + sum(lengths)
         parts += (
             _ITEM.pack(_ITEM_RUN, _RUN.size + columns_bytes),
             _RUN.pack(term, run[0].index, len(run)),
-            bytes([entry.kind for entry in run]),
+            bytes(map(_kind_of, run)),
             struct.pack(f"<{len(run)}I", *lengths),
         )
         parts += data
