@@ -30,8 +30,8 @@ _log = logging.getLogger("liferaft.cluster")
 class Inbox:
     """The `peers.Receiver` of a node whose data directory is `path`.
 
-    `on_sender` is called with the name and the `NodeInfo` of each member that sends a message
-    directly.
+    `on_sender` is called with the name and the boot id of each member that sends a message
+    directly. Before that, `on_info` is called if the member's `NodeInfo` is new or has changed.
     """
 
     def __init__(
@@ -41,13 +41,16 @@ class Inbox:
         driver: Driver,
         peers: Peers,
         stale_disk: StaleDiskCheck,
-        on_sender: Callable[[NodeId, NodeInfo], None],
+        *,
+        on_info: Callable[[NodeId, NodeInfo], None],
+        on_sender: Callable[[NodeId, int], None],
     ) -> None:
         self._path = path
         self._table = member_table
         self._driver = driver
         self._peers = peers
         self._stale_disk = stale_disk
+        self._on_info = on_info
         self._on_sender = on_sender
         self._loop = asyncio.get_running_loop()
         self._duplicate_logged_at = -math.inf
@@ -67,11 +70,11 @@ class Inbox:
             if node_id != table.node_id and node_id in known and is_usable(address, known[node_id]):
                 table.addresses.note_forwarded(node_id, address)
                 self._reach(node_id)
-        table.note_stored(peer, source.disk_id, delivery.stored)
-        table.note_acknowledged(source.disk_id, messages)
-        table.note_message(peer, source, self._driver)
+        table.note_acknowledged(source.disk_id, messages, delivery.stored)
+        if table.note_message(peer, source, self._driver):
+            self._on_info(peer, source)
         if source.level:
-            self._on_sender(peer, source)
+            self._on_sender(peer, source.boot_id)
         for message in messages:
             if not (stale_disk.is_asking and stale_disk.must_drop(message)):
                 self._driver.post(Received(message))

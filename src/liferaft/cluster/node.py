@@ -361,9 +361,6 @@ class ClusterNode:
         self._stale_disk = StaleDiskCheck(
             config.data, self.member_table, driver, peers.reach_identity
         )
-        self._inbox = Inbox(
-            config.data, self.member_table, driver, peers, self._stale_disk, self._note_sender
-        )
         self._upgrades = UpgradeCoordinator(
             driver,
             self.machine.versions,
@@ -398,6 +395,15 @@ class ClusterNode:
             driver,
             reach=peers.reach_shutdown,
             reach_snapshots=peers.reach_snapshots,
+        )
+        self._inbox = Inbox(
+            config.data,
+            self.member_table,
+            driver,
+            peers,
+            self._stale_disk,
+            on_info=self._note_info,
+            on_sender=self._shutdown.note_message,
         )
 
     def _host(self, server: Server, driver: Driver, discovery: ClusterDiscovery) -> None:
@@ -648,9 +654,8 @@ class ClusterNode:
 
     # Events that several parts need.
 
-    def _note_sender(self, node_id: NodeId, info: NodeInfo) -> None:
+    def _note_info(self, node_id: NodeId, info: NodeInfo) -> None:
         self._upgrades.note_message(node_id, info.code)
-        self._shutdown.note_message(node_id, info.boot_id)
         self._note_fitness(node_id, is_fit=info.is_fit)
 
     def _note_free(self, free_bytes: int) -> None:

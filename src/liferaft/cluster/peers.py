@@ -380,41 +380,6 @@ class MailboxDispatcher(ObjectDispatcher):
             super().notify(notification, sender)  # This logs why the call is dropped.
 
 
-def envelopes(
-    member_table: MemberTable,
-    addresses: Mapping[NodeId, str],
-    target: NodeId,
-    messages: tuple[Message, ...],
-) -> list[bytes]:
-    """Return the messages for a node in envelopes.
-
-    One envelope is enough, unless the node forwards messages of others. A forwarded message has an
-    envelope with the address of its author, which the target may not know.
-    """
-    known = member_table
-    disk_id = known.disks.get(target, "")
-    for message in messages:
-        if message.source != known.node_id:
-            break
-    else:
-        return [
-            encode_envelope(
-                known.own,
-                disk_id,
-                messages,
-                acknowledged=known.acknowledged(target),
-                moved=known.addresses.announced,
-                stored=known.stored,
-            )
-        ]
-    separate: list[bytes] = []
-    for message in messages:
-        is_own = message.source == known.node_id
-        forwarded = NodeInfo(address=addresses.get(message.source, ""))
-        separate.append(encode_envelope(known.own if is_own else forwarded, disk_id, (message,)))
-    return separate
-
-
 class Peers:
     """Sends the Raft messages of one node to the other nodes."""
 
@@ -514,7 +479,31 @@ class Peers:
         messages: tuple[Message, ...],
         data: bytes = b"",
     ) -> None:
-        cluster = self._member_table.cluster
-        if cluster and messages:
-            for envelope in envelopes(self._member_table, connections.addresses, target, messages):
-                connections.deliver(target, cluster, envelope, data)
+        """Send the messages in one envelope, unless the node forwards messages of others.
+
+        A forwarded message has an envelope with the address of its author, which the target may not
+        know.
+        """
+        table = self._member_table
+        if not (table.cluster and messages):
+            return
+        disk_id = table.disks.get(target, "")
+        for message in messages:
+            if message.source != table.node_id:
+                break
+        else:
+            envelope = encode_envelope(
+                table.own,
+                disk_id,
+                messages,
+                acknowledged=table.acknowledged(target),
+                moved=table.addresses.announced,
+                stored=table.stored,
+            )
+            connections.deliver(target, table.cluster, envelope, data)
+            return
+        for message in messages:
+            forwarded = NodeInfo(address=connections.addresses.get(message.source, ""))
+            source = table.own if message.source == table.node_id else forwarded
+            envelope = encode_envelope(source, disk_id, (message,))
+            connections.deliver(target, table.cluster, envelope, data)

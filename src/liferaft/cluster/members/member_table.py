@@ -115,35 +115,35 @@ class MemberTable:
         disk_id, stored = self._acknowledged.get(node_id, ("", NOTHING))
         return stored if disk_id and disk_id == self.disks.get(node_id) else NOTHING
 
-    def note_acknowledged(self, disk_id: str, messages: Sequence[Message]) -> None:
-        """Remember the entries and terms that a node has acknowledged.
+    def note_acknowledged(
+        self, disk_id: str, messages: Sequence[Message], stored: EntryId = NOTHING
+    ) -> None:
+        """Remember the term and the entry that the sender of `messages` has on stable storage.
 
-        This uses only the replies that a node sends after it has synced its entries or its vote.
+        A leader reports them in its envelope, as `stored`. Of the messages, this uses only the
+        replies that a node sends after it has synced its entries or its vote.
         """
         for message in messages:
             if type(message) is AppendEntriesReply and message.is_success:
-                stored = EntryId(message.term, message.match_index)
+                stored = max(stored, EntryId(message.term, message.match_index))
             elif type(message) is RequestVoteReply and not message.is_prevote:
-                stored = EntryId(message.term, 0)
-            else:
-                continue
-            self.note_stored(message.source, disk_id, stored)
-
-    def note_stored(self, node_id: NodeId, disk_id: str, stored: EntryId) -> None:
-        """Remember a term and an entry that a node has on stable storage."""
+                stored = max(stored, EntryId(message.term, 0))
+        node_id = messages[0].source
         known_disk, known = self._acknowledged.get(node_id, ("", NOTHING))
         # A forwarded message has no disk id.
         if disk_id and (disk_id != known_disk or stored > known):
             self._acknowledged[node_id] = (disk_id, stored)
 
-    def note_message(self, node_id: NodeId, info: NodeInfo, driver: Driver) -> None:
-        """Record a node's `NodeInfo`. On the leader, also update the configuration if needed.
+    def note_message(self, node_id: NodeId, info: NodeInfo, driver: Driver) -> bool:
+        """Record a node's `NodeInfo`, and return whether it differs from the previous one.
 
-        The `NodeInfo` of a forwarded message is incomplete and is ignored. Its `level` is 0.
+        On the leader, also update the configuration if needed. The `NodeInfo` of a forwarded
+        message is incomplete and is ignored. Its `level` is 0.
         """
         if not info.level:
-            return
-        if self._infos.get(node_id) != info:
+            return False
+        is_changed = self._infos.get(node_id) != info
+        if is_changed:
             if self.is_new_process(node_id, info.boot_id):
                 self._boot_ids.setdefault(node_id, deque(maxlen=2)).append(info.boot_id)
             self._infos[node_id] = info
@@ -158,6 +158,7 @@ class MemberTable:
             is_complete = state.configurations.latest is self._complete_configuration
             if not (self._writing or is_complete):
                 self._write_if_due(driver)
+        return is_changed
 
     def is_new_process(self, node_id: NodeId, boot_id: int) -> bool:
         """Return whether a node was restarted since its last messages."""
