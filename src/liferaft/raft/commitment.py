@@ -32,9 +32,10 @@ def advance_commit_index(state: RaftState, leader: Leader) -> None:
     The leader sends entries before its own write is finished (dissertation, section 10.2.1), so it
     uses `stable_index` as its own match index.
     """
-    match_index = {peer: progress.match_index for peer, progress in leader.progress.items()}
-    match_index[state.node_id] = state.log.stable_index
-    stored_index = quorum_reached(match_index, state.configuration)
+    match_index = {state.node_id: state.log.stable_index}
+    for peer, progress in leader.progress.items():
+        match_index[peer] = progress.match_index
+    stored_index = quorum_reached(match_index, state.configurations.latest)
     if stored_index > state.log.last_index:
         raise InvariantViolated(
             f"a quorum acknowledged entry {stored_index}, but this leader's log ends at"
@@ -47,7 +48,7 @@ def advance_commit_index(state: RaftState, leader: Leader) -> None:
         commit_index=state.commit_index,
         stored_index=stored_index,
         stored_term=state.log.term_at(stored_index),
-        current_term=state.current_term,
+        current_term=state.hard_state.current_term,
     )
     while leader.uncommitted and leader.uncommitted[0][0] <= state.commit_index:
         leader.uncommitted_bytes -= leader.uncommitted.popleft()[1]

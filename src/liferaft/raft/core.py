@@ -261,7 +261,11 @@ class RaftCore:
         if now > state.now:  # noqa: PLR1730 - max() takes three times as long, at every event
             state.now = now
         role = state.role
-        if isinstance(role, Leader) and not has_quorum_contact(state, role):
+        if (
+            isinstance(role, Leader)
+            and state.now >= role.contact_until
+            and not has_quorum_contact(state, role)
+        ):
             become_follower(state, None, self._outbox)
         self._handle_event[type(event)](event)
         if state.role is not role or state.hard_state is not self._reported_hard_state:

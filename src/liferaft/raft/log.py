@@ -81,6 +81,7 @@ class RaftLog:
         self._tail: list[Entry] = list(summary.tail)
         self._trimmed_bytes = 0
         self._ends: list[int] = list(accumulate(map(entry_bytes, summary.tail)))
+        self._end_bytes = self._ends[-1] if self._ends else 0
         self._window: tuple[Entry, ...] = ()
         self._in_flight: deque[tuple[int, int]] = deque()
 
@@ -103,10 +104,6 @@ class RaftLog:
     def runs(self) -> tuple[TermRun, ...]:
         """The ranges of consecutive entries with the same term, starting at `base_index`."""
         return tuple(map(TermRun, self._run_terms, self._run_firsts))
-
-    @property
-    def _end_bytes(self) -> int:
-        return self._ends[-1] if self._ends else self._trimmed_bytes
 
     def bytes_after(self, index: int) -> int:
         """Return the size of the entries after `index` that are in memory."""
@@ -168,6 +165,7 @@ class RaftLog:
         for entry in entries:
             end += len(entry.data) + ENTRY_OVERHEAD_BYTES  # `entry_bytes`, inlined for speed
             ends.append(end)
+        self._end_bytes = end
         self._tail.extend(entries)
         self.last_index = entries[-1].index
 
@@ -184,6 +182,7 @@ class RaftLog:
             self._run_terms.pop()
         kept = max(index - self._tail_first, 0)
         del self._tail[kept:], self._ends[kept:]
+        self._end_bytes = self._ends[-1] if self._ends else self._trimmed_bytes
         self._tail_first = min(self._tail_first, index)
         if self._window and self._window[-1].index >= index:
             self._window = ()
@@ -213,7 +212,8 @@ class RaftLog:
         self.base_index = self.stable_index = self.handed_index = self.last_index = index
         self._run_firsts, self._run_terms = [index], [term]
         self._tail_first = index + 1
-        self._tail, self._ends, self._trimmed_bytes = [], [], 0
+        self._tail, self._ends = [], []
+        self._trimmed_bytes = self._end_bytes = 0
         self._window = ()
         self._in_flight.clear()
 
@@ -274,8 +274,7 @@ class RaftLog:
 
         Entries that are not on stable storage stay, because they could not be read back.
         """
-        ends = self._ends
-        if not ends or ends[-1] - self._trimmed_bytes <= tail_bytes_max:
+        if self._end_bytes - self._trimmed_bytes <= tail_bytes_max:
             return
         enough = self._end_bytes - (tail_bytes_max - tail_bytes_max // _TRIM_STEPS)
         count = min(

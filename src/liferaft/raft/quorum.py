@@ -6,6 +6,7 @@ every such decision respects joint consensus and excludes learners.
 
 from collections.abc import Iterable, Mapping
 from enum import Enum
+from itertools import repeat
 from typing import TypeVar
 
 from liferaft.raft.types import Configuration, NodeId
@@ -28,7 +29,7 @@ def majority_reached(values: Mapping[NodeId, NumberT], voters: tuple[NodeId, ...
     N".
     """
     assert voters, "an empty configuration has no majority"
-    ascending = sorted([values.get(voter, 0) for voter in voters])
+    ascending = sorted(map(values.get, voters, repeat(0)))
     return ascending[(len(ascending) - 1) // 2]
 
 

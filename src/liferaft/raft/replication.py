@@ -37,7 +37,7 @@ def propose(state: RaftState, leader: Leader, commands: tuple[bytes, ...]) -> Ac
     if queued_bytes and queued_bytes + size_bytes > state.config.uncommitted_bytes_max:
         return Rejected(leader=state.node_id, is_overloaded=True)
     log = state.log
-    term, first, kind = state.current_term, log.last_index + 1, COMMAND
+    term, first, kind = state.hard_state.current_term, log.last_index + 1, COMMAND
     log.append([Entry(term, i, kind, command) for i, command in enumerate(commands, first)])
     leader.uncommitted.append((log.last_index, size_bytes))
     leader.uncommitted_bytes += size_bytes
@@ -69,11 +69,9 @@ def has_quorum_contact(state: RaftState, leader: Leader) -> bool:
     election. Otherwise a leader on a busy machine would step down because of late replies, although
     no other node wants to lead.
 
-    The core calls this before every event, so that a leader that was paused steps down before it
-    answers anything.
+    The result holds until `leader.contact_until`. From then on the core calls this before the next
+    event, so that a leader that was paused steps down before it answers anything.
     """
-    if state.now < leader.contact_until:
-        return True
     allowance = state.allowance
     contacts = {peer: progress.contact for peer, progress in leader.progress.items()}
     contacts[state.node_id] = state.now

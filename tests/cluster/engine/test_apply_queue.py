@@ -37,7 +37,7 @@ def test_entries_that_do_not_fit_into_a_slice_wait_for_the_next() -> None:
     machine.applying.run_slice()
 
     assert ([1, 2], [1, 2, 3, 4]) == (first, machine.applied)
-    assert 1 == len(machine.applying)
+    assert 1 == len(machine.applying.waiting)
 
 
 def test_later_entries_wait_for_earlier_ones() -> None:
@@ -81,7 +81,7 @@ def test_a_slice_ends_with_the_entry_that_an_earlier_slice_began() -> None:
     seen = []
     for _ in range(3):
         applying.run_slice()
-        seen.append((len(applying), applying.is_inside_entry))
+        seen.append((len(applying.waiting), applying.is_inside_entry))
 
     assert [(3, True), (2, False), (2, True)] == seen
 
@@ -93,7 +93,7 @@ def test_nothing_is_applied_after_an_entry_that_cannot_be_applied() -> None:
     machine.applying.run_slice()
 
     assert [1] == machine.applied
-    assert 0 == len(machine.applying)
+    assert 0 == len(machine.applying.waiting)
 
 
 def depth_of_commands(*, below: int) -> int:

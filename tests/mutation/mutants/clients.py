@@ -106,8 +106,8 @@ MUTANTS = (
         "read_before_the_index_is_applied",
         Edit(
             "Reads.answer",
-            "self._confirmed and self._confirmed[0][0] <= applied_index",
-            "self._confirmed",
+            "self.held and self.held[0][0] <= applied_index",
+            "self.held",
         ),
         failure=44,
         test="test_a_confirmed_read_waits_until_its_index_is_applied",

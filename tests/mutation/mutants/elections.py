@@ -168,7 +168,7 @@ MUTANTS = (
         "lead_without_checking_the_quorum",
         Edit(
             "RaftCore.step",
-            "isinstance(role, Leader) and (not has_quorum_contact(state, role))",
+            "not has_quorum_contact(state, role)",
             "False",
         ),
         failure=8,

@@ -154,7 +154,7 @@ MUTANTS = (
         "commit_without_a_majority",
         Edit(
             "advance_commit_index",
-            "quorum_reached(match_index, state.configuration)",
+            "quorum_reached(match_index, state.configurations.latest)",
             "max(match_index.values())",
         ),
         simulation={"profile": "mixed"},

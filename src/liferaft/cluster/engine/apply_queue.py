@@ -45,7 +45,8 @@ class ApplyQueue:
         """
         self._apply = apply
         self._clock = clock
-        self._waiting: deque[Entry] = deque()
+        self.waiting: Final[deque[Entry]] = deque()
+        """The entries that are not applied yet, or only in part."""
         self._depth = RecursionDepth()
         self._unfinished: Entry | None = None
         self.slice_seconds = 0.0
@@ -54,22 +55,18 @@ class ApplyQueue:
     @property
     def is_inside_entry(self) -> bool:
         """Whether some steps of the first waiting entry have been executed."""
-        return bool(self._waiting) and self._waiting[0] is self._unfinished
-
-    def __len__(self) -> int:
-        """Return the number of waiting entries."""
-        return len(self._waiting)
+        return bool(self.waiting) and self.waiting[0] is self._unfinished
 
     def take(self, entries: Iterable[Entry]) -> None:
         """Add entries to the queue."""
-        self._waiting.extend(entries)
+        self.waiting.extend(entries)
 
     def run_slice(self) -> Halt | None:
         """Apply waiting entries until `SLICE` seconds have passed, but at least one step.
 
         If an entry raises `CannotApply`, discard all waiting entries and return the `Halt`.
         """
-        waiting = self._waiting
+        waiting = self.waiting
         if not waiting:
             return None
         apply, clock = self._apply, self._clock
@@ -103,7 +100,7 @@ class ApplyQueue:
 
     def clear(self) -> None:
         """Discard the waiting entries, because a snapshot replaces the state."""
-        self._waiting.clear()
+        self.waiting.clear()
         self._unfinished = None
 
 

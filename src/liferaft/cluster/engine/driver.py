@@ -384,7 +384,7 @@ class Driver:
         # Send the messages first, so that the followers can write their logs while this node
         # applies entries.
         executor.flush()
-        has_entries = bool(applying)
+        has_entries = bool(applying.waiting)
         if self._has_deferred_write and not (has_entries and self.core.role == "leader"):
             # A follower writes its log before it applies entries, because the leader waits for its
             # acknowledgement.
@@ -397,7 +397,9 @@ class Driver:
             # Wake the waiting tasks before the next turn is scheduled, so that they run first.
             self._entry_ended.set()
             self._entry_ended = None
-        executor.reads.answer(applied_index := executor.applied_index)
+        applied_index = executor.applied_index
+        if executor.reads.held:
+            executor.reads.answer(applied_index)
         if self._has_deferred_write:
             # A leader applies committed entries before it writes new ones, because its clients wait
             # for their replies. The replies leave at the end of this iteration of the event loop.
@@ -409,7 +411,7 @@ class Driver:
         self._snapshots.after_turn(
             applied_index, executor.applied_commands, self._log.written_bytes
         )
-        if has_entries and applying:
+        if applying.waiting:
             self._schedule()
         self._arm_timer(self.core.deadline)
         self.event_log.turn_ended(self.core)

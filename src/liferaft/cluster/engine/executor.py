@@ -4,7 +4,7 @@ In a turn, `Executor` passes all queued events, commands and reads to the core, 
 resulting effects in their order. `driver.Driver` adds the event loop, the timer and the disk.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
@@ -83,7 +83,7 @@ class Executor:
         self._on_role = on_role
         self.stored_mark = 0
         self._held: deque[Send] = deque()
-        self._outbox: dict[NodeId, list[Message]] = {}
+        self._outbox: defaultdict[NodeId, list[Message]] = defaultdict(list)
         self._handlers: Final[dict[type, Callable[..., object]]] = {
             **handlers,
             Send: self._send,
@@ -96,10 +96,12 @@ class Executor:
 
     def run_turn(self, now: float) -> tuple[Sequence[Event], Sequence[Effect]]:
         """Pass all queued work to the core and execute the effects; return events and effects."""
-        self.queue_proposals()
+        if self.proposals.queued:
+            self.queue_proposals()
         self.proposals.accepted_counts = []
         events, self.events = self.events, []
-        events.extend(self.reads.take(now))
+        if self.reads.queued:
+            events += self.reads.take(now)
         core, handlers = self._core, self._handlers
         for event in events:
             core.step(event, now)
@@ -120,13 +122,14 @@ class Executor:
         # write on the event loop.
         self.stored_mark = max(self.stored_mark, mark)
         while self._held and self._held[0].after <= mark:
-            self._put(self._held.popleft().message)
+            message = self._held.popleft().message
+            self._outbox[message.target].append(message)
         self.events.append(Stored(mark))
 
     def flush(self) -> None:
         """Deliver all messages that do not wait for a write, in one batch per node."""
         if self._outbox:
-            outbox, self._outbox = self._outbox, {}
+            outbox, self._outbox = self._outbox, defaultdict(list)
             for target, messages in outbox.items():
                 self._deliver(target, tuple(messages))
 
@@ -155,10 +158,7 @@ class Executor:
         if effect.after > self.stored_mark:
             self._held.append(effect)
         else:
-            self._put(effect.message)
-
-    def _put(self, message: Message) -> None:
-        self._outbox.setdefault(message.target, []).append(message)
+            self._outbox[effect.message.target].append(effect.message)
 
     def _read_ready(self, effect: ReadReady) -> None:
         self.reads.confirmed(effect.read_ids, effect.index)

@@ -93,7 +93,8 @@ class Proposals:
 
     def __init__(self) -> None:
         self._entries: list[bytes] = []
-        self._queued: list[_Pending] = []
+        self.queued: list[_Pending] = []
+        """The entries for the next `take`."""
         self._asked: deque[list[_Pending]] = deque()
         self._accepted: dict[int, tuple[int, _Pending]] = {}
         self._count = 0
@@ -112,16 +113,16 @@ class Proposals:
     def add(self, data: bytes, proposal: Proposal, count: int = 1) -> None:
         """Queue an entry with `count` commands for the next `take`."""
         self._entries.append(data)
-        self._queued.append(_Pending(proposal, count))
+        self.queued.append(_Pending(proposal, count))
         self._count += count
 
     def take(self) -> tuple[bytes, ...]:
         """Return the data of all queued entries, for one `Proposed` event; may be empty."""
-        if not self._queued:
+        if not self.queued:
             return ()
         entries = tuple(self._entries)
-        self._asked.append(self._queued)
-        self._entries, self._queued = [], []
+        self._asked.append(self.queued)
+        self._entries, self.queued = [], []
         return entries
 
     def accepted(self, effect: Accepted) -> None:
@@ -319,18 +320,19 @@ class Reads:
         state of a running node never goes back. A node that has just started knows nothing about
         the age of its state.
         """
-        self._queued: dict[ReadKind, list[Read]] = {}
+        self.queued: dict[ReadKind, list[Read]] = {}
+        """The reads for the next `take`."""
         self._asked: dict[int, _Batch] = {}
-        # The confirmed reads, in a heap ordered by read index. A plain queue would not do, because
-        # a lease read can be confirmed before an older read.
-        self._confirmed: list[tuple[int, int, _Batch]] = []
+        self.held: list[tuple[int, int, _Batch]] = []
+        """The confirmed reads, in a heap ordered by read index. A plain queue would not do, because
+        a lease read can be confirmed before an older read."""
         self._last_read_id = 0
 
     def add(self, read: Read, kind: ReadKind = ReadKind.QUORUM) -> None:
         """Queue a read for the next `take`."""
-        queued = self._queued.get(kind)
+        queued = self.queued.get(kind)
         if queued is None:
-            self._queued[kind] = [read]
+            self.queued[kind] = [read]
         else:
             queued.append(read)
 
@@ -339,15 +341,13 @@ class Reads:
 
         `now` must not be later than the time at which the core gets the events.
         """
-        if not self._queued:
-            return []
-        queued, self._queued = self._queued, {}
+        queued, self.queued = self.queued, {}
         return [self._ask(kind, reads, now) for kind, reads in queued.items()]
 
     def confirmed(self, read_ids: tuple[int, ...], index: int) -> None:
         """Hold these reads until `index` is applied."""
         for read_id in read_ids:
-            heapq.heappush(self._confirmed, (index, read_id, self._asked.pop(read_id)))
+            heapq.heappush(self.held, (index, read_id, self._asked.pop(read_id)))
 
     def rejected(self, read_ids: tuple[int, ...], leader: NodeId | None) -> None:
         """Reject these reads."""
@@ -357,18 +357,18 @@ class Reads:
 
     def answer(self, applied_index: int) -> None:
         """Answer all confirmed reads whose index is applied."""
-        while self._confirmed and self._confirmed[0][0] <= applied_index:
-            _, _, batch = heapq.heappop(self._confirmed)
+        while self.held and self.held[0][0] <= applied_index:
+            _, _, batch = heapq.heappop(self.held)
             self.fresh_as_of = max(self.fresh_as_of, batch.asked_at)
             for read in batch.reads:
                 read.ready()
 
     def reject_all(self) -> None:
         """Reject all reads, because this node stops."""
-        batches = [*self._asked.values(), *(batch for _, _, batch in self._confirmed)]
-        waiting = [*(batch.reads for batch in batches), *self._queued.values()]
-        self._asked, self._queued = {}, {}
-        self._confirmed.clear()
+        batches = [*self._asked.values(), *(batch for _, _, batch in self.held)]
+        waiting = [*(batch.reads for batch in batches), *self.queued.values()]
+        self._asked, self.queued = {}, {}
+        self.held.clear()
         for reads in waiting:
             for read in reads:
                 read.rejected(None)

@@ -40,10 +40,24 @@ class Recorder:
 
     def __call__(self, observation: Observation) -> None:
         """Count the work of a turn, or keep an event."""
-        if type(observation) is Turn:
-            self._turn_ended(observation)
-        elif type(observation) is NodeEvent:
+        if type(observation) is NodeEvent:
             self._events.append(observation)
+        if type(observation) is not Turn:
+            return
+        batches, counts = self._batches, iter(observation.command_counts)
+        for effect in observation.effects:
+            if type(effect) is Accepted:
+                batches.append((effect.first + effect.count - 1, next(counts), time.perf_counter()))
+            elif type(effect) is RoleChanged:
+                self._role_changed(effect)
+        applied_index = observation.applied_index
+        if applied_index != self._applied_index:
+            self._applied_index = applied_index
+            self._apply.observe(observation.apply_seconds)
+            while batches and batches[0][0] <= applied_index:
+                _, count, appended_at = batches.popleft()
+                self._commands += count
+                self._commit.observe(time.perf_counter() - appended_at, count)
 
     def complete(self, status: NodeStatus) -> NodeStatus:
         """Add the counters and the events to a status."""
@@ -63,22 +77,6 @@ class Recorder:
 
     def _count_pending(self) -> int:
         return sum(count for _, count, _ in self._batches)
-
-    def _turn_ended(self, turn: Turn) -> None:
-        batches, counts = self._batches, iter(turn.command_counts)
-        for effect in turn.effects:
-            if type(effect) is Accepted:
-                batches.append((effect.first + effect.count - 1, next(counts), time.perf_counter()))
-            elif type(effect) is RoleChanged:
-                self._role_changed(effect)
-        applied_index = turn.applied_index
-        if applied_index != self._applied_index:
-            self._applied_index = applied_index
-            self._apply.observe(turn.apply_seconds)
-            while batches and batches[0][0] <= applied_index:
-                _, count, appended_at = batches.popleft()
-                self._commands += count
-                self._commit.observe(time.perf_counter() - appended_at, count)
 
     def _role_changed(self, effect: RoleChanged) -> None:
         if effect.role != "leader":

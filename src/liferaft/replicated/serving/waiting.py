@@ -307,7 +307,7 @@ class WaitingQueries:
         if not self._answers:
             if self._is_cut_off():
                 self._answers.extend((waiter, None) for waiter in self._waiters.values())
-            elif driver.core.role != "leader":
+            elif self._needing_leader and driver.core.role != "leader":
                 self._answers.extend((waiter, None) for waiter in self._needing_leader)
         if self._woken or self._answers:
             self._queue.run_work(self._run_slice)
