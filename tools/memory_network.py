@@ -130,11 +130,12 @@ class MemoryTransport:
         self._is_started = True
         self._loop.call_soon(self._begin, receiver)
 
-    def send(self, frame: Sendable) -> None:
+    def send(self, frame: Sendable, *, is_urgent: bool = False) -> None:
         """Send a frame; on a closed connection it is lost.
 
         Raises `InvalidArgument` if the frame is empty or too large.
         """
+        del is_urgent  # No frame is queued here.
         check_frame(frame, self._frame_bytes_max)
         if not self._is_closed:
             self._outgoing.put(joined(frame))

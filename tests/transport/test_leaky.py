@@ -317,7 +317,7 @@ class ScriptedTransport:
     def start(self, receiver: Receiver) -> None:
         self.receiver = receiver
 
-    def send(self, frame: Sendable) -> None:
+    def send(self, frame: Sendable, *, is_urgent: bool = False) -> None:
         self.calls.append("send")
 
     def limit_frames(self, bytes_max: int) -> None:

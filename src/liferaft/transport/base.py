@@ -78,8 +78,10 @@ class Transport(Protocol):
     def start(self, receiver: Receiver) -> None:
         """Begin to deliver frames; called once. Frames that arrived earlier are delivered first."""
 
-    def send(self, frame: Sendable) -> None:
+    def send(self, frame: Sendable, *, is_urgent: bool = False) -> None:
         """Send a frame; never blocks. Frames sent in one event loop iteration are batched.
+
+        With `is_urgent`, the frame and all queued ones are written at once, as by `flush`.
 
         On a closed connection the frame is lost, as it could be in the network. A sender that needs
         to know whether the frame arrived must wait for a reply.

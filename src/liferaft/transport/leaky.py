@@ -414,11 +414,13 @@ class LeakySocket:
         self._receiver = receiver
         self._transport.start(self)
 
-    def send(self, frame: Sendable) -> None:
+    def send(self, frame: Sendable, *, is_urgent: bool = False) -> None:
         """Send a frame through the faults of the outgoing direction."""
         if not self.is_closed:
             # Copy the frame, because the sender may reuse its buffers while the frame is delayed.
             self._outgoing.take([joined(frame)])
+        if is_urgent:
+            self.flush()
 
     def limit_frames(self, bytes_max: int) -> None:
         """See `Transport`."""

@@ -212,8 +212,8 @@ class StreamTransport(asyncio.Protocol):
         self._is_started = True
         self._loop.call_soon(self._begin, receiver)
 
-    def send(self, frame: Sendable) -> None:
-        """Send a frame together with the other frames of this event loop iteration.
+    def send(self, frame: Sendable, *, is_urgent: bool = False) -> None:
+        """Send a frame together with the other frames of this iteration, or at once if urgent.
 
         On a closed connection the frame is lost. Raises `InvalidArgument` if the frame is empty or
         too large. The bytes are not copied and must not change.
@@ -231,7 +231,7 @@ class StreamTransport(asyncio.Protocol):
         outgoing = self._outgoing
         if isinstance(frame, bytes):
             if not outgoing:
-                is_awaited = self._is_alternating and self._sent_count == 1
+                is_awaited = is_urgent or (self._is_alternating and self._sent_count == 1)
                 if is_awaited and length <= JOINED_BYTES_MAX:
                     self._write_one(header + frame)
                     return
@@ -242,7 +242,7 @@ class StreamTransport(asyncio.Protocol):
             if not outgoing:
                 self._loop.call_soon(self.flush)
             outgoing += (header, *frame.buffers)
-        if len(outgoing) >= self._buffers_max:
+        if is_urgent or len(outgoing) >= self._buffers_max:
             self.flush()
 
     def lend(self, on_end: Callable[[], None], *, lock_timeout: float = -1) -> SocketLoan | None:

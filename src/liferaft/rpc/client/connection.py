@@ -280,8 +280,7 @@ class ClientConnection(CallDriver):
         """Write an encoded one-way call to the socket at once. Without a connection it is lost."""
         transport = self.transport
         if transport is not None and self._calls.state.is_bound:
-            transport.send(frame)
-            transport.flush()
+            transport.send(frame, is_urgent=True)
 
     def frames_received(self, frames: list[bytes]) -> None:
         """Process the frames of one socket read."""

@@ -354,12 +354,13 @@ class _SimulatedTransport:
         self._receiver = receiver
         self._schedule_read()
 
-    def send(self, frame: Sendable) -> None:
-        if self.is_closed:
-            return
-        self._outbox.append(frame if type(frame) is bytes else joined(frame))
-        if len(self._outbox) == 1:
-            self._loop.call_soon(self._write, context=self.context)
+    def send(self, frame: Sendable, *, is_urgent: bool = False) -> None:
+        if not self.is_closed:
+            self._outbox.append(frame if type(frame) is bytes else joined(frame))
+            if len(self._outbox) == 1:
+                self._loop.call_soon(self._write, context=self.context)
+        if is_urgent:
+            self.flush()
 
     def limit_frames(self, bytes_max: int) -> None:
         """Do nothing, because the frames are in memory already."""
