@@ -258,7 +258,7 @@ MUTANTS = (
         "count_learners_in_commits",
         Edit(
             "advance_commit_index",
-            "quorum_reached(match_index, state.configuration)",
+            "quorum_reached(match_index, state.configurations.latest)",
             "min(sorted(match_index.values())[-(len(state.configuration.voters) // 2 + 1) :])",
         ),
         simulation={"changes": "all"},
