@@ -159,7 +159,7 @@ async def test_a_node_that_has_stopped_applying_refuses_a_revoked_client(
     await cluster.found()
     halted = await cluster.follower()
 
-    def fail(_: object) -> None:
+    def fail(*_: object) -> None:
         raise CannotApply("the class has changed")
 
     for method in ("apply", "prepare"):

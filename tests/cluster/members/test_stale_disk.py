@@ -179,6 +179,7 @@ class Asking:
         self.closing_seconds = 0.0
         core = self.driver.core
         core.configuration = Configuration(voters=("a", "b", "c"), learners=("d",))
+        core.state.hard_state.current_term = core.state.log.last_index = 1
         core.current_term = core.last_index = core.state.config.election_timeout = 1
         table = mock.Mock(node_id="a", cluster="own")
         table.own.disk_id, table.addresses.current = "disk", {name: name for name in "abd"}
