@@ -3,11 +3,13 @@
 import asyncio
 from contextlib import suppress
 from typing import Any
+from unittest import mock
 
 import pytest
 
 import liferaft
 from liferaft import acall, asend
+from liferaft.actors.threads import Threads
 from liferaft.recipes import ActorStore
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
@@ -297,3 +299,18 @@ async def test_each_waiting_call_is_dropped_at_its_own_deadline(cluster: Simulat
     await calls
 
     assert ["a", "b", "c"] == effects
+
+
+def test_a_worker_that_cannot_start_a_thread_ends_with_that_error() -> None:
+    @simulated
+    async def run(cluster: SimulatedCluster) -> None:
+        worker = cluster.worker([Probe])
+        (threads,) = Threads.__subclasses__()
+        with mock.patch.object(threads, "start", side_effect=RuntimeError("no new thread")):
+            await asend(probes["a"].note, "never")
+            await asyncio.sleep(60)
+
+        assert not worker.is_running
+
+    with pytest.raises(Exception, match="no new thread"):
+        run()

@@ -299,7 +299,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         self._main.cancel()
 
     async def _work(self) -> None:
-        self._pool = Pool(self._client, self._time_limit)
+        self._pool = Pool(self._client, self._time_limit, self._without_task)
         exchange = asyncio.create_task(self._exchange())
         exchange.add_done_callback(lambda _: self.stop())
         try:
@@ -494,8 +494,9 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         if turn.late_at < self._drop_at:
             self._plan_drop(turn.late_at)
         if (mail := turn.next_mail()) and self._needs_only_thread(turn, mail):
-            self._turns[turn] = self._without_task[turn] = None
+            self._turns[turn] = None
             self._start_thread(turn, mail, partial(self._thread_ended, turn))
+            self._without_task[turn] = None  # A stop must not wait for a thread that did not start.
         else:
             self._start_task(turn)
 

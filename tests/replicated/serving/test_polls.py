@@ -3,9 +3,11 @@
 import asyncio
 from collections.abc import Awaitable, Iterator
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from liferaft import DeadlineExceeded, NoLeader
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.runtime.typed_calls import call_as_poll
 from liferaft.sim.world import Settings
@@ -65,6 +67,34 @@ def test_a_former_leader_redirects_a_poll(cluster: SimulatedCluster, board: Any)
     cluster.run(stub_of(cluster, Board, nodes=others).put("a", "new"))
 
     assert "new" == cluster.run(poll(board, "a"))
+
+
+def test_a_halted_leader_redirects_a_poll() -> None:
+    with SimulatedCluster(Board, size=1, settings=Settings()) as cluster:
+        cluster.run(cluster.wait_leader)
+        writer, reader = stub_of(cluster, Board), stub_of(cluster, Board)
+        for stub in (writer, reader):
+            cluster.run(stub.put("a", "x"))
+        node: Any = cluster.world.nodes["n1"]
+        vars(node.machine.objects["Board"])["execute"] = mock.Mock(side_effect=MemoryError)
+        assert not is_answered_soon(cluster, writer.put("a", "y"))
+
+        with pytest.raises((DeadlineExceeded, NoLeader)):
+            cluster.run(call_as_poll(reader.text, ("a",), 3.0))
+        cluster.kill("n1")
+
+
+@pytest.mark.parametrize("is_poll", [False, True])
+def test_only_a_poll_is_evaluated_inside_the_turn_that_wakes_it(
+    cluster: SimulatedCluster, board: Any, *, is_poll: bool
+) -> None:
+    (call,) = start(cluster, poll(board, "b") if is_poll else board.text("b"))
+    driver: Any = cluster.world.nodes[str(cluster.leader)].driver
+    queue = driver.after_applying.__self__._queue
+    with mock.patch.object(queue, "run_work", wraps=queue.run_work) as at_once:
+        cluster.run(board.put("b", "y"))
+
+        assert ("y", is_poll) == (cluster.run(call), at_once.called)
 
 
 def test_a_poll_that_waits_for_long_becomes_a_waiting_query(

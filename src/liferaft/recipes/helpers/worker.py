@@ -12,7 +12,7 @@ is renewed until then, and the other handlers finish first, also those of the pr
 
 import asyncio
 import signal
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sized
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
@@ -59,14 +59,20 @@ class _Handler(Struct):
 
 
 class Pool:
-    """The tasks of one call of `work` or `run`. `time_limit` is in seconds."""
+    """The tasks of one call of `work` or `run`. `time_limit` is in seconds.
 
-    def __init__(self, client: liferaft.Client, time_limit: float | None) -> None:
+    `other_work` has the handlers that the owner runs without a task.
+    """
+
+    def __init__(
+        self, client: liferaft.Client, time_limit: float | None, other_work: Sized = ()
+    ) -> None:
         if time_limit is not None:
             check_seconds("time_limit", time_limit, 0.001)
         self._client = client
         self._loop = asyncio.get_running_loop()
         self._time_limit = time_limit
+        self._other_work = other_work
         self._is_blocking = calling_thread.get() is not None
         self.is_interrupted = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -215,7 +221,7 @@ class Pool:
 
     def _terminate(self, count: int) -> None:
         if count == 1:
-            if self._running:
+            if self._running or self._other_work:
                 log.warning("finishing the running work; a second SIGTERM interrupts it")
             self.stop()
         else:

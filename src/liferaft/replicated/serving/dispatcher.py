@@ -171,7 +171,8 @@ class ReplicatedDispatcher(BatchDispatcher):
             self._queue.run(request, self._execute)
 
     def _execute(self, request: Request) -> CallFrame | None:
-        if self._versions.is_inactive or self._driver.is_stopped:
+        driver = self._driver
+        if self._versions.is_inactive or driver.is_stopped or driver.halt is not None:
             request.redirect(None)
             return None
         self._counts.answered[self._kind] += 1

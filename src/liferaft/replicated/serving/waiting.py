@@ -17,6 +17,7 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import partial
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -89,11 +90,15 @@ class _Group(msgspec.Struct, eq=False):
 
     query: _Query
     seen: str
+    is_poll: bool
     keys: tuple[Hashable, ...] = ()
     waiters: dict["_Waiter", None] = {}
 
     def __iter__(self) -> Iterator[Request]:
         return (waiter.request for waiter in self.waiters)
+
+
+_is_of_polls: Final = attrgetter("is_poll")
 
 
 class _Waiter(msgspec.Struct, eq=False):
@@ -206,7 +211,7 @@ class WaitingQueries:
             # Most polls are answered before their clients resend them, and need no such notice.
             if earlier is not None or not is_poll(call):
                 request.push(encode(Working(call.number, is_waiting=True)))
-            group = self._groups.setdefault((query, seen), _Group(query, seen))
+            group = self._groups.setdefault((query, seen), _Group(query, seen, is_poll(call)))
             self._set_keys(group, keys)
             self._keep(waiter, group, needs_leader=needs_leader)
         return None
@@ -309,7 +314,10 @@ class WaitingQueries:
                 self._answers.extend((waiter, None) for waiter in self._waiters.values())
             elif self._needing_leader and driver.core.role != "leader":
                 self._answers.extend((waiter, None) for waiter in self._needing_leader)
-        if self._woken or self._answers:
+        # A user's query may be slow, so the replies and the write of this turn go first.
+        if self._answers or not all(map(_is_of_polls, self._woken)):
+            self._queue.run_later(self._run_slice)
+        elif self._woken:
             self._queue.run_work(self._run_slice)
 
     def _is_cut_off(self) -> bool:
