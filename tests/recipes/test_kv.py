@@ -1,6 +1,7 @@
 """`KeyValue`: etcd's data model, compared with a store that keeps every revision."""
 
 import random
+from contextlib import suppress
 
 import pytest
 
@@ -21,6 +22,8 @@ from liferaft.recipes import (
 )
 from liferaft.recipes.kv import (
     COMPACTION_DELAY,
+    DELAYED_CHANGES_FACTOR,
+    JOINED_MAX,
     KEYS_MAX,
     VALUE_BYTES_MAX,
     Changed,
@@ -102,7 +105,7 @@ def test_reads_and_events_agree_with_a_complete_history(lab: Lab, seed: int) -> 
                 replayed |= {} if event.is_delete else {event.entry.key: event.entry}
             assert state == replayed
         assert (max(states), len(state)) == (status.revision, status.keys)
-        assert len(lab.object._changes) <= 26
+        assert len(lab.object._changes) <= DELAYED_CHANGES_FACTOR * 20 + 6
 
 
 def test_the_history_of_deleted_keys_is_dropped_completely(lab: Lab) -> None:
@@ -112,7 +115,7 @@ def test_the_history_of_deleted_keys_is_dropped_completely(lab: Lab) -> None:
     lab.clock.advance(COMPACTION_DELAY + 1)
     store = lab.object
 
-    assert (1, len(b"last")) == (len(store._replaced), store._history_bytes)
+    assert (1, 1) == (len(store._replaced), len(store._bytes_before))
     assert (1, 0) == (len(store._changes), lab.clock.pending_timers)
 
 
@@ -137,6 +140,104 @@ def test_a_watcher_that_lags_for_a_moment_survives_a_compaction(lab: Lab) -> Non
     with pytest.raises(Compacted, match="history begins at 5") as error:
         lab.events(4)
     assert 5 == error.value.oldest
+
+
+def test_an_automatic_compaction_waits_for_watchers_below_a_hard_limit(lab: Lab) -> None:
+    lab.stub.keep_history(changes=100)
+    lab.fill(DELAYED_CHANGES_FACTOR * 100)
+
+    assert lab.stub.status().oldest > 300
+    assert 400 == len(lab.events(2))
+    lab.fill(1)
+    with pytest.raises(Compacted):
+        lab.events(2)
+    for _ in range(6):
+        lab.clock.advance(COMPACTION_DELAY)
+        lab.fill(1)
+    assert len(lab.object._changes) <= 102
+
+
+@pytest.mark.parametrize("is_explicit", [False, True])
+def test_a_watcher_that_has_missed_no_change_continues_after_a_compaction(
+    lab: Lab, *, is_explicit: bool
+) -> None:
+    lab.stub.keep_history(changes=10_000 if is_explicit else 100)
+    position = lab.stub.put(b"config/a", b"") + 1
+    lab.stub.put(b"missed", b"")
+    for number in range(2000):
+        last = lab.stub.put(b"%s/%d" % (b"busy" if number % 2 else b"other", number), b"")
+    if is_explicit:
+        lab.stub.compact(last)
+        lab.clock.advance(COMPACTION_DELAY + 1)
+    lab.stub.put(b"config/b", b"")
+    page = lab.stub.changes(b"config/", end_of(b"config/"), position)
+
+    assert [b"config/b"] == [each.entry.key for each in page.events]
+    assert len(lab.object._dropped) <= 256
+    for key, revision in ((b"missed", position), (b"config/a", position - 1)):
+        with pytest.raises(Compacted):
+            lab.stub.changes(key, None, revision)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_watcher_of_the_past_gets_all_its_changes_or_an_error(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr("liferaft.recipes.kv._SPANS_MAX", 8)
+    draw, written, continued = random.Random(seed), list[tuple[int, bytes]](), 0
+    lab.stub.keep_history(changes=3)
+
+    def any_key() -> bytes:
+        return bytes(draw.choices(b"ab\0\xff", k=draw.randint(1, 4)))
+
+    for _ in range(400):
+        key = any_key()
+        written.append((lab.stub.put(key, b""), key))
+        start, end = any_key(), draw.choice((None, b"", any_key()))
+        since = max(2, written[-1][0] - draw.randrange(25))
+        limit = start + b"\0" if end is None else end or b"\xff" * 5
+        with suppress(Compacted):
+            events = lab.stub.changes(start, end, since, may_wait=False).events
+            expected = [each for each in written if each[0] >= since and start <= each[1] < limit]
+            assert expected == [(each.entry.mod_revision, each.entry.key) for each in events]
+            continued += since < lab.object._changes[0].mod_revision
+
+    assert continued > 20
+
+
+def test_a_restore_raises_the_revision_at_once_and_ends_each_watch(lab: Lab) -> None:
+    lab.fill(3)
+    restored = lab.clock._commands.generation = lab.clock._queries.generation = 10**15
+    status = lab.stub.status()
+
+    assert [restored] * 3 == [status.revision, status.oldest, status.compacted]
+    assert restored == lab.stub.range(b"k", b"l").revision == lab.stub.find_each([b"k"])[0]
+    with pytest.raises(Compacted):
+        lab.stub.changes(b"quiet", None, 1000)
+    assert restored + 1 == lab.stub.put(b"a", b"")
+    assert [b"a"] == [each.entry.key for each in lab.events(restored)]
+
+
+def test_each_joined_call_has_its_own_revision_or_changes_nothing(lab: Lab) -> None:
+    lease = lab.stub.grant(10.0)
+    puts = [(b"a", b"1", 0), (b"b", b"", lease + 1), (b"c", b"", lease)]
+    transactions = [Transaction([], [Put(b"d", b""), Put(*put)]) for put in puts]
+
+    assert [2, None, 3] == lab.stub.put_each(puts)
+    assert [4, None, 5] == [each and each.revision for each in lab.stub.transact_each(transactions)]
+    revision, entries = lab.stub.find_each([b"a", b"b", b"d"])
+    assert (5, [2, None, 2]) == (revision, [each and each.version for each in entries])
+    assert [10, 0, 10] == lab.stub.renew_each([lease, lease + 1, lease])
+    with pytest.raises(BadInput):
+        lab.stub.put_each(puts[:1] * (JOINED_MAX + 1))
+
+
+def test_joined_calls_do_about_the_work_of_one_large_call(lab: Lab) -> None:
+    lab.fill(8, bytes(2**20))
+    outcomes = lab.stub.transact_each([Transaction([], [Range(b"k00000")])] * 8)
+
+    assert 4 == len(lab.stub.find_each([b"k00000"] * 8)[1])
+    assert [True] * 4 + [False] * 4 == list(map(bool, outcomes))
 
 
 def test_a_watcher_of_a_quiet_key_waits_and_then_moves_past_other_changes(lab: Lab) -> None:

@@ -2,7 +2,8 @@
 
 The store has one *revision*. Each command that changes keys raises it by one, so all changes of a
 transaction share a revision. The *history* holds the recent changes. Reads at an older revision and
-watches use it, and *compaction* drops its oldest part.
+watches use it. *Compaction* ends the reads before a revision, and drops these changes a little
+later. A watcher continues after that if none of the dropped changes was in its range.
 
 A range of keys is given as `start` and `end`, with `start <= key < end`. An `end` of None means the
 key `start` alone, and b"" means that the range has no end. `end_of(prefix)` computes the end for a
@@ -13,8 +14,9 @@ import heapq
 import operator
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import islice, pairwise
 from typing import Any, Final, Literal, TypeAlias
 
 from msgspec import Struct
@@ -41,6 +43,7 @@ from liferaft.recipes.errors import (
     NoSuchKey,
     NoSuchLease,
     QuotaExceeded,
+    RecipeError,
     check_range,
     check_room,
     check_seconds,
@@ -73,6 +76,15 @@ history before the watchers have read them."""
 COMPACTION_DELAY: Final = 5.0
 """Seconds for which `changes` still returns compacted changes, so that a watcher that lags for a
 moment keeps its watch."""
+DELAYED_CHANGES_FACTOR: Final = 4
+DELAYED_BYTES_FACTOR: Final = 2
+"""At these multiples of the limits of the history, compacted changes are dropped at once."""
+
+JOINED_MAX: Final = 128
+"""The items of one call of `put_each`, `transact_each` or `find_each`."""
+
+_SPANS_MAX: Final = 256
+"""The ranges of keys for which the store knows the newest dropped change."""
 
 _DROPPED_MAX: Final = KEYS_MAX + OPERATIONS_MAX
 """The changes that one step of a compaction drops. No revision adds more than this."""
@@ -81,8 +93,8 @@ _COUNTED_MAX: Final = 5_000_000
 """The keys in all ranges of a transaction. Counting a million takes about a millisecond."""
 
 _PROGRESS_CHANGES: Final = 256
-"""`changes` returns after this many changes of other keys, so that the position of a watcher stays
-ahead of the compaction."""
+"""`changes` returns after this many changes of other keys, so that a waiting watcher does not
+search the same changes after each command."""
 
 _ENTRY_BYTES: Final = 300
 """The measured memory of an entry besides the bytes of its key and value."""
@@ -221,7 +233,8 @@ class Lease(Struct, frozen=True):
 class Status(Struct, frozen=True):
     """The present revision, the oldest that can be read, and the numbers of keys and leases.
 
-    `size_bytes` is the sum of the present keys and values.
+    `size_bytes` is the sum of the present keys and values. `compacted` is the revision of the last
+    `compact` or restore; `oldest` also rises when the history is full.
     """
 
     revision: int
@@ -229,6 +242,11 @@ class Status(Struct, frozen=True):
     keys: int
     leases: int
     size_bytes: int
+    compacted: int
+
+
+_Span: TypeAlias = tuple[bytes, bytes, int]
+"""The first and the last key of a range, and the newest revision that was dropped in it."""
 
 
 class _Lease(Struct):
@@ -256,6 +274,19 @@ class _Plan:
     page_keys_left: int = KEYS_MAX
     page_bytes_left: int = PAGE_BYTES_MAX
 
+    @property
+    def effort(self) -> float:
+        """The largest share of a limit that the transaction has used."""
+        return max(
+            self.operations / (2 * OPERATIONS_MAX),
+            self.keys / KEYS_MAX,
+            self.counted / _COUNTED_MAX,
+            self.undone / HISTORY_CHANGES_MAX,
+            self.replaced_bytes / PAGE_BYTES_MAX,
+            1 - self.page_keys_left / KEYS_MAX,
+            1 - self.page_bytes_left / PAGE_BYTES_MAX,
+        )
+
 
 _RELATIONS: Final = {"==": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
 _MISSING: Final = Entry(b"", b"", 0, 0, 0, 0)
@@ -266,7 +297,7 @@ _revision_of: Final = operator.attrgetter("mod_revision")
 class KeyValue:
     """Keys and values of bytes, with revisions, transactions, leases and watches."""
 
-    liferaft_version = 2
+    liferaft_version = 3
 
     def __init__(self) -> None:
         self._revision: int = 1
@@ -277,14 +308,21 @@ class KeyValue:
         self._lease_count: int = 0
         self._last_lease: int = 0
 
-        # The history: each change in order, and at the same position the entry that it replaced.
+        # The history: each change in order. At the same position are the entry that it replaced,
+        # and the value of `_recorded_bytes` before it.
         self._changes: list[Entry] = []
         self._replaced: list[Entry] = []
-        self._history_bytes: int = 0
+        self._bytes_before: list[int] = []
+        self._recorded_bytes: int = 0
         self._changes_max: int = HISTORY_CHANGES
         self._history_bytes_max: int = HISTORY_BYTES
         self._oldest_readable: int = 0
-        self._oldest_watchable: int = 0
+        self._compacted: int = 0
+        # This many changes are compacted. Those before `_drop_before` are kept until `_drop_at`.
+        self._compacted_count: int = 0
+        self._drop_before: int = 0
+        self._drop_at: float = 0.0
+        self._dropped: list[_Span] = []
 
     # Single keys.
 
@@ -331,7 +369,7 @@ class KeyValue:
         """Return a page of a range; see `Range`. Read further pages at the page's revision."""
         request = Range(start, end, revision, limit)
         self._check_readable(request)
-        return self._page(request, self._revision, _Plan())
+        return self._page(request, self._present(), _Plan())
 
     def delete_page(self, start: bytes, end: bytes | None) -> int:
         """Delete the first `KEYS_MAX` keys of a range, and return how many were deleted."""
@@ -344,23 +382,14 @@ class KeyValue:
     )
     def transact(self, transaction: Transaction) -> Outcome:
         """Execute a transaction: either all of its changes, or none if it raises."""
-        plan = _Plan()
-        self._plan(transaction, plan)
-        self._check_puts(plan)
-        deletes_keys = any(next(self._rows(each.start, each.end), None) for each in plan.deletes)
-        revision = self._next_revision() if plan.puts or deletes_keys else self._revision
-        outcome = self._execute(transaction, revision, plan, iter(plan.branches))
-        if revision != self._revision:
-            self._commit(revision)
-        return outcome
+        return self._transact(transaction, _Plan())
 
     @query
     def status(self) -> Status:
         """Return the revisions and the sizes of the store."""
-        keys = table.count(self._entries, b"")
-        return Status(
-            self._revision, self._oldest_readable, keys, self._lease_count, self._size_bytes
-        )
+        counts = table.count(self._entries, b""), self._lease_count, self._size_bytes
+        compacted = max(self._compacted, generation())
+        return Status(self._present(), self._oldest(), *counts, compacted)
 
     @query
     def quota(self) -> Quota:
@@ -375,6 +404,62 @@ class KeyValue:
     def liferaft_metrics(self) -> list[Gauge]:
         """Report the quota."""
         return self._quota.gauges()
+
+    # Many independent calls as one. In the results, None means that nothing was changed for this
+    # item: call the method for a single item to get its error, or its large result.
+
+    @raises(BadInput)
+    def put_each(self, puts: list[tuple[bytes, bytes, int]]) -> list[int | None]:
+        """Call `put` with each key, value and lease, and return the revisions."""
+        check_range("the number of puts", len(puts), 0, JOINED_MAX)
+        revisions: list[int | None] = []
+        for key, value, lease in puts:
+            try:
+                revisions.append(self.put(key, value, lease))
+            except RecipeError:
+                revisions.append(None)
+        return revisions
+
+    @raises(BadInput)
+    def transact_each(self, transactions: list[Transaction]) -> list[Outcome | None]:
+        """Call `transact` with each transaction, until they have done the work of a large one."""
+        check_range("the number of transactions", len(transactions), 0, JOINED_MAX)
+        outcomes: list[Outcome | None] = [None] * len(transactions)
+        effort = 0.0
+        for place, transaction in enumerate(transactions):
+            plan = _Plan()
+            with suppress(RecipeError):
+                outcomes[place] = self._transact(transaction, plan)
+            effort += plan.effort
+            if effort >= 1:
+                break
+        return outcomes
+
+    @query
+    @raises(BadInput)
+    def find_each(self, keys: list[bytes]) -> tuple[int, list[Entry | None]]:
+        """Return the revision, and the entries of the first keys, as many as fit into a page.
+
+        Here None stands for a key that does not exist.
+        """
+        check_range("the number of keys", len(keys), 0, JOINED_MAX)
+        entries, size_bytes = list[Entry | None](), 0
+        for key in keys:
+            entries.append(entry := table.find(self._entries, key))
+            size_bytes += len(key) + len(entry.value) if entry else 0
+            if size_bytes > PAGE_BYTES_MAX:
+                break
+        return self._present(), entries
+
+    @raises(BadInput)
+    def renew_each(self, leases: list[int]) -> list[float]:
+        """Call `renew` for each lease. The result is 0 for a lease that has ended."""
+        check_range("the number of leases", len(leases), 0, KEYS_MAX)
+        ttls = dict.fromkeys(leases, 0.0)
+        for lease in ttls:
+            with suppress(NoSuchLease):
+                ttls[lease] = self.renew(lease)
+        return [ttls[each] for each in leases]
 
     # The history.
 
@@ -392,13 +477,17 @@ class KeyValue:
         """Wait for changes of a range from `revision` on, and return a page of them in order.
 
         `position` skips that many changes of `revision`. The page may be empty if only other keys
-        have changed, or if `may_wait` is false.
+        have changed, or if `may_wait` is false. Raises `Compacted` if the history may have dropped
+        one of these changes, and for a revision from before a restore.
         """
         check_range("position", position, 0, _DROPPED_MAX)
-        if revision < self._oldest_watchable:
-            raise Compacted(revision, self._oldest_readable)
-        depends_on(_ANY_KEY)
         log, limit = self._changes, _end_key(start, end)
+        if revision < self._oldest():
+            if revision < generation() or revision <= _newest_in(self._dropped, start, limit):
+                raise Compacted(revision, self._oldest())
+            if not log or revision < log[0].mod_revision:
+                position = 0  # The changes that it counts are dropped.
+        depends_on(_ANY_KEY)
         first = place = bisect_left(log, revision, key=_revision_of) + position
         events: list[KeyEvent] = []
         size_bytes = 0
@@ -413,17 +502,21 @@ class KeyValue:
         if may_wait and not events and place - first < _PROGRESS_CHANGES:
             raise NotYet
         if place == len(log):
-            return Changes(events, self._revision + 1, 0)
+            return Changes(events, self._present() + 1, 0)
         revision = log[place].mod_revision
         return Changes(events, revision, place - bisect_left(log, revision, key=_revision_of))
 
     @raises(Compacted, FutureRevision)
     def compact(self, revision: int) -> None:
-        """Drop the history before `revision`."""
-        self._check_revision(revision)
-        if revision > self._oldest_readable:
+        """Drop the history before `revision`. Raises `Compacted` after a higher `compact`."""
+        self._follow_restore()
+        if revision < self._compacted:
+            raise Compacted(revision, self._oldest_readable)
+        self._check_revision(max(revision, self._oldest_readable))
+        if revision > self._compacted:
             after(COMPACTION_DELAY, self._drop_compacted, revision)
-            self._oldest_readable = revision
+            self._compacted = revision
+            self._compact(revision)
 
     @raises(BadInput)
     def keep_history(self, changes: int = HISTORY_CHANGES, size_bytes: int = HISTORY_BYTES) -> None:
@@ -468,7 +561,7 @@ class KeyValue:
         self._delete_keys(keys)
         table.remove(self._leases, lease)
         self._lease_count -= 1
-        return self._revision
+        return self._present()
 
     @raises(NoSuchLease)
     def lease(self, lease: int) -> Lease:
@@ -513,6 +606,13 @@ class KeyValue:
 
     # Reads.
 
+    def _present(self) -> int:
+        """Return the revision. A query cannot call `_follow_restore`, but must show its effect."""
+        return max(self._revision, generation())
+
+    def _oldest(self) -> int:
+        return max(self._oldest_readable, generation())
+
     def _rows(self, start: bytes, end: bytes | None) -> Iterator[Entry]:
         return table.rows(self._entries, start, _end_key(start, end))
 
@@ -548,12 +648,23 @@ class KeyValue:
             self._check_revision(request.revision)
 
     def _check_revision(self, revision: int) -> None:
-        if revision < self._oldest_readable:
-            raise Compacted(revision, self._oldest_readable)
-        if revision > self._revision:
-            raise FutureRevision(f"the store is at revision {self._revision}, before {revision}")
+        if revision < self._oldest():
+            raise Compacted(revision, self._oldest())
+        if revision > self._present():
+            raise FutureRevision(f"the store is at revision {self._present()}, before {revision}")
 
     # Transactions: `_plan` and `_check_puts` raise all errors, and only `_execute` changes keys.
+
+    def _transact(self, transaction: Transaction, plan: _Plan) -> Outcome:
+        self._follow_restore()
+        self._plan(transaction, plan)
+        self._check_puts(plan)
+        deletes_keys = any(next(self._rows(each.start, each.end), None) for each in plan.deletes)
+        revision = self._revision + 1 if plan.puts or deletes_keys else self._revision
+        outcome = self._execute(transaction, revision, plan, iter(plan.branches))
+        if revision != self._revision:
+            self._commit(revision)
+        return outcome
 
     def _plan(self, transaction: Transaction, plan: _Plan) -> None:
         plan.operations += len(transaction.compare)
@@ -660,12 +771,15 @@ class KeyValue:
 
     # Changes.
 
-    def _next_revision(self) -> int:
+    def _follow_restore(self) -> None:
         if self._revision < generation():
             # The cluster was restored from a backup, so clients have seen revisions that this state
             # lacks. Skip them, and make each watch from before fail instead of missing changes.
-            self._revision = self._oldest_readable = generation()
-            self._oldest_watchable = self._revision + 1
+            self._revision = self._compacted = generation()
+            self._compact(self._revision)
+
+    def _next_revision(self) -> int:
+        self._follow_restore()
         return self._revision + 1
 
     def _put(self, key: bytes, value: bytes, lease: int, revision: int) -> None:
@@ -694,7 +808,8 @@ class KeyValue:
         key = new.key
         self._changes.append(new)
         self._replaced.append(old)
-        self._history_bytes += _data_bytes(old) + _data_bytes(new)
+        self._bytes_before.append(self._recorded_bytes)
+        self._recorded_bytes += len(old.key) + len(old.value) + len(key) + len(new.value)
         added_keys = bool(new.version) - bool(old.version)
         added_bytes = added_keys * len(key) + len(new.value) - len(old.value)
         self._size_bytes += added_bytes
@@ -711,9 +826,39 @@ class KeyValue:
 
     def _commit(self, revision: int) -> None:
         self._revision = revision
-        count = len(self._changes)
-        if count > self._changes_max or self._history_bytes > self._history_bytes_max:
-            self._drop(revision, min(_DROPPED_MAX, count // 8 + 1))
+        first = self._compacted_count
+        count = len(self._changes) - first
+        size_bytes = self._recorded_bytes - self._bytes_before[first]
+        if count > self._changes_max or size_bytes > self._history_bytes_max:
+            self._compact(min(revision, self._revision_after(first, count // 8 + 1)))
+        if self._compacted_count:
+            self._drop_if_due()
+
+    # Compaction.
+
+    def _revision_after(self, first: int, count: int) -> int:
+        """Return the revision that follows `count` changes from the position `first` on."""
+        last = min(first + min(count, _DROPPED_MAX), len(self._changes)) - 1
+        return self._changes[last].mod_revision + 1
+
+    def _compact(self, revision: int) -> None:
+        self._oldest_readable = max(self._oldest_readable, revision)
+        self._compacted_count = bisect_left(self._changes, self._oldest_readable, key=_revision_of)
+
+    def _drop_if_due(self) -> None:
+        """Drop some compacted changes. A timer would not work in a store that is not replicated."""
+        count, size_bytes = len(self._changes), self._recorded_bytes - self._bytes_before[0]
+        if (
+            count > DELAYED_CHANGES_FACTOR * self._changes_max
+            or size_bytes > DELAYED_BYTES_FACTOR * self._history_bytes_max
+        ):
+            self._drop(self._oldest_readable, count // 8 + 1)
+        elif monotonic() >= self._drop_at:
+            if self._changes[0].mod_revision < self._drop_before:
+                self._drop(self._drop_before, _DROPPED_MAX)
+            else:
+                self._drop_before = self._oldest_readable
+                self._drop_at = monotonic() + COMPACTION_DELAY
 
     def _drop_compacted(self, revision: int) -> None:
         if self._changes and self._changes[0].mod_revision < revision:
@@ -723,12 +868,42 @@ class KeyValue:
     def _drop(self, before: int, count: int) -> None:
         """Drop about `count` of the oldest changes: whole revisions, and none from `before` on."""
         log = self._changes
-        kept = min(before, log[min(count, len(log)) - 1].mod_revision + 1)
-        dropped = bisect_left(log, kept, key=_revision_of)
-        self._history_bytes -= sum(map(_data_bytes, log[:dropped] + self._replaced[:dropped]))
-        del log[:dropped], self._replaced[:dropped]
-        self._oldest_watchable = max(self._oldest_watchable, kept)
-        self._oldest_readable = max(self._oldest_readable, kept)
+        end = bisect_left(log, min(before, self._revision_after(0, count)), key=_revision_of)
+        self._dropped = _with_changes(self._dropped, log[:end])
+        del log[:end], self._replaced[:end], self._bytes_before[:end]
+        self._compacted_count -= end
+
+
+def _with_changes(spans: list[_Span], changes: list[Entry]) -> list[_Span]:
+    """Return sorted spans that do not overlap, and also cover the keys of these changes."""
+    result: list[_Span] = []
+    newest = {each.key: each.mod_revision for each in changes}
+    for span in sorted(spans + [(key, key, revision) for key, revision in newest.items()]):
+        if result and span[0] <= result[-1][1]:
+            first, last, revision = result[-1]
+            result[-1] = first, max(last, span[1]), max(revision, span[2])
+        else:
+            result.append(span)
+    if len(result) <= _SPANS_MAX:
+        return result
+    # Watchers name prefixes. So the gaps that stay are those between the least similar neighbors.
+    shared = [_shared_bits(left[1], right[0]) for left, right in pairwise(result)]
+    gaps = sorted(sorted(range(len(shared)), key=shared.__getitem__)[: _SPANS_MAX // 2])
+    groups = (result[a + 1 : b + 1] for a, b in pairwise([-1, *gaps, len(shared)]))
+    return [(group[0][0], group[-1][1], max(each[2] for each in group)) for group in groups]
+
+
+def _shared_bits(left: bytes, right: bytes) -> int:
+    """Return the length of the common prefix of two keys, in bits."""
+    length = min(len(left), len(right))
+    difference = int.from_bytes(left[:length]) ^ int.from_bytes(right[:length])
+    return 8 * length - difference.bit_length()
+
+
+def _newest_in(spans: list[_Span], start: bytes, end: bytes | None) -> int:
+    """Return the newest revision of the spans that overlap a range, or -1."""
+    overlapping = (each for each in spans if each[1] >= start and (end is None or each[0] < end))
+    return max((each[2] for each in overlapping), default=-1)
 
 
 def end_of(prefix: bytes) -> bytes:

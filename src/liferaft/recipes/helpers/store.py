@@ -7,7 +7,7 @@ from functools import partial
 from typing import AnyStr, Generic
 
 import liferaft
-from liferaft.recipes.errors import BadInput, LeaseLost, NoSuchLease
+from liferaft.recipes.errors import BadInput, Compacted, LeaseLost, NoSuchLease
 from liferaft.recipes.helpers.base import TEMPORARY, AsyncHelper, Cluster, pause_after, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking, blocking_context
 from liferaft.recipes.helpers.grant import Grant, guarded_by
@@ -129,8 +129,9 @@ class AsyncStore(AsyncHelper[KeyValue]):
         """Yield each change of the keys with this prefix once, in order, from `revision` on.
 
         Without `revision`, the watch first yields the present keys, and then all later changes. It
-        continues through outages. It raises `Compacted` if it falls behind the history, and
-        `liferaft.ClusterReplaced` if the cluster was restored from a backup.
+        continues through outages. It raises `Compacted` if the history may have dropped one of its
+        changes or if `revision` is before a `compact`, and `liferaft.ClusterReplaced` if the
+        cluster was restored from a backup.
         """
         stub, start, position = await self._connected(None), _encoded(prefix), 0
         if not revision:
@@ -139,6 +140,10 @@ class AsyncStore(AsyncHelper[KeyValue]):
             for key, value in items:
                 yield Change(key, value, present)
             revision = present + 1
+        else:
+            status = await persist(partial(liferaft.acall, stub.status))
+            if revision < status.compacted:
+                raise Compacted(revision, status.oldest)
         while True:
             try:
                 page = await anext(
