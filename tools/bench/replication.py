@@ -55,11 +55,13 @@ async def reads(options: Options) -> AsyncIterator[Sample]:
 
 
 async def etcd_api(options: Options) -> AsyncIterator[Sample]:
-    """Measure Put and Range through etcd's protocol, with the same client for both systems."""
+    """Measure Put, Txn and Range through etcd's protocol, with the same client for both systems."""
     stores = [etcd.EtcdApi(), *_etcd(options)] if etcd.is_installed() else []
-    for method, kind in {"Put": "", "Range": "linearizable"}.items():
+    for method, kind in {"Put": "", "Txn": "", "Range": "linearizable"}.items():
         loads = {
-            f"{method}, {each} in flight": Load(each, options.size_bytes, reads=kind)
+            f"{method}, {each} in flight": Load(
+                each, options.size_bytes, reads=kind, has_condition=method == "Txn"
+            )
             for each in options.in_flight or (1, 64)
         }
         async for sample in _compare(stores, loads, options):

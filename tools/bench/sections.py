@@ -173,7 +173,7 @@ SECTIONS: Final = {
         """
         h2load sends the same gRPC request on one connection to the leader of each system. For
         liferaft, that is the process of the [etcd API](../guides/etcd.md) beside the leader.
-        HTTP/2 in Python limits that process to about 2,000 calls per second.
+        Txn compares the revision of a key and then puts it, as Kubernetes does.
         """,
     ),
     "monitoring": Section(

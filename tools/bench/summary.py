@@ -112,6 +112,7 @@ TOPICS: Final = (
         (
             Row("Put per second, one at a time", "etcd-api", "Put, 1 in flight"),
             Row("Put per second, 64 in flight", "etcd-api", "Put, 64 in flight"),
+            Row("Txn per second, 64 in flight", "etcd-api", "Txn, 64 in flight"),
             Row("Range per second, 64 in flight", "etcd-api", "Range, 64 in flight"),
         ),
         {"etcd": ("etcd",)},

@@ -18,7 +18,7 @@ from liferaft.errors import NoLeader
 from liferaft.testing.processes import free_addresses
 from tools.bench.load import Calls
 from tools.bench.worker import running
-from tools.processes import children_of
+from tools.processes import children_of, cpu_seconds
 
 NODES: Final = range(3)
 KEYS: Final = tuple(b"k%015d" % number for number in range(10_000))
@@ -28,14 +28,14 @@ WAIT_MAX: Final = 60.0
 RETRY_INTERVAL: Final = 0.02
 IDLE_INTERVAL: Final = 0.05
 IDLE_INTERVALS_MAX: Final = 100
-TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
 class Load(msgspec.Struct, frozen=True):
     """Each of `clients` processes keeps `in_flight` calls in flight on its `connections`.
 
     The load ends after `seconds`, or after `calls` calls if that is not 0. `reads` is the
-    consistency of the reads, or empty for writes.
+    consistency of the reads, or empty for writes. `has_condition` makes each write of etcd's API a
+    transaction, as Kubernetes sends them.
     """
 
     in_flight: int
@@ -45,6 +45,7 @@ class Load(msgspec.Struct, frozen=True):
     clients: int = 1
     connections: int = 1
     reads: str = ""
+    has_condition: bool = False
 
     @property
     def limits(self) -> tuple[float, float]:
@@ -58,6 +59,9 @@ class Load(msgspec.Struct, frozen=True):
 
 class Store(ABC):
     """A cluster that runs inside an `async with` block. Each system has a subclass."""
+
+    _permanent_children = 0
+    """The child processes of an idle node. A further one writes a snapshot."""
 
     def __init__(self, name: str) -> None:
         self.name: Final = name
@@ -120,12 +124,8 @@ class Store(ABC):
         raise NoLeader(f"{self.name} has no leader after {WAIT_MAX:g} s. Its log ends with: {log}")
 
     def cpu_seconds(self) -> float:
-        """Return the CPU time of all nodes, including that of their ended child processes."""
-        ticks = 0
-        for process in self._processes.values():
-            fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
-        return ticks / TICKS_PER_SECOND
+        """Return the CPU time of all nodes, including that of their child processes."""
+        return sum(cpu_seconds(each.pid) for each in self._processes.values())
 
     def memory_bytes(self, field: str) -> int:
         """Return the sum of a field of /proc/PID/status, such as VmRSS, over all nodes."""
@@ -139,8 +139,11 @@ class Store(ABC):
         for _ in range(IDLE_INTERVALS_MAX):
             before = self.cpu_seconds()
             await asyncio.sleep(IDLE_INTERVAL)
-            has_children = any(children_of(each.pid) for each in self._processes.values())
-            if not has_children and self.cpu_seconds() - before < IDLE_INTERVAL / 4:
+            children = max(len(children_of(each.pid)) for each in self._processes.values())
+            if (
+                children <= self._permanent_children
+                and self.cpu_seconds() - before < IDLE_INTERVAL / 4
+            ):
                 return
 
 

@@ -18,11 +18,15 @@ from typing_extensions import override
 from liferaft.errors import LiferaftError
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Store, until_success
-from tools.bench.stores.grpc_client import connect_grpc, grpc_message
+from tools.bench.stores.grpc_client import connect_grpc, grpc_message, protobuf
 from tools.bench.worker import running
 
 PUT: Final = "/etcdserverpb.KV/Put"
 RANGE: Final = "/etcdserverpb.KV/Range"
+TXN: Final = "/etcdserverpb.KV/Txn"
+
+_CONDITION: Final = b"\x08\x03\x10\x02" + protobuf(KEYS[0], first=3) + b"\x30\x01"
+"""A `Compare` that always holds: the `mod_revision` of the key is not 1."""
 
 
 def is_installed() -> bool:
@@ -63,11 +67,11 @@ class Etcd(Store):
     async def run(self, load: Load, leader: int) -> list[Calls]:
         if load.calls:
             return [await self._write_all_keys(load, leader)]
-        message = grpc_message(KEYS[0]) if load.reads else grpc_message(KEYS[0], load.values()[0])
+        method, message = _request_of(load)
         (self._directory / "message").write_bytes(message)
-        clients = range(load.clients)
+        clients, url = range(load.clients), f"http://{self._addresses[leader]}{method}"
         before = await self._revision(leader)
-        reports = await asyncio.gather(*(self._h2load(load, leader, each) for each in clients))
+        reports = await asyncio.gather(*(self._h2load(load, url, each) for each in clients))
         calls = [parse_log((self._directory / f"calls{each}").read_text()) for each in clients]
         # A gRPC error has the HTTP status 200, so h2load counts it as a success.
         if load.reads:
@@ -83,7 +87,7 @@ class Etcd(Store):
         with closing(await connect_grpc(self._addresses[node], PUT)) as client:
             await until_success(lambda: client.call(grpc_message(KEYS[0])))
 
-    async def _h2load(self, load: Load, node: int, client: int) -> str:
+    async def _h2load(self, load: Load, url: str, client: int) -> str:
         log = self._directory / f"calls{client}"
         log.write_text("")  # h2load appends
         command = [
@@ -91,7 +95,7 @@ class Etcd(Store):
             *("-D", f"{load.seconds * 1000:.0f}ms"),
             *("-H", "content-type: application/grpc", "-H", "te: trailers"),
             *("-d", f"{self._directory}/message", f"--log-file={log}"),
-            f"http://{self._addresses[node]}{RANGE if load.reads else PUT}",
+            url,
         ]
         async with running(command) as process:
             report = (await process.communicate())[0].decode()
@@ -129,6 +133,8 @@ class Etcd(Store):
 class EtcdApi(Etcd):
     """Three liferaft nodes with the etcd API, for the same clients."""
 
+    _permanent_children = 1
+
     def __init__(self) -> None:
         super().__init__("liferaft")
 
@@ -140,6 +146,16 @@ class EtcdApi(Etcd):
             *("--id", f"n{node}", "--peers", peers, "--data", f"{self._directory}/n{node}"),
             *("--etcd-listen", self._addresses[node]),
         ]
+
+
+def _request_of(load: Load) -> tuple[str, bytes]:
+    """Return the method and the message that h2load repeats."""
+    if load.reads:
+        return RANGE, grpc_message(KEYS[0])
+    if not load.has_condition:
+        return PUT, grpc_message(KEYS[0], load.values()[0])
+    put = protobuf(protobuf(KEYS[0], load.values()[0]), first=2)
+    return TXN, grpc_message(_CONDITION, put, protobuf(protobuf(KEYS[0])))
 
 
 def parse_log(text: str) -> Calls:

@@ -19,16 +19,22 @@ FRAME_BYTES_MAX: Final = 16_384
 INITIAL_WINDOW_BYTES: Final = 65_535
 
 
-def grpc_message(*fields: bytes) -> bytes:
-    """Return a gRPC message with the protobuf fields 1, 2 and so on."""
+def protobuf(*fields: bytes, first: int = 1) -> bytes:
+    """Return protobuf fields with the numbers `first`, `first + 1` and so on."""
     message = bytearray()
-    for number, value in enumerate(fields, 1):
+    for number, value in enumerate(fields, first):
         message.append(number << 3 | 2)
         length = len(value)
         while length > 0x7F:
             message.append(length & 0x7F | 0x80)
             length >>= 7
         message += bytes([length]) + value
+    return bytes(message)
+
+
+def grpc_message(*fields: bytes) -> bytes:
+    """Return a gRPC message with the protobuf fields 1, 2 and so on."""
+    message = protobuf(*fields)
     return struct.pack(">BI", 0, len(message)) + message
 
 
