@@ -29,8 +29,13 @@ RESPONSES = {
     "KV/Txn": pb.TxnResponse,
     "Watch/Watch": pb.WatchResponse,
     "Lease/LeaseGrant": pb.LeaseResponse,
+    "Lease/LeaseKeepAlive": pb.LeaseResponse,
     "Lease/LeaseTimeToLive": pb.LeaseTimeToLiveResponse,
     "Lease/LeaseLeases": pb.LeaseLeasesResponse,
+    "Lock/Lock": pb.LockResponse,
+    "Election/Campaign": pb.CampaignResponse,
+    "Election/Leader": pb.LeaderResponse,
+    "Election/Observe": pb.LeaderResponse,
     "Cluster/MemberList": pb.MemberListResponse,
     "Maintenance/Status": pb.StatusResponse,
 }
@@ -99,12 +104,24 @@ class Client:
 
     def open(self, method: str, kind: Any, cardinality: Cardinality, **options: Any) -> Any:
         reply = RESPONSES.get(method, pb.HeaderResponse)
-        path = f"/etcdserverpb.{method}"
+        service = method.partition("/")[0]
+        package = {"Lock": "v3lockpb", "Election": "v3electionpb"}.get(service, "etcdserverpb")
+        path = f"/{package}.{method}"
         return self.channel.request(path, cardinality, kind, reply, **options)
 
     async def put(self, key: bytes, value: bytes = b"", **fields: Any) -> int:
         response = await self.call("KV/Put", pb.PutRequest(key=key, value=value, **fields))
         return int(response.header.revision)
+
+    async def grant(self, ttl: int = 600) -> int:
+        return int((await self.call("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=ttl))).ID)
+
+    async def wait_keys(self, prefix: bytes, count: int) -> None:
+        async def has_count() -> bool:
+            request = pb.RangeRequest(key=prefix, range_end=prefix + b"\xff", count_only=True)
+            return bool(count == (await self.call("KV/Range", request)).count)
+
+        await eventually(has_count)
 
     @asynccontextmanager
     async def watching(self, *creates: dict[str, Any], **options: Any) -> AsyncIterator[Any]:

@@ -5,11 +5,12 @@ from typing import Any
 
 import aetcd  # type: ignore[import-untyped]
 import etcd3gw
+import grpc  # type: ignore[import-untyped]
 import httpx
 import pytest
 
 from liferaft.etcd.messages import pb
-from tests.etcd.harness import Client
+from tests.etcd.harness import Client, EtcdCluster, connected, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -87,3 +88,39 @@ async def test_aetcd_reads_writes_locks_and_watches(client: Client) -> None:
 
         assert (["PUT", "DELETE"], None) == (kinds, await store.get(b"a"))
         assert "n1" == (await store.status()).leader.name
+
+
+async def test_a_node_that_stops_fails_no_call_of_a_grpc_client() -> None:
+    written: list[bytes] = []
+
+    async def write() -> None:
+        while True:
+            written.append(await put(pb.PutRequest(key=b"a").SerializeToString()))
+
+    async def writes_continue() -> None:
+        before = len(written)
+
+        async def has_written() -> bool:
+            return len(written) > before + 200
+
+        await eventually(has_written)
+
+    options = [("grpc.lb_policy_name", "round_robin"), ("grpc.enable_http_proxy", 0)]
+    async with (
+        EtcdCluster() as cluster,
+        grpc.aio.insecure_channel(f"ipv4:{cluster.endpoints}", options) as channel,
+        asyncio.TaskGroup() as group,
+    ):
+        put = channel.unary_unary("/etcdserverpb.KV/Put")
+        writers = [group.create_task(write()) for _ in range(16)]
+        for node in cluster.nodes:
+            await writes_continue()
+            assert 0 == await cluster.stop_node(node)
+            await cluster.start(node)
+            await cluster.wait_leader()
+        for each in writers:
+            each.cancel()
+        async with connected(cluster.fronts["n1"]) as client:
+            version = (await client.call("KV/Range", pb.RangeRequest(key=b"a"))).kvs[0].version
+
+    assert len(written) <= version <= len(written) + len(writers)

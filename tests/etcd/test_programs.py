@@ -14,8 +14,9 @@ from typing import Any
 import httpx
 import pytest
 
+from liferaft.cluster.tasks import cancel_and_wait
 from tests.docs.pages import ROOT
-from tests.etcd.harness import EtcdCluster, eventually, needs, output_of, started
+from tests.etcd.harness import EtcdCluster, connected, eventually, needs, output_of, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -77,6 +78,18 @@ async def test_etcdctl(cluster: EtcdCluster) -> None:
     ):
         assert ["ann"] * 2 == [await line_with(each, "(ann)") for each in (candidate, observer)]
 
+    async with httpx.AsyncClient(
+        base_url=f"http://{cluster.fronts['n2']}/v3", trust_env=False
+    ) as http:
+        held = (await http.post("lock/lock", json={"name": "bWl4ZWQ="}, timeout=60)).json()
+        waiter = asyncio.create_task(etcdctl("lock mixed echo done"))
+        async with connected(cluster.fronts["n1"]) as client:
+            await client.wait_keys(b"mixed/", 2)
+        assert not waiter.done()
+        await http.post("lock/unlock", json={"key": held["key"]}, timeout=60)
+        assert "done\n" == await waiter
+
+    assert "Finished defragmenting" in await etcdctl("defrag")
     assert 3 == (await etcdctl("endpoint health --cluster")).count("is healthy")
     assert 1 == (await etcdctl("endpoint status --cluster")).count(", true, ")
     members = await etcdctl("member list")
@@ -190,13 +203,15 @@ async def test_kubernetes_loses_no_write_and_no_event_when_leaders_fail(
         url = f"{config['clusters'][0]['cluster']['server']}/api/v1/namespaces/default/configmaps"
         headers = {"Authorization": f"Bearer {config['users'][0]['user']['token']}"}
         acknowledged: list[str] = []
+        failures: list[str] = []
 
-        async def write() -> None:
+        async def write(pattern: str) -> None:
             options: dict[str, Any] = {"verify": False, "trust_env": False, "timeout": 60}
             async with httpx.AsyncClient(headers=headers, **options) as http:
-                for name in map("map-{:05}".format, itertools.count()):
+                for name in map(pattern.format, itertools.count()):
                     response = await http.post(url, json=config_map(name))
                     acknowledged.extend([name] * response.is_success)
+                    failures.extend([response.text] * response.is_error)
 
         async def writes_continue() -> None:
             before = len(acknowledged)
@@ -206,10 +221,22 @@ async def test_kubernetes_loses_no_write_and_no_event_when_leaders_fail(
 
             await eventually(has_written)
 
+        writers = [asyncio.create_task(write(f"w{n}-{{}}")) for n in range(4)]
+        for node in cluster.nodes:
+            await writes_continue()
+            assert 0 == await cluster.stop_node(node)
+            await cluster.start(node)
+            await cluster.wait_leader()
+        await writes_continue()
+        for each in writers:
+            await cancel_and_wait(each)
+        assert [] == failures, "a rolling restart has failed a request"
+        acknowledged.clear()
+
         await kubectl("apply -f -", config_map("first"))
         async with started(*program, "get", "configmaps", "--watch", "-o", "name") as watch:
             await line_with(watch, "/(first)")
-            writing = asyncio.create_task(write())
+            writing = asyncio.create_task(write("map-{:05}"))
             for fault in ("kill", "pause", "cut"):
                 await writes_continue()
                 await cluster.disturb_leader(fault, writes_continue)
@@ -219,7 +246,7 @@ async def test_kubernetes_loses_no_write_and_no_event_when_leaders_fail(
             await kubectl("apply -f -", config_map("zz-last"))
             watched = []
             while (name := await line_with(watch, "/(.*)")) != "zz-last":
-                watched.append(name)
+                watched += [name] * name.startswith("map-")
         listed = re.findall(r"map-\d+", await kubectl("get configmaps --chunk-size=25 -o name"))
 
     # A write that failed, or the cancelled one, may have been executed at any later time.

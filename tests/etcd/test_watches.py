@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from grpclib.config import Configuration
+from grpclib.const import Cardinality
 from hyperframe.frame import GoAwayFrame
 
 import liferaft
@@ -46,12 +47,9 @@ async def test_watchers_that_begin_during_writes_get_each_event_once(client: Cli
     assert [list(range(2, 302))] * 10 == found
 
 
-@pytest.mark.parametrize("stalls", [False, True])
-async def test_a_watcher_that_does_not_read_delays_no_other(
-    client: Client, monkeypatch: pytest.MonkeyPatch, stalls: bool
+async def test_a_watcher_that_does_not_read_delays_no_other_and_misses_nothing(
+    client: Client,
 ) -> None:
-    monkeypatch.setattr(watches, "OUTBOX_BYTES_MAX", 100_000)
-    monkeypatch.setattr(watches, "STALL_TIMEOUT", 0 if stalls else 600)
     async with (
         connected(client.address, config=SMALL_WINDOW) as other,
         other.watching({"key": b"a"}) as slow,
@@ -61,10 +59,54 @@ async def test_a_watcher_that_does_not_read_delays_no_other(
         for _ in range(40):
             revision = await client.put(b"a", bytes(50_000))
             assert [revision] == (await revisions(fast, revision))[0]
-        found, last = await revisions(slow, revision)
+        found, _ = await revisions(slow, revision)
 
-    assert list(range(2, 2 + len(found))) == found
-    assert (stalls, stalls) == (len(found) < 40, "has read no events" in last.cancel_reason)
+    assert list(range(2, 42)) == found
+
+
+async def test_a_burst_of_other_keys_cancels_no_watcher(node: LocalCluster, client: Client) -> None:
+    async with client.watching({"key": b"quiet"}) as stream:
+        await stream.recv_message()
+        # These blocking calls stop the front, which runs on this event loop.
+        store = liferaft.connect(KeyValue, node.address, timeout=60)
+        store.keep_history(5)
+        for number in range(100):
+            store.put(b"busy/%d" % number, b"")
+        last = store.put(b"quiet", b"")
+        liferaft.close(store)
+
+        assert [last] == (await revisions(stream, last))[0]
+    async with client.watching({"key": b"quiet", "start_revision": 2}) as resumed:
+        assert [last] == (await revisions(resumed, last))[0]
+    await client.call("KV/Compact", pb.CompactionRequest(revision=last))
+    async with client.watching({"key": b"quiet", "start_revision": 2}) as resumed:
+        assert last == (await revisions(resumed, last))[1].compact_revision
+
+
+async def test_no_response_of_a_catch_up_is_larger_than_clients_accept(client: Client) -> None:
+    for _ in range(8):
+        last = await client.put(b"a", bytes(1_400_000))
+    sizes = [0]
+    async with client.watching({"key": b"a", "start_revision": 2, "prev_kv": True}) as stream:
+        async for response in stream:
+            sizes.append(response.ByteSize())
+            if response.events and response.events[-1].kv.mod_revision == last:
+                break
+
+    assert 2_800_000 < max(sizes) < 4 * 2**20
+
+
+async def test_a_half_closed_stream_ends_with_its_last_watcher(client: Client) -> None:
+    async with client.watching({"key": b"a"}) as used:
+        await used.recv_message()
+        await used.end()
+        async with client.open("Watch/Watch", pb.WatchRequest, Cardinality.STREAM_STREAM) as unused:
+            await unused.send_message(pb.WatchRequest(create_request={"key": b"a"}))
+            await unused.send_message(pb.WatchRequest(cancel_request={}), end=True)
+
+            assert [False, True] == [each.canceled async for each in unused]
+        revision = await client.put(b"a")
+        assert [revision] == (await revisions(used, revision))[0]
 
 
 async def test_a_watcher_that_the_history_has_passed_is_cancelled_and_skips_nothing(

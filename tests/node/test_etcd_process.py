@@ -124,6 +124,11 @@ async def test_both_protocols_need_a_client_certificate(tmp_path: Path) -> None:
                 with pytest.raises(httpx.TransportError):
                     await http.get(f"{each}/health")
 
+        async def has_logged() -> bool:
+            return "the etcd API refused" in cluster.log_file("n1").read_text()
+
+        await eventually(has_logged)
+
     assert [url] == member.clientURLs
 
 
@@ -136,7 +141,7 @@ async def test_the_status_says_why_the_process_cannot_start_until_it_can(
             while cause != "".join(each.cause for each in etcd.complete(leader()).problems):  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
 
-    (tmp_path / "grpclib.py").write_text("raise ImportError('it is broken')")
+    (tmp_path / "jh2.py").write_text("raise ImportError('it is broken')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
     revocations = Mock(listeners=[], names=frozenset())
@@ -147,7 +152,7 @@ async def test_the_status_says_why_the_process_cannot_start_until_it_can(
                 patch.setattr(ChildProcess, "start", Mock(side_effect=OSError("no memory")))
                 await wait_for("its process could not be started: no memory")
             await wait_for("its process ended with status 1: ImportError: it is broken")
-            (tmp_path / "grpclib.py").unlink()
+            (tmp_path / "jh2.py").unlink()
             await wait_for("")
         finally:
             await cancel_and_wait(running)

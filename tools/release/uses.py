@@ -82,17 +82,25 @@ def use_cron() -> None:
 
 def use_etcd() -> None:
     """Write a key over gRPC, and read it as JSON."""
-    from grpclib.client import Channel, UnaryUnaryMethod
+    from jh2.connection import H2Connection
+    from jh2.events import StreamEnded
 
     from liferaft.etcd.messages import pb
 
     async def put() -> None:
-        host, port = address.split(":")
-        async with Channel(host, int(port)) as channel:
-            method: Any = UnaryUnaryMethod(
-                channel, "/etcdserverpb.KV/Put", pb.PutRequest, pb.PutResponse
-            )
-            await method(pb.PutRequest(key=b"color", value=b"blue"), timeout=60)
+        reader, writer = await asyncio.open_connection(*address.split(":"))
+        request = pb.PutRequest(key=b"color", value=b"blue").SerializeToString()
+        headers = {":method": "POST", ":scheme": "http", ":path": "/etcdserverpb.KV/Put"}
+        headers |= {":authority": address, "content-type": "application/grpc"}
+        http = H2Connection()
+        http.initiate_connection()
+        http.send_headers(1, list(headers.items()))
+        http.send_data(1, len(request).to_bytes(5) + request, end_stream=True)
+        writer.write(http.data_to_send())
+        while data := await reader.read(4096):
+            if any(isinstance(each, StreamEnded) for each in http.receive_data(data)):
+                break
+        writer.close()
 
     (address,) = free_addresses(1)
     with liferaft.Node(recipes.CLASSES, etcd_listen=address):

@@ -3,12 +3,17 @@
 import asyncio
 import io
 import logging
+import math
 import os
+import signal
 import socket
 import sys
 import threading
+import time
 from collections.abc import Iterable
 from dataclasses import asdict
+from functools import partial
+from typing import Final
 
 import msgspec
 
@@ -16,14 +21,30 @@ from liferaft.client.client import Client
 from liferaft.etcd import Refusals, aserve
 from liferaft.node.etcd_process import FrontSettings
 from liferaft.node.log_format import log_to_stderr
+from liferaft.node.tls_log import watch_handshakes
 from liferaft.operating_system import new_event_loop
 from liferaft.transport.descriptors import raise_limit
 from liferaft.transport.tls import Credentials, certificate_of
 
+LOG_INTERVAL: Final = 60.0
+"""Seconds between two log lines about failed handshakes with the same reason."""
+
+_log: Final = logging.getLogger("liferaft.etcd")
+
+
+def _log_refusal(logged_at: dict[str, float], connection: str, reason: str) -> None:
+    # The reasons are texts of OpenSSL, so there are few of them.
+    if time.monotonic() >= logged_at.get(reason, -math.inf) + LOG_INTERVAL:
+        logged_at[reason] = time.monotonic()
+        _log.warning("the etcd API refused %s: %s", connection, reason)
+
 
 async def _run(settings: FrontSettings, lines: Iterable[bytes]) -> None:
     credentials = None if settings.tls is None else Credentials(settings.tls, is_server=True)
-    loop, refusals = asyncio.get_running_loop(), Refusals()
+    loop, refusals, stop = asyncio.get_running_loop(), Refusals(), asyncio.Event()
+    loop.add_signal_handler(signal.SIGTERM, stop.set)
+    if credentials is not None:
+        watch_handshakes(credentials.context, partial(_log_refusal, {}))
 
     def revoke(names: frozenset[str]) -> None:
         def is_revoked(connection: asyncio.BaseTransport) -> bool:
@@ -52,17 +73,17 @@ async def _run(settings: FrontSettings, lines: Iterable[bytes]) -> None:
         tls=None if credentials is None else lambda: credentials.context,
         refusals=refusals,
         on_serving=lambda: print("serving", flush=True),  # The node waits for a line.
+        stop=stop,
     )
 
 
 def main() -> None:
-    """Serve until the standard input is closed."""
+    """Serve until the standard input is closed, or until SIGTERM and the end of all calls."""
     # Unbuffered, because the interpreter cannot exit while a thread holds the lock of a buffer.
     lines = io.FileIO(sys.stdin.fileno(), closefd=False)
     settings = msgspec.json.decode(lines.readline(), type=FrontSettings)
     log_to_stderr(settings.log_level, settings.log_format, settings.node)
-    for library in ("grpclib", "hpack", "uvicorn"):  # They would log each cancelled request.
-        logging.getLogger(library).setLevel(logging.ERROR)
+    logging.getLogger("uvicorn").setLevel(logging.ERROR)  # It would log each invalid request.
     raise_limit()
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(_run(settings, lines))

@@ -2,14 +2,20 @@
 
 import asyncio
 import hashlib
-import logging
-from typing import Final
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, ParamSpec, TypeVar
 
 import liferaft
 from liferaft import acall
-from liferaft.etcd.errors import NO_LEADER, RETRIES, EtcdError
+from liferaft.etcd.errors import NO_LEADER, RETRIES, STOPPING, EtcdError, log
 from liferaft.etcd.messages import Message, pb
+from liferaft.etcd.metrics import Counts
 from liferaft.recipes import Entry, KeyValue, Status
+
+ResultT = TypeVar("ResultT")
+Params = ParamSpec("Params")
 
 REQUEST_BYTES_MAX: Final = 1536 * 1024
 """The size of a request that changes keys, as in etcd."""
@@ -26,7 +32,10 @@ TERM: Final = 1
 """The term in each header. Patroni leaves a server whose term is lower than the last one that it
 has seen, and fronts would learn a new term at different times. Status has the real term."""
 
-log: Final = logging.getLogger("liferaft.etcd")
+_REFUSALS: Final = liferaft.RetryPolicy(
+    backoff=0.02, backoff_max=0.5, errors=(liferaft.Overloaded,)
+)
+"""An overloaded leader has executed nothing, so even a write can be repeated."""
 
 
 def id_of(name: str) -> int:
@@ -52,22 +61,80 @@ def key_value(entry: Entry, *, has_value: bool = True) -> Message:
 
 
 class Backend:
-    """The connections of the front of `node`. It also works while no node can be reached."""
+    """The connections of the front of `node`. It also works while no node can be reached.
 
-    def __init__(self, store: KeyValue, stale_store: KeyValue, cluster: str, node: str) -> None:
+    `lease_store` has a connection of its own, so that no renewal waits behind a large write. A
+    request fails after `timeout` seconds.
+    """
+
+    def __init__(
+        self,
+        store: KeyValue,
+        *,
+        stale_store: KeyValue,
+        lease_store: KeyValue,
+        timeout: float,
+        cluster: str,
+        node: str,
+    ) -> None:
         self.store: Final = store
         self.stale_store: Final = stale_store
+        self.lease_store: Final = lease_store
+        self.timeout: Final = timeout
+        self.counts: Final = Counts()
         self.revision = 0
         """The highest revision that this front has seen."""
-        self.leader_lost: Final = asyncio.Event()
-        """Set for as long as the checks get no answer from a leader."""
+        self.has_leader = True
+        """False for as long as the checks get no answer from a leader."""
+        self.is_stopping = False
         self._cluster_id, self._member_id = id_of(cluster), id_of(node)
+        # The calls inside `waiting`, each with whether it needs a leader.
+        self._waiting: dict[asyncio.Timeout, bool] = {}
+
+    async def call(
+        self, method: Callable[Params, ResultT], *args: Params.args, **kwargs: Params.kwargs
+    ) -> ResultT:
+        """Call a method of a stub. While the leader is overloaded, repeat it until the timeout."""
+        with liferaft.deadline(self.timeout):
+            return await _REFUSALS.arepeat(partial(acall, method, *args, **kwargs))
+
+    @asynccontextmanager
+    async def waiting(self, *, needs_leader: bool) -> AsyncIterator[None]:
+        """Run a call without a time limit. Raises `EtcdError` when its client must go elsewhere."""
+        try:
+            async with asyncio.timeout(None) as limit:
+                if self.is_stopping:
+                    raise EtcdError(*STOPPING)
+                self._waiting[limit] = needs_leader
+                yield
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise EtcdError(*(STOPPING if self.is_stopping else NO_LEADER)) from None
+        finally:
+            self._waiting.pop(limit, None)
+
+    @property
+    def waiting_count(self) -> int:
+        """The number of streams and waiting locks."""
+        return len(self._waiting)
+
+    def stop(self) -> None:
+        """End the calls that have no time limit, now and in the future."""
+        self.is_stopping = True
+        self._end_waiting(list(self._waiting))
+
+    def _end_waiting(self, limits: list[asyncio.Timeout]) -> None:
+        for limit in limits:
+            del self._waiting[limit]
+            limit.reschedule(0)
 
     def header(self, revision: int | None = None) -> Message:
         """Return the header of a response at `revision`; by default at the highest one seen."""
         if revision is None:
             revision = self.revision
-        self.revision = max(self.revision, revision)
+        elif revision > self.revision:
+            self.revision = revision
         return pb.Header(
             cluster_id=self._cluster_id,
             member_id=self._member_id,
@@ -77,14 +144,14 @@ class Backend:
 
     def require_leader(self) -> None:
         """Raise `EtcdError` if the last check has found no leader."""
-        if self.leader_lost.is_set():
+        if not self.has_leader:
             raise EtcdError(*NO_LEADER)
 
     async def status(self) -> Status:
         """Read the present status of the store from the leader."""
-        status = await acall(self.store.status)
+        status = await self.call(self.store.status)
         self.revision = max(self.revision, status.revision)
-        self.leader_lost.clear()
+        self.has_leader = True
         return status
 
     async def wait_status(self) -> Status:
@@ -102,8 +169,9 @@ class Backend:
                 log.debug("the leader is busy: %s", error)
                 pause = max(pause, RETRIES.pause(error))
             except liferaft.LiferaftError as error:
-                if not self.leader_lost.is_set():
+                if self.has_leader:
                     log.warning("the etcd API gets no answer from the cluster: %s", error)
-                self.leader_lost.set()
+                self.has_leader = False
+                self._end_waiting([each for each, needs in self._waiting.items() if needs])
                 pause = RETRIES.pause(error)  # Requests fail until a check succeeds.
             await asyncio.sleep(pause)

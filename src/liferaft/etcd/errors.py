@@ -1,11 +1,30 @@
 """The errors of etcd's API. Clients compare the texts that begin with "etcdserver:" exactly."""
 
+import logging
+from enum import IntEnum
 from typing import Final, TypeAlias
-
-from grpclib.const import Status
 
 import liferaft
 from liferaft import recipes
+
+log: Final = logging.getLogger("liferaft.etcd")
+
+
+class Status(IntEnum):
+    """The status codes of gRPC that the API uses."""
+
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    NOT_FOUND = 5
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+
 
 Problem: TypeAlias = tuple[Status, str]
 
@@ -33,6 +52,15 @@ TTL_TOO_LARGE: Final = Status.OUT_OF_RANGE, "etcdserver: too large lease TTL"
 NO_AUTHENTICATION: Final = Status.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
 NO_LEADER: Final = Status.UNAVAILABLE, "etcdserver: no leader"
 TIMED_OUT: Final = Status.UNAVAILABLE, "etcdserver: request timed out"
+STOPPING: Final = Status.UNAVAILABLE, "etcdserver: server stopped"
+SESSION_EXPIRED: Final = Status.UNKNOWN, "mutex: session is expired"
+NOT_ELECTED: Final = Status.UNKNOWN, "election: not leader"
+NONE_ELECTED: Final = Status.UNKNOWN, "election: no leader"
+NO_LEADER_KEY: Final = Status.UNKNOWN, '"leader" field must be provided'
+UNREAD: Final = (
+    Status.RESOURCE_EXHAUSTED,
+    "liferaft: the request was executed, but too many responses of this connection are unread",
+)
 RESULT_LOST: Final = (
     Status.UNAVAILABLE,
     "liferaft: the transaction was executed, but its ranges are too large: read them separately",
@@ -72,9 +100,20 @@ def invalid(reason: str) -> EtcdError:
     return EtcdError(Status.INVALID_ARGUMENT, f"liferaft: {reason}. Nothing was changed")
 
 
-def problem_of(error: liferaft.LiferaftError) -> Problem:
+def too_many_calls(limit: int, *, are_streams: bool) -> Problem:
+    """Return the error for a call beyond the limit of its connection."""
+    if not are_streams:
+        return TOO_MANY_REQUESTS
+    text = f"liferaft: a connection can have {limit:,} streams; close some, or use another one"
+    return Status.RESOURCE_EXHAUSTED, text
+
+
+def problem_of(error: BaseException) -> Problem:
     """Return the status code and the text that the client gets for an exception."""
     if isinstance(error, EtcdError):
         return error.status, str(error)
+    if not isinstance(error, liferaft.LiferaftError):
+        log.error("a request to the etcd API has failed", exc_info=error)
+        return Status.INTERNAL, "liferaft: the request may have been executed; see the node's log"
     status, text = next(each for kind, each in _TRANSLATIONS.items() if isinstance(error, kind))
     return status, text or f"liferaft: {error}"

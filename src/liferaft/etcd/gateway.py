@@ -1,17 +1,18 @@
-"""The methods as JSON over HTTP/1.1, in the form of etcd's grpc-gateway; /version and /health."""
+"""The methods as JSON over HTTP/1.1, in the form of etcd's grpc-gateway; probes and metrics."""
 
 import asyncio
 import json
 import re
-from collections.abc import AsyncIterator, Iterable
+import time
+from collections import deque
+from collections.abc import Awaitable, Iterable
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
-from grpclib.const import Status
 from starlette.applications import Starlette
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import Response
+from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 from typing_extensions import override
@@ -19,15 +20,23 @@ from typing_extensions import override
 import liferaft
 from liferaft.etcd import errors
 from liferaft.etcd.backend import LEADER_TIMEOUT, MESSAGE_BYTES_MAX, Backend
-from liferaft.etcd.errors import EtcdError, invalid, problem_of
+from liferaft.etcd.errors import EtcdError, Status, invalid, problem_of
 from liferaft.etcd.members import VERSION
 from liferaft.etcd.messages import Message, from_json, to_json
-from liferaft.etcd.methods import Streaming, Unary, run_stream, unimplemented
+from liferaft.etcd.methods import Method, Streaming, Unary, unimplemented
+from liferaft.etcd.metrics import CONTENT_TYPE
+from liferaft.etcd.streams import STREAM_BYTES_MAX
 
+ResultT = TypeVar("ResultT")
+
+BODY_TIMEOUT: Final = 30.0
 BODY_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX  # base64 needs a third more
 REQUESTS_MAX: Final = 10_000
 
 _HTTP_STATUSES: Final = {
+    Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
+    Status.UNKNOWN: HTTPStatus.INTERNAL_SERVER_ERROR,
+    Status.INTERNAL: HTTPStatus.INTERNAL_SERVER_ERROR,
     Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
     Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
     Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
@@ -39,12 +48,12 @@ _HTTP_STATUSES: Final = {
 _SPACE: Final = re.compile(r"\s*")
 
 
-def gateway_app(backend: Backend, methods: Iterable[Unary | Streaming]) -> Starlette:
+def gateway_app(backend: Backend, methods: Iterable[Method]) -> Starlette:
     """Return the ASGI app."""
     by_path = {path: method for method in methods for path in method.paths.split()}
 
     async def call(request: Request) -> Response:
-        path = request.path_params["path"]
+        path, began = request.path_params["path"], time.perf_counter()
         needs_leader = request.headers.get("grpc-metadata-hasleader") == "true"
         try:
             if (method := by_path.get(path)) is None:
@@ -56,28 +65,86 @@ def gateway_app(backend: Backend, methods: Iterable[Unary | Streaming]) -> Starl
                 return _Chunks(backend, method, values, needs_leader=needs_leader)
             if len(values) > 1:
                 raise invalid("the body has more than one request")
-            return _json(to_json(await method.call(from_json(method.request, [*values, {}][0]))))
+            message = from_json(method.request, [*values, {}][0])
+            if method.may_wait:
+                answer = _wait(backend, method, message, needs_leader=needs_leader)
+                result = await _until_disconnected(answer, request.receive)
+            else:
+                result = await method.call(message)
+            status, response = Status.OK, _json(to_json(result))
         except liferaft.LiferaftError as error:
             status, text = problem_of(error)
             body = {"error": text, "message": text, "code": status.value}
-            return _json(body, _HTTP_STATUSES[status])
+            response = _json(body, _HTTP_STATUSES[status])
+        backend.counts.note(
+            method.name if method else "unknown", status, time.perf_counter() - began
+        )
+        return response
 
     async def version(_: Request) -> Response:
         return _json({"etcdserver": VERSION, "etcdcluster": f"{VERSION.rpartition('.')[0]}.0"})
 
     async def health(_: Request) -> Response:
-        try:
-            backend.require_leader()
-            with liferaft.deadline(LEADER_TIMEOUT):
-                await backend.status()
-        except liferaft.LiferaftError as error:
-            body = {"health": "false", "reason": problem_of(error)[1]}
-            return _json(body, HTTPStatus.SERVICE_UNAVAILABLE)
-        return _json({"health": "true", "reason": ""})
+        reason = await _why_not_ready(backend)
+        body = {"health": "false" if reason else "true", "reason": reason}
+        return _json(body, HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK)
+
+    async def livez(_: Request) -> Response:
+        # A failed /livez causes a restart, so it must not depend on other nodes.
+        return PlainTextResponse("ok\n")
+
+    async def readyz(_: Request) -> Response:
+        reason = await _why_not_ready(backend)
+        status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
+        return PlainTextResponse(f"{reason or 'ok'}\n", status)
+
+    async def metrics(_: Request) -> Response:
+        text = backend.counts.exposition(backend.waiting_count, has_leader=backend.has_leader)
+        return Response(text, media_type=CONTENT_TYPE)
 
     prefixes = ("v3", "v3beta", "v3alpha")
     routes = [Route(f"/{each}/{{path:path}}", call, methods=["POST"]) for each in prefixes]
-    return Starlette(routes=[*routes, Route("/version", version), Route("/health", health)])
+    routes += [
+        Route(f"/{each.__name__}", each) for each in (version, health, livez, readyz, metrics)
+    ]
+    return Starlette(routes=routes)
+
+
+async def _why_not_ready(backend: Backend) -> str:
+    if backend.is_stopping:
+        return errors.STOPPING[1]
+    try:
+        backend.require_leader()
+        with liferaft.deadline(LEADER_TIMEOUT):
+            await backend.status()
+    except liferaft.LiferaftError as error:
+        return problem_of(error)[1]
+    return ""
+
+
+async def _wait(
+    backend: Backend, method: Unary, request: Message, *, needs_leader: bool
+) -> Message:
+    async with backend.waiting(needs_leader=needs_leader):
+        return await method.call(request)
+
+
+async def _until_disconnected(work: Awaitable[ResultT], receive: Receive) -> ResultT:
+    """Return the result of `work`. If the client leaves, cancel it, and raise `EtcdError`."""
+
+    async def wait_disconnected() -> None:
+        while (await receive())["type"] != "http.disconnect":
+            continue
+
+    working, watching = asyncio.ensure_future(work), asyncio.create_task(wait_disconnected())
+    try:
+        await asyncio.wait([working, watching], return_when=asyncio.FIRST_COMPLETED)
+        if not working.done():
+            raise EtcdError(Status.CANCELLED, "the client has left")
+        return working.result()
+    finally:
+        working.cancel()
+        watching.cancel()
 
 
 def _json(value: object, status: int = HTTPStatus.OK) -> Response:
@@ -87,11 +154,12 @@ def _json(value: object, status: int = HTTPStatus.OK) -> Response:
 async def _body(request: Request) -> bytes:
     body = bytearray()
     try:
-        async for piece in request.stream():
-            body += piece
-            if len(body) > BODY_BYTES_MAX:
-                raise EtcdError(*errors.TOO_LARGE)
-    except ClientDisconnect as error:
+        async with asyncio.timeout(BODY_TIMEOUT):
+            async for piece in request.stream():
+                body += piece
+                if len(body) > BODY_BYTES_MAX:
+                    raise EtcdError(*errors.TOO_LARGE)
+    except (ClientDisconnect, TimeoutError) as error:
         raise invalid("the request is incomplete") from error
     return bytes(body)
 
@@ -114,7 +182,7 @@ def _decoded(body: bytes) -> list[Any]:
 
 
 class _Chunks(Response):
-    """The response of a streaming method: one JSON object per chunk, until the client leaves."""
+    """The `Stream` of a method, and its response: one JSON object per chunk."""
 
     def __init__(
         self, backend: Backend, method: Streaming, values: list[Any], *, needs_leader: bool
@@ -122,46 +190,75 @@ class _Chunks(Response):
         super().__init__()
         self._backend = backend
         self._method = method
-        self._values = values
+        self._values = deque(values)
         self._needs_leader = needs_leader
+        self._unsent: deque[bytes] = deque()
+        self._unsent_bytes = 0
+        self._has_news, self._has_room = asyncio.Event(), asyncio.Event()
         for value in values[:1]:
             from_json(method.request, value)  # A malformed first request gets the status 400.
 
+    async def receive(self) -> list[Message]:
+        count = min(len(self._values), 100)  # The conversion of many would delay other clients.
+        return [from_json(self._method.request, self._values.popleft()) for _ in range(count)]
+
+    def send(self, response: Message) -> None:
+        self._queue({"result": to_json(response)})
+
+    @property
+    def is_full(self) -> bool:
+        return self._unsent_bytes > STREAM_BYTES_MAX
+
+    async def wait_room(self) -> None:
+        while self.is_full:
+            self._has_room.clear()
+            await self._has_room.wait()
+
+    def try_hold(self, _size_bytes: int) -> bool:
+        return True  # The connection has only this stream, whose body has a limit.
+
     @override
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def wait_disconnected() -> None:
-            while (await receive())["type"] != "http.disconnect":
-                continue
-
-        tasks = asyncio.create_task(self._respond(send)), asyncio.create_task(wait_disconnected())
+        began = time.perf_counter()
         try:
-            for task in (await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED))[0]:
-                task.result()
-        finally:
-            for task in tasks:
-                task.cancel()
+            status = await _until_disconnected(self._respond(send), receive)
+        except EtcdError as error:
+            status = error.status
+        self._backend.counts.note(self._method.name, status, time.perf_counter() - began)
 
-    async def _respond(self, send: Send) -> None:
-        async def requests() -> AsyncIterator[Message]:
-            for value in self._values:
-                yield from_json(self._method.request, value)
-
-        async def write(value: object) -> None:
-            body = msgspec.json.encode(value) + b"\n"
-            await send({"type": "http.response.body", "body": body, "more_body": True})
-
+    async def _respond(self, send: Send) -> Status:
         headers = [(b"content-type", b"application/json")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
+        running = asyncio.create_task(self._run())
+        running.add_done_callback(lambda _: self._has_news.set())
         try:
-            await run_stream(
-                self._backend,
-                self._method.call(requests()),
-                lambda response: write({"result": to_json(response)}),
-                needs_leader=self._needs_leader,
-            )
+            while self._unsent or not running.done():
+                if not self._unsent:
+                    self._has_news.clear()
+                    await self._has_news.wait()
+                    continue
+                body = self._unsent.popleft()
+                await send({"type": "http.response.body", "body": body, "more_body": True})
+                self._unsent_bytes -= len(body)
+                self._has_room.set()
+        finally:
+            running.cancel()
+        await send({"type": "http.response.body"})
+        return running.result()
+
+    async def _run(self) -> Status:
+        try:
+            async with self._backend.waiting(needs_leader=self._needs_leader):
+                await self._method.call(self)
         except liferaft.LiferaftError as error:
             status, text = problem_of(error)
             http = _HTTP_STATUSES[status]
             codes = {"grpc_code": status.value, "http_code": http.value, "http_status": http.phrase}
-            await write({"error": codes | {"message": text}})
-        await send({"type": "http.response.body"})
+            self._queue({"error": codes | {"message": text}})
+            return status
+        return Status.OK
+
+    def _queue(self, value: object) -> None:
+        self._unsent.append(msgspec.json.encode(value) + b"\n")
+        self._unsent_bytes += len(self._unsent[-1])
+        self._has_news.set()

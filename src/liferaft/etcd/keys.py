@@ -1,18 +1,21 @@
 """The service KV: Range, Put, DeleteRange, Txn and Compact.
 
 A request is checked as etcd checks it, then converted to operations of `KeyValue`. That class
-returns and deletes at most a page of keys per call, so this module repeats the calls.
+returns and deletes at most a page of keys per call, so this module repeats the calls. Puts,
+transactions and reads of single keys are joined with those of other requests.
 """
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Awaitable, Iterator
+from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
 
 import liferaft
-from liferaft import acall
 from liferaft.etcd import errors
 from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import EtcdError, invalid
+from liferaft.etcd.joining import Joiner
 from liferaft.etcd.messages import Message, pb
 from liferaft.recipes import (
     KEYS_MAX,
@@ -38,6 +41,12 @@ SERIALIZABLE_TIMEOUT: Final = 1.0
 RESULT_BYTES_MAX: Final = 16 * 1024 * 1024
 """When the ranges of a transaction have returned this much, no further one is completed."""
 
+JOINED_MAX: Final = 32
+"""With larger calls, the front and the leader would more often wait for each other."""
+
+READS_MAX: Final = 8
+"""The ranges that are read at a time. Each can have the size of the whole store."""
+
 # The values of etcd's enums are the positions in these tuples.
 _SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
 _COMPARED_FIELDS: Final[Any] = ("version", "create_revision", "mod_revision", "value", "lease")
@@ -50,40 +59,76 @@ class Keys:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._store = backend.store
+        self._store, self._call = backend.store, backend.call
+        timeout, most = backend.timeout, JOINED_MAX
+        self._finds = Joiner(self._find_each, self._find, timeout=timeout, items_max=most)
+        self._puts = Joiner(self._put_each, self._put, timeout=timeout, items_max=most)
+        self._transactions = Joiner(self._txn_each, self._txn, timeout=timeout, items_max=most)
+        self._reads = {
+            id(each): asyncio.Semaphore(READS_MAX) for each in (backend.store, backend.stale_store)
+        }
 
-    async def range(self, request: Message) -> Message:
+    def range(self, request: Message) -> Awaitable[Message]:
         """Read a range at one revision."""
-        if not request.serializable:
-            return await self._read(self._store, request)
+        first = _range(request)
+        if request.serializable:
+            return self._read_serializable(request)
+        if first.end is None and not (first.revision or request.count_only or _has_filter(request)):
+            return self._finds.submit(request, len(first.start))
+        return self._read(self._store, request)
+
+    async def _find_each(self, requests: list[Message]) -> list[Message]:
+        revision, entries = await self._call(self._store.find_each, [r.key for r in requests])
+        header = self._backend.header(revision)
+        responses = []
+        for request, entry in zip(requests, entries, strict=False):
+            found = [key_value(entry, has_value=not request.keys_only)] if entry else []
+            responses.append(pb.RangeResponse(header=header, kvs=found, count=len(found)))
+        return responses
+
+    async def _find(self, request: Message) -> Message:
+        return (await self._find_each([request]))[0]
+
+    async def _read_serializable(self, request: Message) -> Message:
         # A follower would often miss the client's own last write, which etcd's rarely do.
-        if not self._backend.leader_lost.is_set():
-            try:
-                with liferaft.deadline(SERIALIZABLE_TIMEOUT):
+        if self._backend.has_leader:
+            with suppress(*errors.OUTAGE, TimeoutError):
+                async with asyncio.timeout(SERIALIZABLE_TIMEOUT):
                     return await self._read(self._store, request)
-            except errors.OUTAGE:
-                return await self._read(self._backend.stale_store, request)
         return await self._read(self._backend.stale_store, request)
 
-    async def put(self, request: Message) -> Message:
+    def put(self, request: Message) -> Awaitable[Message]:
         """Set a key."""
-        put = _put(request)
-        _check_size(request)
-        if put.value is not None and put.lease is not None and not put.with_previous:
-            revision = await acall(self._store.put, put.key, put.value, put.lease)
-            return pb.PutResponse(header=self._backend.header(revision))
-        outcome = await acall(self._store.transact, Transaction([], [put]))
-        return _put_response(outcome.results[0], self._backend.header(outcome.revision))
+        put, size_bytes = _put(request), _checked_size(request)
+        if put.value is None or put.lease is None or put.with_previous:
+            return self._put_in_transaction(request)
+        return self._puts.submit((put.key, put.value, put.lease), size_bytes)
+
+    async def _put_each(self, puts: list[tuple[bytes, bytes, int]]) -> list[Message | None]:
+        header = self._backend.header
+        revisions = await self._call(self._store.put_each, puts)
+        return [pb.PutResponse(header=header(each)) if each else None for each in revisions]
+
+    async def _put(self, put: tuple[bytes, bytes, int]) -> Message:
+        return pb.PutResponse(header=self._backend.header(await self._call(self._store.put, *put)))
+
+    async def _put_in_transaction(self, request: Message) -> Message:
+        whole = pb.TxnRequest(success=[{"request_put": request}])
+        item = whole, Transaction([], [_put(request)])
+        outcome = await self._transactions.submit(item, request.ByteSize())
+        response = outcome.responses[0].response_put
+        response.header.CopyFrom(outcome.header)
+        return response
 
     async def delete_range(self, request: Message) -> Message:
         """Delete a range. One that is too large for a transaction takes several revisions."""
         whole = _delete(request)
-        _check_size(request)
+        _checked_size(request)
         response, parts = pb.DeleteRangeResponse(), [whole]
         while parts:
             part = parts.pop()
             try:
-                outcome = await acall(self._store.transact, Transaction([], [part]))
+                outcome = await self._call(self._store.transact, Transaction([], [part]))
             except BadInput:
                 parts += reversed(await self._split(part))
             else:
@@ -93,13 +138,27 @@ class Keys:
                 response.MergeFrom(deleted)
         return response
 
-    async def txn(self, request: Message) -> Message:
+    def txn(self, request: Message) -> Awaitable[Message]:
         """Execute a transaction."""
-        transaction = _transaction(request, OPERATIONS_MAX)
-        _check_size(request)
+        transaction, size_bytes = _transaction(request, OPERATIONS_MAX), _checked_size(request)
         for branch in (transaction.success, transaction.failure):
             _checked_writes(branch)
-        outcome = await acall(self._store.transact, transaction)
+        return self._transactions.submit((request, transaction), size_bytes)
+
+    async def _txn_each(self, items: list[tuple[Message, Transaction]]) -> list[Message]:
+        outcomes = await self._call(self._store.transact_each, [each[1] for each in items])
+        responses: list[Message] = []
+        for (request, _), outcome in zip(items, outcomes, strict=True):
+            try:
+                responses.append(outcome and await self._txn_response(request, outcome))
+            except EtcdError as error:
+                responses.append(error)
+        return responses
+
+    async def _txn(self, item: tuple[Message, Transaction]) -> Message:
+        return await self._txn_response(item[0], await self._call(self._store.transact, item[1]))
+
+    async def _txn_response(self, request: Message, outcome: Outcome) -> Message:
         response, size_bytes = pb.TxnResponse(), 0
         steps = list(_steps(request, outcome, response))
         changes = [at for at, (step, result, _) in enumerate(steps) if _has_changed(step, result)]
@@ -125,9 +184,9 @@ class Keys:
     async def compact(self, request: Message) -> Message:
         """Drop the history before a revision."""
         status = await self._backend.status()
-        if status.oldest and request.revision <= status.oldest:
+        if status.compacted and request.revision <= status.compacted:
             raise EtcdError(*errors.COMPACTED)
-        await acall(self._store.compact, request.revision)
+        await self._call(self._store.compact, request.revision)
         return pb.HeaderResponse(header=self._backend.header(status.revision))
 
     async def _rest(self, request: Message, page: Page, *, is_readable: bool) -> Message:
@@ -141,7 +200,7 @@ class Keys:
 
     async def _split(self, delete: Delete) -> list[Delete]:
         """Divide a range, so that its first part is a little smaller than a page."""
-        entries = (await acall(self._store.range, delete.start, delete.end)).entries
+        entries = (await self._call(self._store.range, delete.start, delete.end)).entries
         if len(entries) < 2:
             return [delete]  # Another client has deleted the keys meanwhile.
         middle, with_previous = entries[len(entries) * 7 // 8].key, delete.with_previous
@@ -151,9 +210,17 @@ class Keys:
         ]
 
     async def _read(self, store: KeyValue, request: Message) -> Message:
+        # The wait for other reads counts for the time of the request.
+        with liferaft.deadline(self._backend.timeout):
+            async with self._reads[id(store)]:
+                return await self._read_now(store, request)
+
+    async def _read_now(self, store: KeyValue, request: Message) -> Message:
         first = _range(request)
         while True:
-            page = await acall(store.range, first.start, first.end, first.revision, first.limit)
+            page = await self._call(
+                store.range, first.start, first.end, first.revision, first.limit
+            )
             try:
                 response = await self._complete(store, request, page)
             except Compacted:
@@ -161,7 +228,9 @@ class Keys:
                 if first.revision:
                     raise
             else:
-                present = (await acall(store.status)).revision if first.revision else page.revision
+                present = (
+                    (await self._call(store.status)).revision if first.revision else page.revision
+                )
                 response.header.CopyFrom(self._backend.header(present))
                 return response
 
@@ -172,7 +241,7 @@ class Keys:
         entries = page.entries
         while page.next is not None and len(entries) < needed:
             limit = min(KEYS_MAX, needed - len(entries))
-            page = await acall(
+            page = await self._call(
                 store.range, page.next, end_of(request.range_end), page.revision, limit
             )
             entries += page.entries
@@ -191,9 +260,11 @@ class Keys:
 # Requests as operations. These functions raise `EtcdError` for a request that etcd refuses.
 
 
-def _check_size(request: Message) -> None:
-    if request.ByteSize() > REQUEST_BYTES_MAX:
+def _checked_size(request: Message) -> int:
+    size_bytes: int = request.ByteSize()
+    if size_bytes > REQUEST_BYTES_MAX:
         raise EtcdError(*errors.TOO_LARGE)
+    return size_bytes
 
 
 def _key(request: Message) -> bytes:

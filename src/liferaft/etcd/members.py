@@ -1,14 +1,12 @@
-"""MemberList, Status and Alarm, from the public status of the cluster."""
+"""The services Cluster and Maintenance, from the public status of the cluster."""
 
 import asyncio
 from typing import Final
 
-from grpclib.const import Status
-
 import liferaft
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend, id_of
-from liferaft.etcd.errors import EtcdError
+from liferaft.etcd.errors import EtcdError, Status
 from liferaft.etcd.messages import Message, pb
 
 VERSION: Final = "3.5.21"
@@ -59,7 +57,7 @@ class Members:
             raise EtcdError(Status.UNAVAILABLE, f"liferaft: the node {self._node} does not answer")
         if found.leader is not None:
             await backend.status()
-            self._size_bytes = (await liferaft.acall(backend.store.quota)).used_bytes
+            self._size_bytes = (await backend.call(backend.store.quota)).used_bytes
         return pb.StatusResponse(
             header=backend.header(),
             version=VERSION,
@@ -77,6 +75,10 @@ class Members:
         """Return the empty list of alarms. A full store accepts puts as soon as it has room."""
         if request.action == 1:  # ACTIVATE
             raise EtcdError(Status.UNIMPLEMENTED, "liferaft has no alarms: see `liferaft status`")
+        return pb.HeaderResponse(header=self._backend.header())
+
+    async def acknowledge(self, _: Message) -> Message:
+        """Answer with a header alone: Defragment has no work, and authentication is off."""
         return pb.HeaderResponse(header=self._backend.header())
 
     async def _status(self) -> liferaft.ClusterStatus:

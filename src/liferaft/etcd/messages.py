@@ -1,7 +1,8 @@
 """The Protocol Buffers messages of etcd's API, built at run time, and their JSON form.
 
-The field numbers are those of rpc.proto and kv.proto in etcd 3.5. The types have a private
-descriptor pool, so they cannot collide with the generated types of an etcd client in this process.
+The field numbers are those of rpc.proto, kv.proto, v3lock.proto and v3election.proto in etcd 3.5.
+The types have a private descriptor pool, so they cannot collide with the generated types of an etcd
+client in this process.
 """
 
 import re
@@ -83,6 +84,17 @@ _MESSAGES: Final = {
     "StatusResponse": """1 header Header, 2 version string, 3 dbSize int64, 4 leader uint64,
         5 raftIndex uint64, 6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string[],
         9 dbSizeInUse int64, 10 isLearner bool""",
+    # The services Lock and Election.
+    "LockRequest": "1 name bytes, 2 lease int64",
+    "LockResponse": "1 header Header, 2 key bytes",
+    "UnlockRequest": "1 key bytes",
+    "LeaderKey": "1 name bytes, 2 key bytes, 3 rev int64, 4 lease int64",
+    "CampaignRequest": "1 name bytes, 2 lease int64, 3 value bytes",
+    "CampaignResponse": "1 header Header, 2 leader LeaderKey",
+    "ProclaimRequest": "1 leader LeaderKey, 2 value bytes",
+    "ResignRequest": "1 leader LeaderKey",
+    "LeaderRequest": "1 name bytes",
+    "LeaderResponse": "1 header Header, 2 kv KeyValue",
 }
 
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")

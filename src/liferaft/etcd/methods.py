@@ -1,20 +1,18 @@
 """The methods of etcd's API: their names in both protocols, their requests, and their functions."""
 
-import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final
-
-from grpclib.const import Status
+from typing import Any, Final, TypeAlias
 
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend
-from liferaft.etcd.errors import EtcdError
+from liferaft.etcd.errors import EtcdError, Status
 from liferaft.etcd.keys import Keys
 from liferaft.etcd.leases import Leases
+from liferaft.etcd.locks import Locks
 from liferaft.etcd.members import Members
 from liferaft.etcd.messages import Message, pb
+from liferaft.etcd.streams import Stream
 from liferaft.etcd.watches import Feed
 
 _USERS: Final = "clients are admitted by their certificates, see `liferaft certs`"
@@ -25,44 +23,57 @@ _REPLACEMENTS: Final = {
     "member": "change the members with `liferaft member`",
     "leader": "use `liferaft transfer`",
     "snapshot": "use `liferaft snapshot save`",
-    "defragment": "the store is in memory and needs none; `liferaft status` shows the nodes",
     "hash": "the nodes compare their states by themselves, see `liferaft status`",
     "downgrade": "see `liferaft upgrade`",
-    "lock": "use the locks of your etcd client, or `liferaft lock`",
-    "election": "use the elections of your etcd client, or `liferaft elect`",
 }
 
+_PACKAGES: Final = {"Lock": "v3lockpb", "Election": "v3electionpb"}
+
 
 @dataclass(frozen=True)
-class Unary:
-    """A method with one request and one response. `paths` are those of the JSON gateway."""
-
+class _Named:
     name: str
     paths: str
     request: Any
+
+    @property
+    def grpc_path(self) -> str:
+        return f"/{_PACKAGES.get(self.name.partition('/')[0], 'etcdserverpb')}.{self.name}"
+
+
+@dataclass(frozen=True)
+class Unary(_Named):
+    """A method with one request and one response. `paths` are those of the JSON gateway.
+
+    One that `may_wait` has no time limit, and is cancelled when its client leaves.
+    """
+
     call: Callable[[Message], Awaitable[Message]]
+    may_wait: bool = False
 
 
 @dataclass(frozen=True)
-class Streaming:
-    """A method with a stream in each direction; see `Unary`."""
+class Streaming(_Named):
+    """A method with a stream of responses; see `Unary`."""
 
-    name: str
-    paths: str
-    request: Any
-    call: Callable[[AsyncIterator[Message]], AsyncGenerator[Message]]
+    call: Callable[[Stream], Awaitable[None]]
+    may_wait: bool = True
 
 
-def methods_of(backend: Backend, members: Members) -> list[Unary | Streaming]:
+Method: TypeAlias = Unary | Streaming
+
+
+def methods_of(backend: Backend, members: Members) -> list[Method]:
     """Return the implemented methods."""
-    keys, leases = Keys(backend), Leases(backend)
+    keys, leases, feed = Keys(backend), Leases(backend), Feed(backend)
+    locks = Locks(backend, keys, leases, feed)
     return [
         Unary("KV/Range", "kv/range", pb.RangeRequest, keys.range),
         Unary("KV/Put", "kv/put", pb.PutRequest, keys.put),
         Unary("KV/DeleteRange", "kv/deleterange", pb.DeleteRangeRequest, keys.delete_range),
         Unary("KV/Txn", "kv/txn", pb.TxnRequest, keys.txn),
         Unary("KV/Compact", "kv/compaction", pb.CompactionRequest, keys.compact),
-        Streaming("Watch/Watch", "watch", pb.WatchRequest, Feed(backend).watch),
+        Streaming("Watch/Watch", "watch", pb.WatchRequest, feed.watch),
         Unary("Lease/LeaseGrant", "lease/grant", pb.LeaseGrantRequest, leases.grant),
         Unary("Lease/LeaseRevoke", "lease/revoke kv/lease/revoke", pb.LeaseID, leases.revoke),
         Streaming("Lease/LeaseKeepAlive", "lease/keepalive", pb.LeaseID, leases.keep_alive),
@@ -73,9 +84,24 @@ def methods_of(backend: Backend, members: Members) -> list[Unary | Streaming]:
             leases.time_to_live,
         ),
         Unary("Lease/LeaseLeases", "lease/leases kv/lease/leases", pb.Empty, leases.leases),
+        Unary("Lock/Lock", "lock/lock", pb.LockRequest, locks.lock, may_wait=True),
+        Unary("Lock/Unlock", "lock/unlock", pb.UnlockRequest, locks.unlock),
+        Unary(
+            "Election/Campaign",
+            "election/campaign",
+            pb.CampaignRequest,
+            locks.campaign,
+            may_wait=True,
+        ),
+        Unary("Election/Proclaim", "election/proclaim", pb.ProclaimRequest, locks.proclaim),
+        Unary("Election/Leader", "election/leader", pb.LeaderRequest, locks.leader),
+        Streaming("Election/Observe", "election/observe", pb.LeaderRequest, locks.observe),
+        Unary("Election/Resign", "election/resign", pb.ResignRequest, locks.resign),
         Unary("Cluster/MemberList", "cluster/member/list", pb.Empty, members.member_list),
         Unary("Maintenance/Status", "maintenance/status", pb.Empty, members.status),
         Unary("Maintenance/Alarm", "maintenance/alarm", pb.AlarmRequest, members.alarm),
+        Unary("Maintenance/Defragment", "maintenance/defragment", pb.Empty, members.acknowledge),
+        Unary("Auth/AuthStatus", "auth/status", pb.Empty, members.acknowledge),
         Unary("Auth/Authenticate", "auth/authenticate", pb.Empty, _authenticate),
     ]
 
@@ -87,35 +113,7 @@ async def _authenticate(_: Message) -> Message:
 
 def unimplemented(name: str) -> EtcdError:
     """Return the error for a method that is not in the table."""
-    # The service comes first in a name: v3electionpb.Election/Leader is about elections.
+    # The service comes first in a name, and decides.
     words = sorted((word for word in _REPLACEMENTS if word in name.lower()), key=name.lower().find)
     advice = _REPLACEMENTS[words[0]] if words else "see `liferaft --help` and docs/guides/etcd.md"
     return EtcdError(Status.UNIMPLEMENTED, f"liferaft does not implement {name[:100]}: {advice}")
-
-
-async def run_stream(
-    backend: Backend,
-    responses: AsyncGenerator[Message],
-    send: Callable[[Message], Awaitable[object]],
-    *,
-    needs_leader: bool,
-) -> None:
-    """Send the responses of a stream. With `needs_leader`, raise `EtcdError` once there is none."""
-
-    async def forward() -> None:
-        async with aclosing(responses):
-            async for response in responses:
-                await send(response)
-
-    if not needs_leader:
-        await forward()
-        return
-    tasks = asyncio.create_task(forward()), asyncio.create_task(backend.leader_lost.wait())
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if not tasks[0].done():
-            raise EtcdError(*errors.NO_LEADER)
-        tasks[0].result()
-    finally:
-        for task in tasks:
-            task.cancel()

@@ -1,8 +1,8 @@
 """The service Watch. One `Feed` reads the changes of all keys, and serves all watchers of a front.
 
 A client opens a *stream*, and creates *watchers* on it. A watcher is *live* if the feed serves it.
-One that begins in the past, or whose stream is full, *catches up* with reads of its own, as fast as
-its client reads. So the feed never waits for a client.
+One that begins in the past, or whose stream is full, holds only a position. It *catches up* with
+reads of its own, as fast as its client reads. So the feed never waits for a client.
 
 Invariant: a watcher has been sent exactly its events before `_Watcher.revision`, or, while it is
 live, before the feed's revision if that is higher. Only complete revisions are sent.
@@ -10,10 +10,10 @@ live, before the feed's revision if that is higher. Only complete revisions are 
 
 import asyncio
 import itertools
-from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
-from contextlib import aclosing
+from bisect import bisect_left
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, Final
 
 import liferaft
@@ -21,13 +21,14 @@ from liferaft import acall
 from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import OUTAGE, RETRIES
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes import Compacted, KeyEvent
+from liferaft.etcd.streams import Stream
+from liferaft.recipes import Compacted, KeyEvent, Status
 
-OUTBOX_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A stream is full if this much waits for its client."""
+RESPONSE_BYTES_MAX: Final = 128 * 1024
+"""A response gets no further revision beyond this size. Clients accept 4 MiB by default."""
 
-STALL_TIMEOUT: Final = 10.0
-"""Seconds in which the client of a full stream must read a response, or lose its watchers."""
+CATCHING_UP_MAX: Final = 4
+"""The watchers that read a page at a time, whose events then wait for their clients."""
 
 PROGRESS_INTERVAL: Final = 10.0
 """Seconds between two notifications of a watcher with `progress_notify` that has no events."""
@@ -35,14 +36,14 @@ PROGRESS_INTERVAL: Final = 10.0
 WATCHERS_MAX: Final = 10_000
 """The watchers of one stream."""
 
-_RESPONSE_BYTES: Final = 256  # the memory of a waiting response besides its encoded size
+_WATCHER_BYTES: Final = 2500  # besides its keys, while it waits to catch up
 _NO_WATCHER: Final = -1
 _NO_PUT, _NO_DELETE = range(2)
 
 
 @dataclass(eq=False)
 class _Watcher:
-    stream: "_Stream"
+    stream: "_Watchers"
     id: int
     start: bytes
     end: bytes | None
@@ -54,20 +55,31 @@ class _Watcher:
     is_idle: bool = True
     catching_up: asyncio.Task[None] | None = None
 
-    def covers(self, key: bytes) -> bool:
-        return self.start <= key and (not self.end or key < self.end)
+    def wants(self, event: KeyEvent) -> bool:
+        return (_NO_DELETE if event.is_delete else _NO_PUT) not in self.filters
 
 
-async def _complete_revisions(
+_revision_of: Final[Callable[[KeyEvent], int]] = attrgetter("entry.mod_revision")
+
+
+def _watcher_bytes(start: bytes, end: bytes | None) -> int:
+    return _WATCHER_BYTES + len(start) + len(end or b"")
+
+
+def _message_of(event: KeyEvent, watcher: _Watcher) -> Message:
+    previous = key_value(event.previous) if event.previous and watcher.with_previous else None
+    return pb.Event(type=int(event.is_delete), kv=key_value(event.entry), prev_kv=previous)
+
+
+async def _next_revisions(
     backend: Backend, start: bytes, end: bytes | None, revision: int, *, may_wait: bool
-) -> AsyncGenerator[tuple[list[KeyEvent], int]]:
-    """Yield the events of a range from `revision` on, each time with the next revision to read.
+) -> tuple[list[KeyEvent], int]:
+    """Return the next events of a range from `revision` on, and the revision that follows them.
 
     It continues after an outage. Raises `Compacted`.
     """
-    position = 0
-    held: list[KeyEvent] = []
-    while True:
+    first, position, events = revision, 0, list[KeyEvent]()
+    while revision == first:
         try:
             page = await acall(
                 backend.store.changes, start, end, revision, position, True, may_wait=may_wait
@@ -77,9 +89,11 @@ async def _complete_revisions(
         except OUTAGE as error:
             await RETRIES.asleep(error)
             continue
-        events, revision, position = held + page.events, page.revision, page.position
-        held = [each for each in events if each.entry.mod_revision >= revision]
-        yield events[: len(events) - len(held)], revision
+        events, revision, position = events + page.events, page.revision, page.position
+        if not position:
+            break
+    # The beginning of an incomplete revision is read again with its rest.
+    return [each for each in events if each.entry.mod_revision < revision], revision
 
 
 class Feed:
@@ -89,25 +103,25 @@ class Feed:
         self.backend: Final = backend
         self.revision = 0
         """The next revision to send to the live watchers; 0 until the feed has started."""
-        self.awaiting_progress: Final[dict[_Stream, int]] = {}
+        self.awaiting_progress: Final[dict[_Watchers, int]] = {}
         """The streams with a progress request, and the revision that the answer must reach."""
-        self._streams: set[_Stream] = set()
+        self.catching_up: Final = asyncio.Semaphore(CATCHING_UP_MAX)
+        self._streams: set[_Watchers] = set()
         self._of_key: dict[bytes, set[_Watcher]] = {}
-        self._of_ranges: set[_Watcher] = set()
+        self._of_range: dict[tuple[bytes, bytes], set[_Watcher]] = {}
         self._reading: asyncio.Task[None] | None = None
 
-    async def watch(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message]:
-        """Serve one stream. It stays open after the client's last request."""
-        stream = _Stream(self)
-        self._streams.add(stream)
+    async def watch(self, stream: Stream) -> None:
+        """Serve one stream, until its client has sent the last request and has no watcher."""
+        watchers = _Watchers(self, stream)
+        self._streams.add(watchers)
         try:
-            stream.start(stream.receive(requests))
-            stream.start(stream.notify_idle_watchers())
-            while True:
-                yield await stream.next_response()
+            watchers.start(watchers.receive())
+            watchers.start(watchers.notify_idle())
+            await watchers.ended
         finally:
-            stream.close()
-            self._streams.remove(stream)
+            watchers.close()
+            self._streams.remove(watchers)
             if not self._streams and self._reading is not None:
                 self._reading.cancel()
                 self._reading, self.revision = None, 0
@@ -121,18 +135,21 @@ class Feed:
     def add(self, watcher: _Watcher) -> None:
         """Make a watcher live. It must not be behind the feed."""
         assert watcher.revision >= self.revision
-        if watcher.end is None:
-            self._of_key.setdefault(watcher.start, set()).add(watcher)
-        else:
-            self._of_ranges.add(watcher)
+        index, key = self._place_of(watcher)
+        index.setdefault(key, set()).add(watcher)
 
     def discard(self, watcher: _Watcher) -> None:
         """Stop serving a watcher, if it is live."""
-        self._of_ranges.discard(watcher)
-        if (same_key := self._of_key.get(watcher.start)) is not None:
-            same_key.discard(watcher)
-            if not same_key:
-                del self._of_key[watcher.start]
+        index, key = self._place_of(watcher)
+        if (equal := index.get(key)) is not None:
+            equal.discard(watcher)
+            if not equal:
+                del index[key]
+
+    def _place_of(self, watcher: _Watcher) -> tuple[dict[Any, set[_Watcher]], object]:
+        if watcher.end is None:
+            return self._of_key, watcher.start
+        return self._of_range, (watcher.start, watcher.end)
 
     async def _read(self) -> None:
         try:
@@ -141,60 +158,52 @@ class Feed:
                     await self._follow()
                 except Compacted as error:
                     # The history has moved past the feed. Each live watcher finds out for itself
-                    # whether it has missed a revision.
-                    for watcher in [*self._of_ranges, *itertools.chain(*self._of_key.values())]:
+                    # whether it has missed a change.
+                    groups = *self._of_range.values(), *self._of_key.values()
+                    for watcher in list(itertools.chain(*groups)):
                         watcher.stream.fall_behind(watcher, self.revision)
                     self.revision = max(self.revision + 1, error.oldest)
         except Exception as error:  # noqa: BLE001 - each stream raises it
             self._reading, self.revision = None, 0
             for stream in self._streams:
-                stream.fail(error)
+                stream.end(error)
 
     async def _follow(self) -> None:
-        pages = _complete_revisions(self.backend, b"", b"", self.revision, may_wait=True)
-        async with aclosing(pages):
-            async for events, following in pages:
-                for revision, group in itertools.groupby(events, lambda e: e.entry.mod_revision):
-                    self._dispatch(revision, list(group))
-                self.revision = following
-                for stream in list(self.awaiting_progress):
-                    stream.answer_progress()
-
-    def _dispatch(self, revision: int, events: list[KeyEvent]) -> None:
-        matches: dict[_Watcher, list[KeyEvent]] = {}
-        for event in events:
-            key = event.entry.key
-            in_range = [each for each in self._of_ranges if each.covers(key)]
-            for watcher in (*self._of_key.get(key, ()), *in_range):
-                if revision >= watcher.revision:
-                    matches.setdefault(watcher, []).append(event)
-        for watcher, matching in matches.items():
-            if watcher.stream.is_full:
-                watcher.stream.fall_behind(watcher, revision)
-            else:
-                watcher.stream.send_events(watcher, matching, revision)
+        events, following = await _next_revisions(
+            self.backend, b"", b"", self.revision, may_wait=True
+        )
+        places: dict[bytes, list[int]] = {}
+        for place, event in enumerate(events):
+            places.setdefault(event.entry.key, []).append(place)
+        keys = sorted(places)
+        matches = [(self._of_key[key], places[key]) for key in keys if key in self._of_key]
+        for (start, end), watchers in self._of_range.items():
+            found = keys[bisect_left(keys, start) : bisect_left(keys, end) if end else None]
+            if found:
+                matches.append((watchers, sorted(each for key in found for each in places[key])))
+        for watchers, matching in matches:
+            for watcher in list(watchers):
+                own = map(events.__getitem__, matching)
+                if revision := watcher.stream.send_events(watcher, own, following):
+                    watcher.stream.fall_behind(watcher, revision)
+        self.revision = following
+        for stream in list(self.awaiting_progress):
+            stream.answer_progress()
 
 
-class _Stream:
-    """The watchers of one stream, and the responses that wait for its client."""
+class _Watchers:
+    """The watchers of one stream."""
 
-    def __init__(self, feed: Feed) -> None:
+    def __init__(self, feed: Feed, stream: Stream) -> None:
+        self.ended: Final = asyncio.Future[None]()
         self._feed = feed
         self._backend = feed.backend
+        self._stream = stream
         self._watchers: dict[int, _Watcher] = {}
         self._ids = itertools.count()
-        self._outbox: deque[tuple[Message, int]] = deque()
-        self._outbox_bytes = 0
-        self._has_news = asyncio.Event()
-        self._has_room = asyncio.Event()
-        self._responses_read = 0
         self._catching_up = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._error: BaseException | None = None
-
-    @property
-    def is_full(self) -> bool:
-        return self._outbox_bytes > OUTBOX_BYTES_MAX
+        self._is_receiving = True
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work` until the stream is closed. Its exception ends the stream."""
@@ -202,102 +211,100 @@ class _Stream:
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.remove(task)
             if not task.cancelled() and (error := task.exception()):
-                self.fail(error)
+                self.end(error)
 
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(ended)
         return task
 
-    def fail(self, error: BaseException) -> None:
-        self._error = error
-        self._has_news.set()
+    def end(self, error: BaseException | None = None) -> None:
+        if self.ended.done():
+            return
+        if error is None:
+            self.ended.set_result(None)
+        else:
+            self.ended.set_exception(error)
 
     def close(self) -> None:
         for task in self._tasks:
             task.cancel()
-        for watcher in self._watchers.values():
-            self._feed.discard(watcher)
+        for watcher in list(self._watchers.values()):
+            self._forget(watcher)
         self._feed.awaiting_progress.pop(self, None)
 
     # Responses.
 
-    async def next_response(self) -> Message:
-        while self._error is None and not self._outbox:
-            self._has_news.clear()
-            await self._has_news.wait()
-        if self._error is not None:
-            raise self._error
-        response, size_bytes = self._outbox.popleft()
-        self._outbox_bytes -= size_bytes
-        self._responses_read += 1
-        if not self.is_full:
-            self._has_room.set()
-        return response
-
     def _send(self, watch_id: int, revision: int | None, **fields: object) -> None:
         header = self._backend.header(revision)
-        response = pb.WatchResponse(header=header, watch_id=watch_id, **fields)
-        size_bytes = response.ByteSize() + _RESPONSE_BYTES
-        self._outbox.append((response, size_bytes))
-        self._outbox_bytes += size_bytes
-        self._has_news.set()
+        self._stream.send(pb.WatchResponse(header=header, watch_id=watch_id, **fields))
 
-    def send_events(self, watcher: _Watcher, events: list[KeyEvent], revision: int) -> None:
-        size_bytes = 0
+    def send_events(
+        self,
+        watcher: _Watcher,
+        events: Iterable[KeyEvent],
+        following: int,
+        *,
+        is_forced: bool = False,
+    ) -> int:
+        """Send the events before the revision `following`, for as long as there is room.
+
+        Returns the first revision that is left, or else 0.
+        """
         messages: list[Message] = []
-        for event in events:
-            if (_NO_DELETE if event.is_delete else _NO_PUT) in watcher.filters:
+        size_bytes = 0
+        for revision, group in itertools.groupby(events, _revision_of):
+            if revision < watcher.revision:
                 continue
-            previous = (
-                key_value(event.previous) if event.previous and watcher.with_previous else None
-            )
-            kv = key_value(event.entry)
-            message = pb.Event(type=int(event.is_delete), kv=kv, prev_kv=previous)
-            if watcher.takes_fragments:
-                if messages and size_bytes + message.ByteSize() > REQUEST_BYTES_MAX:
-                    self._send(watcher.id, revision, events=messages, fragment=True)
-                    messages, size_bytes = [], 0
-                size_bytes += message.ByteSize()
-            messages.append(message)
+            if not (is_forced or messages) and self._stream.is_full:
+                return revision
+            added = [_message_of(each, watcher) for each in group if watcher.wants(each)]
+            added_bytes = sum(each.ByteSize() for each in added)
+            if messages and size_bytes + added_bytes > RESPONSE_BYTES_MAX:
+                self._send_messages(watcher, messages, revision - 1)
+                messages, size_bytes = [], 0
+                if not is_forced and self._stream.is_full:
+                    return revision
+            messages += added
+            size_bytes += added_bytes
         if messages:
-            watcher.is_idle = False
-            self._send(watcher.id, revision, events=messages)
+            self._send_messages(watcher, messages, following - 1)
+        return 0
 
-    async def _wait_room(self) -> None:
-        """Wait until the stream is not full. Cancel all watchers if the client does not read."""
-        while self.is_full:
-            self._has_room.clear()
-            read_before = self._responses_read
-            try:
-                async with asyncio.timeout(STALL_TIMEOUT):
-                    await self._has_room.wait()
-            except TimeoutError:
-                if self._responses_read == read_before:
-                    reason = f"liferaft: the client has read no events for {STALL_TIMEOUT:g} s"
-                    for watcher in list(self._watchers.values()):
-                        self._cancel(watcher, cancel_reason=reason)
+    def _send_messages(self, watcher: _Watcher, messages: list[Message], revision: int) -> None:
+        watcher.is_idle = False
+        first = size_bytes = 0
+        for place, message in enumerate(messages if watcher.takes_fragments else ()):
+            if size_bytes and size_bytes + message.ByteSize() > REQUEST_BYTES_MAX:
+                self._send(watcher.id, revision, events=messages[first:place], fragment=True)
+                first, size_bytes = place, 0
+            size_bytes += message.ByteSize()
+        self._send(watcher.id, revision, events=messages[first:])
 
     # Requests.
 
-    async def receive(self, requests: AsyncIterator[Message]) -> None:
-        async for request in requests:
-            await asyncio.sleep(0)  # Requests that have already arrived must not block others.
-            await self._wait_room()
-            match request.WhichOneof("choice"):
-                case "create_request":
-                    await self._create(request.create_request)
-                case "cancel_request" if request.cancel_request.watch_id in self._watchers:
-                    self._cancel(self._watchers[request.cancel_request.watch_id])
-                case "progress_request":
-                    if not self._feed.revision:
-                        self._feed.ensure_reading((await self._backend.wait_status()).revision)
-                    # The answer covers all writes that this front has acknowledged.
-                    self._feed.awaiting_progress[self] = self._backend.revision
-                    self.answer_progress()
+    async def receive(self) -> None:
+        while requests := await self._stream.receive():
+            status = None  # One status is new enough for all requests that have arrived.
+            for request in requests:
+                await asyncio.sleep(0)  # Requests that have already arrived must not block others.
+                await self._stream.wait_room()
+                match request.WhichOneof("choice"):
+                    case "create_request":
+                        status = status or await self._backend.wait_status()
+                        self._create(request.create_request, status)
+                    case "cancel_request" if request.cancel_request.watch_id in self._watchers:
+                        self._cancel(self._watchers[request.cancel_request.watch_id])
+                    case "progress_request":
+                        if not self._feed.revision:
+                            self._feed.ensure_reading((await self._backend.wait_status()).revision)
+                        # The answer covers all writes that this front has acknowledged.
+                        self._feed.awaiting_progress[self] = self._backend.revision
+                        self.answer_progress()
+        self._is_receiving = False
+        self.answer_progress()
 
-    async def _create(self, request: Message) -> None:
-        status = await self._backend.wait_status()
+    def _create(self, request: Message, status: Status) -> None:
         start, end = request.key or b"\0", end_of(request.range_end)
         refusal = ""
         if end and start >= end:
@@ -306,6 +313,8 @@ class _Stream:
             refusal = "mvcc: duplicate watch ID provided on the WatchStream"
         elif len(self._watchers) >= WATCHERS_MAX:
             refusal = f"liferaft: a stream can have {WATCHERS_MAX:,} watchers; open another one"
+        elif not self._stream.try_hold(_watcher_bytes(start, end)):
+            refusal = "liferaft: this connection has too many watchers; open another one"
         if refusal:
             fields = {"created": True, "canceled": True, "cancel_reason": refusal}
             self._send(_NO_WATCHER, status.revision, **fields)
@@ -323,9 +332,10 @@ class _Stream:
             takes_fragments=request.fragment,
             wants_progress=request.progress_notify,
         )
+        self._backend.counts.watchers += 1
         self._send(number, status.revision, created=True)
         self._feed.ensure_reading(status.revision)
-        if revision < status.oldest:
+        if revision < status.compacted:
             self._cancel_compacted(watcher, status.oldest)
         elif revision < self._feed.revision:
             self.fall_behind(watcher, revision)
@@ -333,12 +343,17 @@ class _Stream:
             self._feed.add(watcher)
 
     def _cancel(self, watcher: _Watcher, revision: int | None = None, **fields: object) -> None:
-        del self._watchers[watcher.id]
-        self._feed.discard(watcher)
+        self._forget(watcher)
         if watcher.catching_up is not None:
             watcher.catching_up.cancel()
         self._send(watcher.id, revision, canceled=True, **fields)
         self.answer_progress()
+
+    def _forget(self, watcher: _Watcher) -> None:
+        del self._watchers[watcher.id]
+        self._feed.discard(watcher)
+        self._stream.try_hold(-_watcher_bytes(watcher.start, watcher.end))
+        self._backend.counts.watchers -= 1
 
     def _cancel_compacted(self, watcher: _Watcher, oldest: int) -> None:
         # Clients take a `compact_revision` of 0 for an ordinary end.
@@ -353,22 +368,26 @@ class _Stream:
         watcher.catching_up = self.start(self._catch_up(watcher))
 
     async def _catch_up(self, watcher: _Watcher) -> None:
-        pages = _complete_revisions(
-            self._backend, watcher.start, watcher.end, watcher.revision, may_wait=False
-        )
         try:
-            async with aclosing(pages):
-                while watcher.revision < self._feed.revision:
-                    # The watchers take turns, so a stream holds at most one page beyond its limit.
-                    async with self._catching_up:
-                        await self._wait_room()
-                        events, watcher.revision = await anext(pages)
-                        self.send_events(watcher, events, watcher.revision - 1)
-                watcher.catching_up = None
-                self._feed.add(watcher)
+            while watcher.revision < self._feed.revision:
+                # The watchers of a stream take turns, so it holds one page beyond its limit.
+                async with self._catching_up:
+                    await self._stream.wait_room()
+                    async with self._feed.catching_up:
+                        if not self._stream.is_full:
+                            await self._send_page(watcher)
+            watcher.catching_up = None
+            self._feed.add(watcher)
         except Compacted as error:
             self._cancel_compacted(watcher, error.oldest)
         self.answer_progress()
+
+    async def _send_page(self, watcher: _Watcher) -> None:
+        events, following = await _next_revisions(
+            self._backend, watcher.start, watcher.end, watcher.revision, may_wait=False
+        )
+        self.send_events(watcher, events, following, is_forced=True)
+        watcher.revision = following
 
     # Progress: the client learns that it has all events up to a revision.
 
@@ -377,19 +396,21 @@ class _Stream:
         return watcher.catching_up is None and watcher.revision <= self._feed.revision
 
     def answer_progress(self) -> None:
-        """Answer a progress request, if there is one and all watchers have reached its revision."""
+        """Answer a progress request once all watchers have reached it; end an unused stream."""
         awaited = self._feed.awaiting_progress.get(self)
         is_reached = awaited is not None and awaited < self._feed.revision
         if is_reached and all(map(self._has_progress, self._watchers.values())):
             del self._feed.awaiting_progress[self]
             self._send(_NO_WATCHER, self._feed.revision - 1)
+        # The Java client closes only its own half of each stream, so they would add up.
+        if not (self._is_receiving or self._watchers or self in self._feed.awaiting_progress):
+            self.end()
 
-    async def notify_idle_watchers(self) -> None:
+    async def notify_idle(self) -> None:
         while True:
             await asyncio.sleep(PROGRESS_INTERVAL)
-            await self._wait_room()
             for watcher in self._watchers.values():
                 is_due = watcher.wants_progress and watcher.is_idle
-                if is_due and self._has_progress(watcher) and not self.is_full:
+                if is_due and self._has_progress(watcher) and not self._stream.is_full:
                     self._send(watcher.id, self._feed.revision - 1)
                 watcher.is_idle = True

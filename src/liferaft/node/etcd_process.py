@@ -35,10 +35,13 @@ from liferaft.transport.tls import Tls
 CALL_TIMEOUT: Final = 7.0
 """Seconds after which a request fails with "request timed out", as in etcd."""
 
+STOP_TIMEOUT: Final = CALL_TIMEOUT + 4.0
+"""Seconds after SIGTERM at which the process is killed. It ends earlier unless it is stuck."""
+
 RESTART_PAUSE: Final = 0.5
 """Seconds before the next start, so that a process that fails at once does not occupy a core."""
 
-_PACKAGES: Final = ("grpclib", "google", "google.protobuf", "starlette", "uvicorn")
+_PACKAGES: Final = ("jh2", "google", "google.protobuf", "prometheus_client", "starlette", "uvicorn")
 
 _log: Final = logging.getLogger("liferaft.node")
 
@@ -97,30 +100,44 @@ class EtcdProcess:
         self._closed = close_on_fork(self._listener.fileno())
         self._config = config
         self._failure = ""
+        self._process: ChildProcess | None = None
+        self._is_closed = False
         is_wildcard = at.host in ("0.0.0.0", "::") and own.kind == "tcp"
         reachable = msgspec.structs.replace(at, host=own.host) if is_wildcard else at
         self.url: Final = f"{'https' if config.tls else 'http'}://{reachable}"
         """The address that MemberList gives to clients."""
 
     def close(self) -> None:
-        """Stop listening."""
-        self._listener.close()
-        self._closed()
+        """Stop listening, and start no further process."""
+        if not self._is_closed:
+            self._is_closed = True
+            self._listener.close()
+            self._closed()
+
+    async def stop(self) -> None:
+        """Let the process send its clients elsewhere and finish their calls, and wait for it."""
+        self.close()  # Otherwise new clients would wait for a process that never comes.
+        if (process := self._process) is not None:
+            process.send_signal(signal.SIGTERM)
+            # `ChildProcess.stop` would close the pipe of `_send` while `run` may still use it.
+            await asyncio.wait([asyncio.wrap_future(process.ended)], timeout=STOP_TIMEOUT)
 
     async def run(self, log_format: str, revocations: Revocations) -> None:
-        """Keep the process running until this is cancelled."""
-        while True:
+        """Keep the process running until `stop`. A cancellation kills it."""
+        while not self._is_closed:
             try:
-                self._failure = await self._run_once(log_format, revocations)
+                failure = await self._run_once(log_format, revocations)
             except OSError as error:  # A lack of memory or of descriptors may pass.
-                self._failure = f"could not be started: {error}"
-            _log.error("the process of the etcd API %s", self._failure)
-            await asyncio.sleep(RESTART_PAUSE)
+                failure = f"could not be started: {error}"
+            if not self._is_closed:
+                self._failure = failure
+                _log.error("the process of the etcd API %s", failure)
+                await asyncio.sleep(RESTART_PAUSE)
 
     async def _run_once(self, log_format: str, revocations: Revocations) -> str:
         """Start the process, and return how it has ended."""
         # The process also ends if this one is killed, because its standard input is then closed.
-        process = await ChildProcess.start(
+        process = self._process = await ChildProcess.start(
             [sys.executable, "-P", "-m", "liferaft.cli.etcd_front"],
             log=subprocess.PIPE,
             pass_fds=[self._listener.fileno()],

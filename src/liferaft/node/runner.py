@@ -174,6 +174,8 @@ async def serve_node(
         await _wait_stopped_or_failed(node, stop)
         # Set this first, so that /readyz fails while the node hands over its leadership.
         process.is_stopping = True
+        if etcd is not None:
+            await etcd.stop()  # It may need this node to finish its calls.
         await node.prepare_stop()
 
 

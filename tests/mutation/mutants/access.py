@@ -148,7 +148,7 @@ MUTANTS = (
     ),
     Mutant(
         "serve_the_data_of_a_refused_etcd_client",
-        Edit("_Connection.data_received", "self._transport.is_closing()", "False"),
+        Edit("_Connection.data_received", "self.transport.is_closing()", "False"),
         test="test_data_that_arrives_after_a_refusal_is_not_served",
     ),
     Mutant(
