@@ -149,7 +149,7 @@ async def test_large_requests_are_completed_a_few_at_a_time(
     too_large = lab.call(value=bytes(3 * MIB))
     while len(lab.outcomes) <= len(numbers):
         lab.may_answer.clear()
-        for _ in range(2):
+        for _ in range(5):
             await lab.exchange()
             for number in lab.unsent:
                 lab.send_what_fits(number)
@@ -225,7 +225,7 @@ async def test_only_a_client_that_stops_inside_its_headers_is_disconnected(
     await lab.exchange()
     if not is_complete:
         lab.server.data_received(frame.HeadersFrame(3, b"\x83").serialize())
-        lab.client.data_to_send = lambda _=None: b""  # type: ignore[method-assign,misc,assignment]
+        lab.client.data_to_send = lambda _=None: b""  # type: ignore[method-assign,assignment]
     for _ in range(25):
         await lab.exchange(1)
 

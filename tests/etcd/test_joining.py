@@ -45,7 +45,7 @@ async def test_the_items_of_a_turn_share_calls_and_keep_their_errors() -> None:
     assert [[1, -2, 3], 4, -2] == lab.calls
 
 
-async def test_a_call_that_may_have_been_executed_is_not_repeated() -> None:
+async def test_the_items_of_a_call_that_may_have_been_executed_are_not_repeated() -> None:
     lab = Lab()
 
     assert [DeadlineExceeded] * 2 == await lab.outcomes(1, 0)

@@ -9,6 +9,7 @@ from tests.mutation.mutants import (
     clients,
     disk,
     elections,
+    etcd,
     membership,
     queries,
     recipes,
@@ -34,6 +35,7 @@ ALL = [
         actor_simulation,
         status,
         actors,
+        etcd,
     )
     for mutant in module.MUTANTS
 ]
