@@ -45,7 +45,9 @@ class Lab:
             store, stale_store=store, lease_store=store, timeout=7, cluster="", node=""
         )
         put = Unary("KV/Put", "", pb.PutRequest, self.put)
-        server = GrpcServer(backend, [put, Streaming("Watch/Watch", "", pb.PutRequest, self.watch)])
+        wait = Unary("KV/Wait", "", pb.PutRequest, self.put, may_wait=True)
+        watch = Streaming("Watch/Watch", "", pb.PutRequest, self.watch)
+        server = GrpcServer(backend, [put, wait, watch])
         self.server = server.accept(self.transport)
         self.client = H2Connection(H2Configuration(header_encoding="ascii"))
         self.client.initiate_connection()
@@ -62,7 +64,7 @@ class Lab:
     async def watch(self, stream: Stream) -> None:
         (request,) = await stream.receive()
         while request.lease:
-            await stream.wait_room()
+            await stream.wait_room(is_urgent=request.prev_kv)
             stream.send(pb.PutRequest(value=bytes(request.lease)))
             self.produced_bytes += request.lease
         await stream.receive()
@@ -166,12 +168,14 @@ async def test_large_requests_are_completed_a_few_at_a_time(
 async def test_a_request_beyond_the_memory_of_its_connection_is_refused(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(grpc, "HELD_BYTES_MAX", 25_000)
+    monkeypatch.setattr(grpc, "HELD_BYTES_MAX", grpc.RESERVED_BYTES + 25_000)
     lab.may_answer.clear()
     numbers = [lab.call(value=bytes(10_000)) for _ in range(3)]
+    lab.call("Watch/Watch", value=bytes(10_000))
+    waiting = lab.call("KV/Wait", value=bytes(2000))
     await lab.exchange()
 
-    assert {numbers[2]: "etcdserver: too many requests"} == lab.outcomes
+    assert dict.fromkeys([numbers[2], waiting], "etcdserver: too many requests") == lab.outcomes
 
 
 @virtual_time
@@ -193,6 +197,7 @@ async def test_unread_streams_that_fill_a_connection_end_only_when_a_call_waits(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(grpc, "FULL_BYTES", 100_000)
+    monkeypatch.setattr(grpc, "BLOCKED_BYTES", 200_000)
     unread = lab.call(lease=MIB)
     await lab.exchange(3600)
     put = lab.call()
@@ -201,6 +206,40 @@ async def test_unread_streams_that_fill_a_connection_end_only_when_a_call_waits(
     assert (1, {}) == (lab.begun, lab.outcomes)
     await lab.exchange(grpc.STALL_TIMEOUT + 1)
     assert {unread: "reset", put: "OK"} == lab.outcomes
+
+
+@virtual_time
+async def test_a_full_connection_stops_its_watchers_but_no_call_and_no_renewal(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(grpc, "FULL_BYTES", 100_000)
+    lab.call("Watch/Watch", lease=MIB)
+    await lab.exchange()
+    watch, renewal = (lab.call("Watch/Watch", lease=1000, prev_kv=each) for each in (False, True))
+    put = lab.call()
+    await lab.exchange()
+
+    assert {put: "OK"} == lab.outcomes
+    assert [0, 65_535] == [lab.received_bytes[each] for each in (watch, renewal)]
+
+
+@virtual_time
+async def test_a_stop_accepts_calls_only_until_the_client_can_know_of_it(lab: Lab) -> None:
+    await lab.exchange()
+    lab.server.shutdown()
+    for _ in range(2):
+        lab.call()
+        lab.server.data_received(lab.client.data_to_send())
+        await asyncio.sleep(grpc.GOAWAY_TIMEOUT + 0.1)
+
+        assert 1 == lab.begun
+
+
+async def test_a_stop_leaves_out_a_connection_that_has_violated_the_protocol(lab: Lab) -> None:
+    lab.server.data_received(PREFACE + frame.DataFrame(1).serialize())
+    lab.server.shutdown()
+
+    assert lab.transport.close.called
 
 
 @virtual_time

@@ -6,6 +6,8 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.etcd.joining import CALLS_MAX
+from liferaft.etcd.keys import Keys
 from liferaft.etcd.messages import Message, pb
 from liferaft.recipes import KeyValue
 from liferaft.testing.processes import LocalCluster
@@ -92,3 +94,25 @@ async def test_a_full_store_refuses_puts_until_keys_are_deleted(node: LocalClust
         assert not await is_accepted()
         await client.call("KV/DeleteRange", pb.DeleteRangeRequest(key=b"a"))
         assert await is_accepted()
+
+
+async def test_transactions_with_ranges_delay_no_other_transaction(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun, may_end = asyncio.Semaphore(0), asyncio.Event()
+
+    async def slow_rest(*_: object, **__: object) -> object:
+        begun.release()
+        await may_end.wait()
+        return pb.RangeResponse()
+
+    monkeypatch.setattr(Keys, "_rest", slow_rest)
+    scan = pb.TxnRequest(success=[{"request_range": {"key": b"a", "range_end": b"z"}}])
+    async with asyncio.TaskGroup() as group:
+        for _ in range(CALLS_MAX):
+            group.create_task(client.call("KV/Txn", scan))
+            await begun.acquire()
+        small = pb.TxnRequest(success=[{"request_put": {"key": b"a"}}])
+
+        assert 2 == (await client.call("KV/Txn", small)).header.revision
+        may_end.set()

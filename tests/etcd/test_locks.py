@@ -2,12 +2,15 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from grpclib.const import Cardinality
 
 from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.etcd.locks import Locks
 from liferaft.etcd.messages import Message, pb
+from liferaft.recipes import BadInput
 from tests.etcd.harness import Client, EtcdCluster, connected
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -97,3 +100,33 @@ async def test_a_waiter_keeps_its_place_while_leaders_fail() -> None:
             await unlock(holder, held)
 
             assert (await waiting).key.startswith(b"m/")
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+async def test_a_call_that_fails_before_it_waits_deletes_only_a_new_claim(
+    client: Client, monkeypatch: pytest.MonkeyPatch, *, is_repeated: bool
+) -> None:
+    lease = await client.grant()
+    if is_repeated:
+        await locking(client, lease)
+    monkeypatch.setattr(Locks, "_claims", AsyncMock(side_effect=BadInput("it has failed")))
+
+    assert "INVALID_ARGUMENT" == (await locking(client, lease))[0]
+    assert (
+        is_repeated == (await client.call("KV/Range", pb.RangeRequest(key=b"m/%x" % lease))).count
+    )
+
+
+async def test_waiters_that_arrive_together_share_the_reads_of_their_queue(client: Client) -> None:
+    leases = await asyncio.gather(*(client.grant() for _ in range(200)))
+    with patch.object(Locks, "_claims", autospec=True, side_effect=Locks._claims) as reads:
+        for next_holder in asyncio.as_completed([locking(client, each) for each in leases]):
+            await unlock(client, await next_holder)
+
+    assert reads.call_count < 300
+
+
+async def test_a_leader_key_without_a_revision_proclaims_nothing(client: Client) -> None:
+    request = pb.ProclaimRequest(leader={"name": b"e", "key": b"e/1"})
+
+    assert ("UNKNOWN", "election: not leader") == await client.answer("Election/Proclaim", request)

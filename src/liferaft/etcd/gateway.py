@@ -209,7 +209,7 @@ class _Chunks(Response):
     def is_full(self) -> bool:
         return self._unsent_bytes > STREAM_BYTES_MAX
 
-    async def wait_room(self) -> None:
+    async def wait_room(self, *, is_urgent: bool = False) -> None:  # noqa: ARG002 - it is alone
         while self.is_full:
             self._has_room.clear()
             await self._has_room.wait()

@@ -6,7 +6,8 @@ none that HTTP/2 announces is ever reached, because a client would then wait in 
 
 - Requests: a stream may send one small window ahead. A larger message waits for a *grant*, so that
   some large messages are completed before the others fill the memory.
-- Responses: while a connection is full, no unary call begins, and its watchers send nothing.
+- Responses: while a connection is full, its watchers send nothing. Unary calls wait only at a
+  higher limit, and renewals of leases never do.
 - Time: input is parsed in slices, so that a flood of small frames does not stop other connections.
 """
 
@@ -45,11 +46,15 @@ RUNNING_MAX: Final = 256
 
 HELD_BYTES_MAX: Final = 96 * MIB
 """The requests and the watchers of one connection."""
+RESERVED_BYTES: Final = 8 * MIB
+"""The part of it that only the requests of streams can use, so that no write ends a renewal."""
 GRANTED_BYTES_MAX: Final = 16 * MIB
 FULL_BYTES: Final = 16 * MIB
 """A connection is full while this much waits for its client."""
+BLOCKED_BYTES: Final = 48 * MIB
+"""Beyond this, no unary call begins. Watchers alone stay below it."""
 UNSENT_BYTES_MAX: Final = 128 * MIB
-"""Beyond this, the large response of a call that was already running is replaced by an error."""
+"""Beyond this, a stream ends at its next response, and so does a unary call with a large one."""
 
 STALL_TIMEOUT: Final = 10.0
 """Seconds after which an unread stream ends, if it keeps a full connection from other work."""
@@ -65,6 +70,7 @@ _SETTINGS_MAX: Final = 32
 
 _STREAM_WINDOW: Final = 65_535  # the default, which a client uses before it has our settings
 _CONNECTION_WINDOW: Final = 16 * MIB
+_SMALL_BYTES: Final = 65_535
 _WRITE_BYTES: Final = 256 * 1024
 _STREAM_ID_MAX: Final = 2**31 - 1
 
@@ -202,14 +208,14 @@ class _Call:
     def is_full(self) -> bool:
         return len(self.unsent) > STREAM_BYTES_MAX or self._connection.is_full
 
-    async def wait_room(self) -> None:
-        while self.is_full:
+    async def wait_room(self, *, is_urgent: bool = False) -> None:
+        while len(self.unsent) > STREAM_BYTES_MAX if is_urgent else self.is_full:
             if self._connection.is_full:
                 self._connection.awaiting_room[self] = None
             await self._wait()
 
     def try_hold(self, size_bytes: int) -> bool:
-        return self._connection.try_hold(self, size_bytes)
+        return self._connection.try_hold(self, size_bytes, HELD_BYTES_MAX - RESERVED_BYTES)
 
     async def _wait(self) -> None:
         self.changed.clear()
@@ -362,7 +368,8 @@ class GrpcConnection(asyncio.Protocol):
                 self._queued[call] = None
                 self._begin_queued()
         elif call.outcome is None:
-            if not self.try_hold(call, len(event.data)):
+            limit = HELD_BYTES_MAX - (RESERVED_BYTES if call.task is None else 0)
+            if not self.try_hold(call, len(event.data), limit):
                 self._finish(call, errors.TOO_MANY_REQUESTS)
                 return
             call.received += event.data
@@ -373,9 +380,9 @@ class GrpcConnection(asyncio.Protocol):
 
     # Flow control of requests.
 
-    def try_hold(self, call: _Call, size_bytes: int) -> bool:
+    def try_hold(self, call: _Call, size_bytes: int, limit_bytes: int) -> bool:
         """See `Stream`."""
-        if size_bytes > 0 and self._held_bytes + size_bytes > HELD_BYTES_MAX:
+        if size_bytes > 0 and self._held_bytes + size_bytes > limit_bytes:
             return False
         if call.number in self._calls:  # Otherwise its memory is released already.
             call.held_bytes += size_bytes
@@ -384,7 +391,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def consumed(self, call: _Call, size_bytes: int) -> None:
         """Let the client send more, after the method of a stream has taken requests."""
-        self.try_hold(call, -size_bytes)
+        call.try_hold(-size_bytes)
         self._end_grant(call)
         self._open_window(call)
         self._schedule_flush()
@@ -415,7 +422,11 @@ class GrpcConnection(asyncio.Protocol):
     # The methods.
 
     def _begin_queued(self) -> None:
-        while self._queued and self._running_count < RUNNING_MAX and not self.is_full:
+        while (
+            self._queued
+            and self._running_count < RUNNING_MAX
+            and self._unsent_bytes <= BLOCKED_BYTES
+        ):
             call, _ = self._queued.popitem(last=False)
             assert isinstance(call.method, Unary)
             try:
@@ -438,11 +449,7 @@ class GrpcConnection(asyncio.Protocol):
             self._schedule_flush()
             return
         if outcome is _OK:
-            data = result.result().SerializeToString()
-            if self._unsent_bytes > UNSENT_BYTES_MAX and len(data) > _STREAM_WINDOW:
-                outcome = errors.UNREAD
-            else:
-                self.send(call, data)
+            self.send(call, result.result().SerializeToString())
         self._finish(call, outcome)
 
     async def _run_stream(self, call: _Call) -> None:
@@ -451,6 +458,9 @@ class GrpcConnection(asyncio.Protocol):
                 self.send(call, None)  # Some clients wait for the headers before they send.
                 await call.method.call(call)
             elif requests := await call.receive():
+                # A waiting call keeps its request, and up to two copies of it.
+                if not call.try_hold(3 * requests[0].ByteSize()):
+                    raise EtcdError(*errors.TOO_MANY_REQUESTS)
                 call.send(await call.method.call(requests[0]))
             else:
                 raise invalid("the call has no request")
@@ -494,6 +504,10 @@ class GrpcConnection(asyncio.Protocol):
         """Queue an encoded response, or with None only the headers."""
         if call.outcome is not None or call.number not in self._calls:
             return
+        is_beyond = self._unsent_bytes > UNSENT_BYTES_MAX and message is not None
+        if is_beyond and (call.task is not None or len(message or b"") > _SMALL_BYTES):
+            self._finish(call, errors.UNREAD)
+            return
         if not call.has_sent_headers:
             call.has_sent_headers = True
             self._http.send_headers(call.number, _HEADERS)
@@ -535,7 +549,7 @@ class GrpcConnection(asyncio.Protocol):
         else:
             while self.awaiting_room:
                 self.awaiting_room.popitem(last=False)[0].changed.set()
-            self._begin_queued()
+        self._begin_queued()
         if self._is_leaving and not self._calls and "close" not in self._timers:
             # If the server closed first, unread input would reset the connection.
             self._set_timer("close", GOAWAY_TIMEOUT, self._close)
@@ -572,7 +586,8 @@ class GrpcConnection(asyncio.Protocol):
 
     def _end_stalled(self) -> None:
         # If the client reads nothing at all, no other call would gain from this.
-        if self.is_full and not self._writable and (self._queued or self.awaiting_room):
+        is_blocked = self._queued and self._unsent_bytes > BLOCKED_BYTES
+        if self.is_full and not self._writable and (is_blocked or self.awaiting_room):
             before = self._loop.time() - STALL_TIMEOUT
             for call in list(self._calls.values()):
                 if call.unsent and call.written_at <= before:
@@ -593,6 +608,8 @@ class GrpcConnection(asyncio.Protocol):
 
     def shutdown(self) -> None:
         """Tell the client to use another server, finish its calls, and close (RFC 9113, 6.8)."""
+        if self._transport.is_closing():
+            return
         # Calls that are on their way are still accepted. The ping shows when they have arrived.
         self._http.close_connection(last_stream_id=_STREAM_ID_MAX)
         self._http.ping(_GOAWAY_PING)

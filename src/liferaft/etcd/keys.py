@@ -64,6 +64,8 @@ class Keys:
         self._finds = Joiner(self._find_each, self._find, timeout=timeout, items_max=most)
         self._puts = Joiner(self._put_each, self._put, timeout=timeout, items_max=most)
         self._transactions = Joiner(self._txn_each, self._txn, timeout=timeout, items_max=most)
+        # A transaction with a range may need many calls, and must not delay the small ones.
+        self._scans = Joiner(self._txn_each, self._txn, timeout=timeout, items_max=1)
         self._reads = {
             id(each): asyncio.Semaphore(READS_MAX) for each in (backend.store, backend.stale_store)
         }
@@ -143,7 +145,8 @@ class Keys:
         transaction, size_bytes = _transaction(request, OPERATIONS_MAX), _checked_size(request)
         for branch in (transaction.success, transaction.failure):
             _checked_writes(branch)
-        return self._transactions.submit((request, transaction), size_bytes)
+        joiner = self._scans if _has_range(transaction) else self._transactions
+        return joiner.submit((request, transaction), size_bytes)
 
     async def _txn_each(self, items: list[tuple[Message, Transaction]]) -> list[Message]:
         outcomes = await self._call(self._store.transact_each, [each[1] for each in items])
@@ -280,6 +283,17 @@ def _range(request: Message) -> Range:
         raise EtcdError(*errors.INVALID_SORT)
     limit = min(KEYS_MAX, _needed(request))
     return Range(key, end_of(request.range_end), max(0, request.revision), limit)
+
+
+def _has_range(transaction: Transaction) -> bool:
+    """Return whether a transaction may read or delete more than single keys."""
+    for step in (*transaction.success, *transaction.failure):
+        if isinstance(step, Transaction):
+            if _has_range(step):
+                return True
+        elif not isinstance(step, Put) and step.end is not None:
+            return True
+    return False
 
 
 def _needed(request: Message) -> int:

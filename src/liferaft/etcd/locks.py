@@ -6,15 +6,17 @@ before it. The front stores nothing, so a client may release its lock at another
 """
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 import liferaft
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend
-from liferaft.etcd.errors import RETRIES, EtcdError, invalid, log
+from liferaft.etcd.errors import OUTAGE, RETRIES, EtcdError, invalid, log
+from liferaft.etcd.joining import Joiner
 from liferaft.etcd.keys import Keys
 from liferaft.etcd.leases import Leases
 from liferaft.etcd.messages import Message, pb
@@ -25,8 +27,28 @@ from liferaft.recipes import Compare, Delete, Entry, Outcome, Page, Put, Range, 
 DEFAULT_TTL: Final = 60
 """Seconds of the lease that a request without one gets, as in etcd. It is not renewed."""
 
+JOINED_MAX: Final = 1000
+
+_PATIENT: Final = liferaft.RetryPolicy(errors=(*OUTAGE, EtcdError))
+"""For a read that `Joiner` may also fail, because it has waited too long."""
+
 _DELETE: Final = 1
 _created: Final = attrgetter("create_revision")
+
+
+class _Queue(NamedTuple):
+    """The `create_revision` and the key of each claim of a name, in order."""
+
+    header: Message
+    claims: list[tuple[int, bytes]]
+
+    def key_before(self, claim: Entry) -> bytes | None:
+        """Return the key before `claim`, if there is one. Raises `EtcdError` if `claim` is gone."""
+        own = claim.create_revision, claim.key
+        place = bisect_left(self.claims, own)
+        if self.claims[place : place + 1] != [own]:
+            raise EtcdError(*errors.SESSION_EXPIRED)
+        return self.claims[place - 1][1] if place else None
 
 
 class Locks:
@@ -34,6 +56,10 @@ class Locks:
 
     def __init__(self, backend: Backend, keys: Keys, leases: Leases, feed: Feed) -> None:
         self._backend, self._keys, self._leases, self._feed = backend, keys, leases, feed
+        # Each new waiter needs all claims of its name, so those of one moment share a read.
+        self._queues = Joiner(
+            self._read_queues, self._read_queue, timeout=backend.timeout, items_max=JOINED_MAX
+        )
         self._withdrawals: set[asyncio.Task[None]] = set()
 
     async def lock(self, request: Message) -> Message:
@@ -86,7 +112,7 @@ class Locks:
 
         while True:
             await stream.wait_room()
-            found = await self._claims_after_outage(name, has_values=True)
+            found = await RETRIES.arepeat(lambda: self._claims(name, has_values=True))
             create = {"start_revision": found.header.revision + 1}
             if found.kvs:
                 send(found.header, min(found.kvs, key=_created))
@@ -128,8 +154,14 @@ class Locks:
         request = pb.RangeRequest(key=prefix, range_end=end_of(prefix), keys_only=not has_values)
         return await self._keys.range(request)
 
-    async def _claims_after_outage(self, name: bytes, *, has_values: bool) -> Message:
-        return await RETRIES.arepeat(lambda: self._claims(name, has_values=has_values))
+    async def _read_queue(self, name: bytes) -> _Queue:
+        found = await self._claims(name, has_values=False)
+        return _Queue(found.header, sorted((each.create_revision, each.key) for each in found.kvs))
+
+    async def _read_queues(self, names: list[bytes]) -> list[_Queue]:
+        distinct = list(set(names))
+        found = await asyncio.gather(*map(self._read_queue, distinct))
+        return list(map(dict(zip(distinct, found, strict=True)).__getitem__, names))
 
     # Waiting.
 
@@ -146,8 +178,8 @@ class Locks:
         try:
             claim = _entry_in((await asyncio.shield(adding)).results[1])
             while True:
-                found = await self._claims_after_outage(name, has_values=False)
-                if (before := _key_before(claim, found.kvs)) is None:
+                found = await _PATIENT.arepeat(lambda: self._queues.submit(name))
+                if (before := found.key_before(claim)) is None:
                     first = pb.LeaderKey(name=name, key=key, rev=claim.create_revision, lease=lease)
                     return found.header, first
                 is_waiting = True
@@ -164,7 +196,7 @@ class Locks:
             raise
 
     async def _withdraw(self, adding: Awaitable[Outcome], *, is_waiting: bool) -> None:
-        """Delete the claim of a failed call, unless another call of the same lease relies on it."""
+        """Delete the claim of a failed call, unless it holds the lock or was requested again."""
         with suppress(liferaft.LiferaftError):  # Nothing was added, or the client got this error.
             claim = _entry_in((await adding).results[1])
             # A claim that existed before may hold the lock. A later request changes its revision.
@@ -199,15 +231,6 @@ class Locks:
             watching.cancel()
 
 
-def _key_before(claim: Entry, claims: Sequence[Message]) -> bytes | None:
-    """Return the key of the claim before `claim`, if any. Raises `EtcdError` if `claim` is gone."""
-    ordered = {(each.create_revision, each.key) for each in claims}
-    if (claim.create_revision, claim.key) not in ordered:
-        raise EtcdError(*errors.SESSION_EXPIRED)
-    earlier = [each for each in ordered if each[0] < claim.create_revision]
-    return max(earlier)[1] if earlier else None
-
-
 def _entry_in(page: object) -> Entry:
     assert isinstance(page, Page)
     return page.entries[0]
@@ -236,9 +259,9 @@ class _OwnStream:
     def is_full(self) -> bool:
         return self._outer is not None and self._outer.is_full
 
-    async def wait_room(self) -> None:
+    async def wait_room(self, *, is_urgent: bool = False) -> None:
         if self._outer is not None:
-            await self._outer.wait_room()
+            await self._outer.wait_room(is_urgent=is_urgent)
 
     def try_hold(self, _size_bytes: int) -> bool:
         return True  # A call has at most two, and the number of calls has a limit.
