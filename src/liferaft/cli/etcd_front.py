@@ -1,6 +1,7 @@
 """The process that serves etcd's API for one node. `node.etcd_process` starts it."""
 
 import asyncio
+import gc
 import io
 import logging
 import math
@@ -28,6 +29,10 @@ from liferaft.transport.tls import Credentials, certificate_of
 
 LOG_INTERVAL: Final = 60.0
 """Seconds between two log lines about failed handshakes with the same reason."""
+
+GARBAGE_THRESHOLD: Final = 5000
+"""New objects between two garbage collections. At Python's 700, the running calls alone cause
+them, which costs a tenth of the front's time."""
 
 _log: Final = logging.getLogger("liferaft.etcd")
 
@@ -85,6 +90,8 @@ def main() -> None:
     log_to_stderr(settings.log_level, settings.log_format, settings.node)
     logging.getLogger("uvicorn").setLevel(logging.ERROR)  # It would log each invalid request.
     raise_limit()
+    gc.freeze()
+    gc.set_threshold(GARBAGE_THRESHOLD)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(_run(settings, lines))
 
