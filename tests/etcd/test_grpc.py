@@ -249,9 +249,12 @@ async def test_responses_beyond_the_memory_of_a_connection_are_replaced_by_an_er
     monkeypatch.setattr(grpc, "UNSENT_BYTES_MAX", MIB)
     unread, large, small = lab.call(lease=2 * MIB), lab.call(lease=MIB), lab.call()
     await lab.exchange()
+    lock, stream = lab.call("KV/Wait"), lab.call("Watch/Watch", lease=1000, prev_kv=True)
+    await lab.exchange()
 
     assert (None, "OK") == (lab.outcomes.get(unread), lab.outcomes[small])
-    assert "the request was executed" in lab.outcomes[large]
+    assert "OK" == lab.outcomes[lock]
+    assert all("the request was executed" in lab.outcomes[each] for each in (large, stream))
 
 
 @virtual_time
@@ -311,7 +314,7 @@ async def test_a_flood_is_parsed_in_slices_or_ends_its_connection(
     lab: Lab, monkeypatch: pytest.MonkeyPatch, flood: Callable[[int], bytes]
 ) -> None:
     monkeypatch.setattr(grpc, "_SLICE_SECONDS", 0)
-    data = PREFACE + flood(1000)
+    data = PREFACE + flood(2000)
     lab.server.data_received(data)
 
     if flood in (continuations, settings):

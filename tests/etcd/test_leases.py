@@ -28,6 +28,18 @@ async def test_the_renewals_of_a_stream_share_commands_and_are_answered_in_order
     assert (await node.wait_leader()).applied_index - before < 100
 
 
+async def test_a_renewal_does_not_wait_for_other_streams(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lease = pb.LeaseID(ID=await client.grant())
+    monkeypatch.setattr("liferaft.etcd.grpc.FULL_BYTES", -1)
+    async with client.open("Lease/LeaseKeepAlive", pb.LeaseID, Cardinality.STREAM_STREAM) as stream:
+        for _ in range(2):
+            await stream.send_message(lease)
+            assert 600 == (await stream.recv_message()).TTL
+        await stream.end()
+
+
 async def test_thousands_of_writes_in_flight_keep_their_own_revisions_and_errors(
     client: Client,
 ) -> None:

@@ -54,7 +54,9 @@ FULL_BYTES: Final = 16 * MIB
 BLOCKED_BYTES: Final = 48 * MIB
 """Beyond this, no unary call begins. Watchers alone stay below it."""
 UNSENT_BYTES_MAX: Final = 128 * MIB
-"""Beyond this, a stream ends at its next response, and so does a unary call with a large one."""
+SMALL_BYTES: Final = 10 * 1024
+"""Beyond the former, a call ends with an error if more than the latter would wait for its client.
+The response of a lock is smaller, so no client holds a lock without knowing it."""
 
 STALL_TIMEOUT: Final = 10.0
 """Seconds after which an unread stream ends, if it keeps a full connection from other work."""
@@ -63,14 +65,16 @@ HEADERS_TIMEOUT: Final = 10.0
 GOAWAY_TIMEOUT: Final = 1.0
 """Seconds in which a client should confirm GOAWAY, and then again to close its connection."""
 
-_SLICE_BYTES: Final = 4096
-_SLICE_SECONDS: Final = 0.002
+_SLICE_BYTES: Final = 10_000
+_SLICE_SECONDS: Final = 0.001
+_SLICE_PAUSE: Final = 4
+"""Iterations of the event loop between two slices. The calls of a slice need them to reach the
+cluster, which then works while the next slice is parsed."""
 _SETTINGS_MAX: Final = 32
 """The settings of a client, and its SETTINGS frames in a slice. Each frame visits all streams."""
 
 _STREAM_WINDOW: Final = 65_535  # the default, which a client uses before it has our settings
 _CONNECTION_WINDOW: Final = 16 * MIB
-_SMALL_BYTES: Final = 65_535
 _WRITE_BYTES: Final = 256 * 1024
 _STREAM_ID_MAX: Final = 2**31 - 1
 
@@ -80,6 +84,7 @@ _OK: Final[Problem] = Status.OK, ""
 _OK_TRAILERS: Final = [(b"grpc-status", b"0")]
 _UNQUOTED: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 _PROGRESS: Final = (events.RequestReceived, events.DataReceived, events.PingAckReceived)
+_GOAWAYS: Final = ConnectionInputs.SEND_GOAWAY, ConnectionInputs.RECV_GOAWAY
 _GOAWAY_PING: Final = b"goodbye."
 
 
@@ -87,7 +92,7 @@ class _StaysOpen(H2ConnectionStateMachine):  # type: ignore[misc] # jh2 has no t
     """Both ends finish their calls after GOAWAY (RFC 9113, 6.8), but jh2 would refuse that."""
 
     def process_input(self, input_: ConnectionInputs) -> Any:
-        if input_ is ConnectionInputs.SEND_GOAWAY or input_ is ConnectionInputs.RECV_GOAWAY:
+        if input_ in _GOAWAYS:
             return []
         return super().process_input(input_)
 
@@ -276,7 +281,7 @@ class GrpcConnection(asyncio.Protocol):
                 self._close()
                 return
             if self._input and time.perf_counter() > end:
-                self._set_timer("parse", 0, self._parse)
+                self._parse_after(_SLICE_PAUSE)
                 break
         if self._is_reading_paused != bool(self._input) and not self._transport.is_closing():
             self._is_reading_paused = bool(self._input)
@@ -285,6 +290,10 @@ class GrpcConnection(asyncio.Protocol):
         if (window := self._http.inbound_flow_control_window) < _CONNECTION_WINDOW // 2:
             self._http.increment_flow_control_window(_CONNECTION_WINDOW - window)
         self._schedule_flush()
+
+    def _parse_after(self, iterations: int) -> None:
+        following = partial(self._parse_after, iterations - 1) if iterations else self._parse
+        self._set_timer("parse", 0, following)
 
     def _handle(self, received: list[Any]) -> None:
         if not received:
@@ -504,8 +513,8 @@ class GrpcConnection(asyncio.Protocol):
         """Queue an encoded response, or with None only the headers."""
         if call.outcome is not None or call.number not in self._calls:
             return
-        is_beyond = self._unsent_bytes > UNSENT_BYTES_MAX and message is not None
-        if is_beyond and (call.task is not None or len(message or b"") > _SMALL_BYTES):
+        is_beyond = self._unsent_bytes > UNSENT_BYTES_MAX
+        if is_beyond and len(call.unsent) + len(message or b"") > SMALL_BYTES:
             self._finish(call, errors.UNREAD)
             return
         if not call.has_sent_headers:
@@ -602,7 +611,7 @@ class GrpcConnection(asyncio.Protocol):
     @override
     def resume_writing(self) -> None:
         self._is_writing_paused = False
-        self._set_timer("parse", 0, self._parse)
+        self._parse_after(0)
 
     # The end of the connection.
 

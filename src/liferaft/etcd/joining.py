@@ -11,7 +11,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
 from itertools import zip_longest
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, TypeVar
+
+from msgspec import Struct
 
 import liferaft
 from liferaft.etcd.errors import TIMED_OUT, EtcdError
@@ -26,7 +28,7 @@ SPREAD_MAX: Final = 1.0
 """The items of a call share the deadline of the first, so they arrive within this many seconds."""
 
 
-class _Waiting(NamedTuple, Generic[ItemT, ResultT]):
+class _Waiting(Struct, Generic[ItemT, ResultT], frozen=True):
     item: ItemT
     size_bytes: int
     end: float

@@ -65,7 +65,7 @@ class Keys:
         self._puts = Joiner(self._put_each, self._put, timeout=timeout, items_max=most)
         self._transactions = Joiner(self._txn_each, self._txn, timeout=timeout, items_max=most)
         # A transaction with a range may need many calls, and must not delay the small ones.
-        self._scans = Joiner(self._txn_each, self._txn, timeout=timeout, items_max=1)
+        self._scans = Joiner(self._txn_each, self._txn, timeout=timeout, items_max=most)
         self._reads = {
             id(each): asyncio.Semaphore(READS_MAX) for each in (backend.store, backend.stale_store)
         }
