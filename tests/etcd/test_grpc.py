@@ -67,6 +67,7 @@ class Lab:
             await stream.wait_room(is_urgent=request.prev_kv)
             stream.send(pb.PutRequest(value=bytes(request.lease)))
             self.produced_bytes += request.lease
+            await asyncio.sleep(0)  # as a read of the store would
         await stream.receive()
 
     def call(self, method: str = "KV/Put", **fields: Any) -> int:
@@ -250,6 +251,8 @@ async def test_responses_beyond_the_memory_of_a_connection_are_replaced_by_an_er
     unread, large, small = lab.call(lease=2 * MIB), lab.call(lease=MIB), lab.call()
     await lab.exchange()
     lock, stream = lab.call("KV/Wait"), lab.call("Watch/Watch", lease=1000, prev_kv=True)
+    await lab.exchange()
+    lab.client.increment_flow_control_window(grpc.SMALL_BYTES, stream)
     await lab.exchange()
 
     assert (None, "OK") == (lab.outcomes.get(unread), lab.outcomes[small])

@@ -32,7 +32,7 @@ async def test_a_renewal_does_not_wait_for_other_streams(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lease = pb.LeaseID(ID=await client.grant())
-    monkeypatch.setattr("liferaft.etcd.grpc.FULL_BYTES", -1)
+    monkeypatch.setattr("liferaft.etcd.grpc.GrpcConnection.is_full", True)
     async with client.open("Lease/LeaseKeepAlive", pb.LeaseID, Cardinality.STREAM_STREAM) as stream:
         for _ in range(2):
             await stream.send_message(lease)
