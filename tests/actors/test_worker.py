@@ -305,7 +305,7 @@ def test_a_worker_that_cannot_start_a_thread_ends_with_that_error() -> None:
     @simulated
     async def run(cluster: SimulatedCluster) -> None:
         worker = cluster.worker([Probe])
-        (threads,) = Threads.__subclasses__()
+        (threads,) = (c for c in Threads.__subclasses__() if c.__name__ == "SimulatedThreads")
         with mock.patch.object(threads, "start", side_effect=RuntimeError("no new thread")):
             await asend(probes["a"].note, "never")
             await asyncio.sleep(60)

@@ -45,7 +45,7 @@ def test_only_methods_that_may_recurse_are_slowed_down() -> None:
 def test_of_all_recipes_only_nested_transactions_are_slowed_down() -> None:
     found = {name for cls in CLASSES.values() for name in recursive_methods(cls)}
 
-    assert {"transact", "_plan", "_execute"} == found
+    assert {"transact", "transact_each", "_transact", "_plan", "_execute"} == found
 
 
 def after(step: Callable[[], None]) -> None:

@@ -42,7 +42,7 @@ MUTANTS = (
     ),
     Mutant(
         "skip_a_revision_in_a_watch",
-        Edit("KeyValue.changes", "self._revision + 1", "self._revision + 2"),
+        Edit("KeyValue.changes", "self._present() + 1", "self._present() + 2"),
         simulation={"recipe": "kv"},
     ),
     Mutant(
