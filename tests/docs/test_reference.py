@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 import liferaft
@@ -190,7 +191,9 @@ def test_the_files_of_a_node_can_be_read_with_the_page_of_the_formats(
     assert [] == [name for name in (*files, *identity) if not re.fullmatch(documented, name)]
     assert ["`version`", str(identity["version"])] in rows("files")
     assert 2 == read("Command header", call, ">")["kind"]
-    assert "method='add'" in repr(decode_frame(call.read()))
+    [(session, frame)] = msgspec.msgpack.decode(call.read(), type=list[tuple[bytes, msgspec.Raw]])
+    assert 16 == len(session)
+    assert "method='add'" in repr(decode_frame(bytes(frame)))
     # The to-do list has no timers.
     assert kinds | {SectionKind.TIMERS} == {
         int(row[0]) for row in rows("files", "Snapshots") if row[0].isdigit()

@@ -37,7 +37,7 @@ RESULTS: Final = ROOT / "build" / "bench"
 
 _DEFAULTS: Final = Options()
 
-Other = Literal["etcd", "pysyncobj", "pyro5", "rpyc", "grpc", "restate", "postgresql"]
+Other = Literal["etcd", "pysyncobj", "pyro5", "rpyc", "grpc", "restate", "postgresql", "zookeeper"]
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 Seconds = Annotated[float, Parameter(validator=Number(gt=0))]
 
@@ -56,20 +56,21 @@ def compare(
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    All sections together take about 30 minutes, and less with `--rounds 3 --seconds 0.7`. The
+    All sections together take about 45 minutes, and less with `--rounds 3 --seconds 0.7`. The
     clusters store their data below TMPDIR, which must be on a real disk.
 
     Parameters
     ----------
     sections
-        Any of first-call, connections, writes, reads, consistency, sizes, clients, slow-follower,
-        memory, store-size, methods, locks, etcd-api, monitoring, failover, upgrade, rpc, idle,
-        actors, actor-messages, actor-workers, actor-watches, actor-size, actor-methods and
-        simulation, or a pattern such as `'actor*'`. The default is all of them.
+        Any of first-call, python-clients, connections, writes, reads, consistency, sizes, clients,
+        slow-follower, long-run, memory, store-size, methods, locks, etcd-api, monitoring, failover,
+        upgrade, rpc, idle, actors, actor-messages, actor-workers, actor-watches, actor-size,
+        actor-methods and simulation, or a pattern such as `'actor*'`. The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds
-        Duration of one measurement. The sections consistency and rpc use a quarter of it.
+        Duration of one measurement. The sections consistency and rpc use a quarter of it, and
+        long-run 600 times as much.
     in_flight
         Number of concurrent calls of a client, instead of the section's own; can be repeated.
     size_bytes

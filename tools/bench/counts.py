@@ -5,6 +5,8 @@ production code down to the files and to asyncio's transports, which `_Socket` r
 
 - System calls: the calls of `os` functions, and the reads and writes of sockets. The calls with
   which an event loop or a thread waits are not included.
+- Python calls: the calls of liferaft's functions, without the simulator's clock. A generator or a
+  coroutine counts each time it continues. Comprehensions, which Python 3.12 inlines, do not count.
 - Thread handoffs: jobs for the disk's thread or another one.
 - Frames and syncs: those of all connections and all nodes.
 - Bytes copied by the kernel: the bytes written to sockets and files.
@@ -26,12 +28,13 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from random import Random
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeVar
 from unittest import mock
 
 from typing_extensions import override
 
+import liferaft
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import Unreachable
@@ -53,6 +56,9 @@ DISK_WRITE: Final = 100e-6
 """Virtual seconds for an iteration of the event loop, for a packet, and for a job of the disk."""
 
 LARGE_BYTES: Final = 65_536
+
+_PACKAGE: Final = str(Path(liferaft.__file__).parent)
+_SIMULATOR: Final = str(Path(_PACKAGE, "sim", "environment"))
 
 Result = TypeVar("Result")
 
@@ -152,6 +158,7 @@ def _profiled(counts: Counter[str], *, counts_copies: bool) -> Iterator[None]:
         nonlocal allocated_bytes
         code = frame.f_code
         if event == "call":
+            counts["Python calls"] += _is_own_function(code)
             if code.co_qualname == "StreamTransport.send":
                 counts["frames"] += 1
             elif code.co_qualname == "SystemFile._write_all":
@@ -178,6 +185,11 @@ def _profiled(counts: Counter[str], *, counts_copies: bool) -> Iterator[None]:
         stack.callback(sys.setprofile, sys.getprofile())
         sys.setprofile(note)
         yield
+
+
+def _is_own_function(code: CodeType) -> bool:
+    is_own = code.co_filename.startswith(_PACKAGE) and not code.co_filename.startswith(_SIMULATOR)
+    return is_own and code.co_name not in {"<listcomp>", "<dictcomp>", "<setcomp>"}
 
 
 class _Disk(SystemDisk):

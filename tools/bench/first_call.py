@@ -4,15 +4,18 @@ Each server is a separate process, and each client thread has its own connection
 """
 
 import asyncio
+import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 from liferaft.api import connect
+from liferaft.node.certificates import issue_certificate, make_authority
 from tools.bench.rpc import missing_packages, server_process
-from tools.bench.rpc_servers import PYRO_OBJECT
+from tools.bench.rpc_servers import PYRO_OBJECT, tls_in
 from tools.bench.rpc_service import HOST, Counter
 from tools.bench.samples import Options, Sample, in_turns
 
@@ -21,16 +24,21 @@ WARM_UP_CALLS: Final = 50
 
 
 @contextmanager
-def _add_of(system: str, port: int) -> Iterator[Callable[[int], object]]:
-    """Connect, and yield the remote method."""
+def _add_of(system: str, port: int, certificates: str) -> Iterator[Callable[[int], object]]:
+    """Connect, and yield the remote method. `certificates` is a directory, or "" without TLS."""
+    tls = tls_in(certificates)
     if system == "liferaft":
-        counter: Any = connect(Counter, f"{HOST}:{port}")
+        counter: Any = connect(Counter, f"{HOST}:{port}", tls=tls)
         with counter:
             yield counter.add
     elif system == "RPyC":
         import rpyc  # type: ignore[import-untyped] # noqa: PLC0415 - for benchmarks only
 
-        with closing(rpyc.connect(HOST, port)) as connection:
+        if tls:
+            connection = rpyc.ssl_connect(HOST, port, tls.key, tls.certificate, tls.authority)
+        else:
+            connection = rpyc.connect(HOST, port)
+        with closing(connection):
             yield connection.root.add
     else:
         import Pyro5.api  # type: ignore[import-untyped] # noqa: PLC0415 - as above
@@ -39,9 +47,9 @@ def _add_of(system: str, port: int) -> Iterator[Callable[[int], object]]:
             yield proxy.add
 
 
-def _rate(system: str, port: int, threads: int, seconds: float) -> float:
+def _rate(system: str, port: int, certificates: str, threads: int, seconds: float) -> float:
     def calls_of_one_thread(_: int) -> int:
-        with _add_of(system, port) as add:
+        with _add_of(system, port, certificates) as add:
             for _ in range(WARM_UP_CALLS):
                 add(1)
             count, end = 0, time.perf_counter() + seconds
@@ -55,14 +63,21 @@ def _rate(system: str, port: int, threads: int, seconds: float) -> float:
 
 
 async def first_call(options: Options) -> AsyncIterator[Sample]:
-    """Measure the installed libraries in turns, with one thread and with eight."""
+    """Measure the installed libraries in turns, with one thread and with eight, also with TLS."""
     left_out = {*map(str.lower, missing_packages()), *options.without}
     systems = [each for each in SERVER_KINDS if each.lower() not in left_out]
     with ExitStack() as stack:
-        ports = {s: stack.enter_context(server_process(SERVER_KINDS[s]))[0] for s in systems}
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="liferaft-bench-"))
+        make_authority(Path(directory), name="benchmark")
+        issue_certificate(Path(directory), "both", hosts=[HOST], days=1)
+        turns = [(each, "") for each in systems]
+        turns += [(each, directory) for each in systems if each != "Pyro5"]
+        servers = [server_process(SERVER_KINDS[system], certificates=c) for system, c in turns]
+        ports = dict(zip(turns, (stack.enter_context(each)[0] for each in servers), strict=True))
         for threads, case in ((1, "1 thread"), (8, "8 threads")):
-            for system in in_turns(systems, options.rounds):
+            for system, certificates in in_turns(turns, options.rounds):
+                port = ports[system, certificates]
                 rate = await asyncio.to_thread(
-                    _rate, system, ports[system], threads, options.seconds
+                    _rate, system, port, certificates, threads, options.seconds
                 )
-                yield Sample(case, system, {"rate": rate}, 0)
+                yield Sample(case + ", TLS" * bool(certificates), system, {"rate": rate}, 0)

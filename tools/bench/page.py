@@ -17,12 +17,13 @@ from typing import Final
 from liferaft.errors import ConfigurationError
 from tools.bench.actors.systems import postgres_programs
 from tools.bench.builds import WORKING_TREE
+from tools.bench.locks import ZOOKEEPER_JAR
 from tools.bench.plots import write_plot
 from tools.bench.samples import Results, Sample
 from tools.bench.sections import SECTIONS, Section, Table
 from tools.bench.summary import TOPICS, Row, Topic
 
-PACKAGES: Final = ("liferaft", "msgspec", "uvloop", "pysyncobj", "Pyro5", "rpyc", "grpcio")
+PACKAGES: Final = ("liferaft", "msgspec", "uvloop", "pysyncobj", "Pyro5", "rpyc", "grpcio", "kazoo")
 
 SUMMARY: Final = "explanation/benchmarks.md"
 MEASUREMENTS: Final = "development/measurements.md"
@@ -48,7 +49,8 @@ _MEASUREMENTS_INTRODUCTION: Final = f"""\
 `make bench` repeats these measurements on Linux, and writes this page and
 [its summary](../{SUMMARY}). It leaves out the systems that are not installed.
 The comparison with etcd needs Debian's packages etcd-server and nghttp2-client, and the slow disk
-needs strace. The section `actors` needs PostgreSQL, and npm to download Restate. To renew only some
+needs strace. The section `locks` needs the package zookeeper.
+The section `actors` needs PostgreSQL, and npm to download Restate. To renew only some
 sections, run for example `python -m tools.bench compare 'actor*'` and then
 `python -m tools.bench page docs 'actor*'`.
 
@@ -73,6 +75,8 @@ def describe_origin(command: str) -> str:
     if programs := postgres_programs():
         output = subprocess.check_output([programs / "postgres", "-V"], text=True)  # noqa: S603
         facts.append(f"PostgreSQL {output.split()[2]}")
+    if ZOOKEEPER_JAR.exists():
+        facts.append(f"ZooKeeper {ZOOKEEPER_JAR.resolve().stem.rpartition('-')[2]}")
     tools = ("etcd", "h2load", "strace")
     facts += [f"{name} not installed" for name in tools if not shutil.which(name)]
     return f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {', '.join(facts)}."

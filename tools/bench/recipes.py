@@ -1,4 +1,4 @@
-"""The sections about the recipes: handovers of a lock, and the cost of a large state."""
+"""The sections about the recipes: the cost of a large state."""
 
 import asyncio
 import gc
@@ -6,14 +6,12 @@ import os
 import tempfile
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import liferaft
 from liferaft.recipes import (
-    AsyncSession,
     AsyncStore,
     Delete,
     JobQueue,
@@ -26,33 +24,12 @@ from liferaft.recipes.kv import COMPACTION_DELAY, HISTORY_CHANGES, KEYS_MAX, Ope
 from liferaft.recipes.quota import QUOTA_BYTES_MAX
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.processes import LocalCluster
-from tools.bench.load import CLOSED_WARM_UP, closed_loop, measurement_of
 from tools.bench.samples import Options, Sample
 
-LOCK_CLIENTS: Final = 16
 KEY_COUNTS: Final = (10_000, 100_000, 1_000_000)
 TIMEOUT: Final = 600.0
 
 _BATCH_KEYS: Final = 100
-
-
-async def handovers(options: Options) -> AsyncIterator[Sample]:
-    """Measure how often one lock passes from one client to the next."""
-
-    async def hold(_number: int) -> None:
-        session = idle.pop()
-        async with session.lock("lock"):
-            pass
-        idle.append(session)
-
-    objects = ["liferaft.recipes:Coordination"]
-    async with LocalCluster(objects=objects) as cluster, AsyncExitStack() as stack:
-        sessions = [AsyncSession(cluster.address) for _ in range(LOCK_CLIENTS)]
-        idle = [await stack.enter_async_context(each) for each in sessions]
-        for _ in range(options.rounds):
-            calls = await closed_loop(hold, LOCK_CLIENTS, CLOSED_WARM_UP + options.seconds)
-            measured = measurement_of("liferaft", [calls], LOCK_CLIENTS, 0, options.seconds)
-            yield Sample.of_load(f"{LOCK_CLIENTS} clients", "liferaft", measured)
 
 
 async def store_size(options: Options) -> AsyncIterator[Sample]:

@@ -25,6 +25,23 @@ SLOW_SYNC: Final = (
 )
 
 
+async def python_clients(options: Options) -> AsyncIterator[Sample]:
+    """Measure liferaft and etcd with a Python client each, without and with mutual TLS."""
+    stores: list[Store] = []
+    for is_secure in (False, True):
+        stores += [Liferaft(each, is_secure=is_secure) for each in options.builds]
+        stores += [etcd.EtcdFromPython(is_secure=is_secure) for _ in _etcd(options)]
+    size_bytes = options.size_bytes
+    loads = {
+        "Reads, 64 in flight": Load(64, size_bytes, reads="linearizable"),
+        "Writes, 1 in flight": Load(1, size_bytes),
+        "Writes, 256 in flight": Load(256, size_bytes),
+        "Writes, 64 connections": Load(64, size_bytes, connections=64),
+    }
+    async for sample in _compare(stores, loads, options):
+        yield sample
+
+
 async def connections(options: Options) -> AsyncIterator[Sample]:
     """Measure writes of many connections with one call in flight each."""
     stores = [*_stores(options), *(Liferaft(each, is_plain=True) for each in options.builds)]
@@ -78,9 +95,9 @@ async def consistency(options: Options) -> AsyncIterator[Sample]:
 
 async def sizes(options: Options) -> AsyncIterator[Sample]:
     """Measure writes of small and large values, with new clusters for each size."""
-    for size_bytes in (16, 4096, 65_536):
+    for size_bytes, keys in ((16, len(KEYS)), (4096, len(KEYS)), (65_536, 1000)):
         loads = {
-            f"{size_text(size_bytes)}, {each} in flight": Load(each, size_bytes)
+            f"{size_text(size_bytes)}, {each} in flight": Load(each, size_bytes, keys=keys)
             for each in options.in_flight or (64,)
         }
         async for sample in _compare(_stores(options), loads, options):
@@ -186,6 +203,9 @@ async def _warm_up(store: Store, load: Load) -> None:
     """Start the clients, and write the keys if the load reads them."""
     all_keys = Load(256, load.size_bytes, calls=len(KEYS))
     first = all_keys if load.reads else replace(load, seconds=CLOSED_WARM_UP)
+    if isinstance(store, Liferaft) and not load.reads:
+        # The store has its final size when each key and the history of `KeyValue` are filled.
+        first = replace(load, calls=2 * load.keys, in_flight=max(load.in_flight, 64))
     # On a busy machine, a store that has just started can refuse a part of the first burst.
     for _ in range(3):
         calls = await store.run(first, await store.leader())
@@ -202,7 +222,7 @@ async def _sample(store: Store, case: str, load: Load, seconds: float) -> Sample
     await store.wait_idle()
     cpu = 1e6 * (store.cpu_seconds() - before) / max(1, sum(len(each.ended) for each in calls))
     measured = measurement_of(store.name, calls, load.in_flight, load.size_bytes, seconds)
-    return Sample.of_load(case, store.name, measured, cpu=cpu)
+    return Sample.of_load(case + ", TLS" * store.is_secure, store.name, measured, cpu=cpu)
 
 
 async def _slow_down_follower(store: Store) -> int:

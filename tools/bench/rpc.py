@@ -56,10 +56,12 @@ def missing_packages() -> list[str]:
 
 
 @contextmanager
-def server_process(kind: str, build: Build = WORKING_TREE) -> Iterator[tuple[int, int]]:
+def server_process(
+    kind: str, build: Build = WORKING_TREE, certificates: str = ""
+) -> Iterator[tuple[int, int]]:
     """Start a server of this kind in a separate process, and yield its port and process id."""
     process = subprocess.Popen(  # noqa: S603 - the current interpreter, on loopback
-        [*build.python, "-m", "tools.bench.rpc_servers", kind],
+        [*build.python, "-m", "tools.bench.rpc_servers", kind, certificates],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

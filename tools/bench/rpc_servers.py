@@ -1,7 +1,8 @@
-"""The server processes of the RPC benchmark: `python -m tools.bench.rpc_servers KIND`.
+"""The server processes of the RPC benchmark: `python -m tools.bench.rpc_servers KIND TLS`.
 
 The process listens on a free port of the loopback interface, prints the port, and exits when its
-standard input is closed. So it also ends when the benchmark is killed.
+standard input is closed. So it also ends when the benchmark is killed. TLS is a directory with
+certificates, or "". Only the servers of the first example use it.
 
 gRPC uses msgspec instead of protobuf, which needs no generated code and is faster. Pyro5 gets
 functions that convert the dataclass to a dictionary and back. RPyC passes the dataclass by
@@ -19,6 +20,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from liferaft.operating_system import new_event_loop
+from liferaft.transport.tls import Tls
 from tools.bench.rpc_service import HOST, LENGTH, Counter, Order, OrderBook, Orders, Receipt
 
 GRPC_METHOD: Final = "/bench.Orders/Place"
@@ -29,11 +31,17 @@ decode_order = msgspec.msgpack.Decoder(Order).decode
 decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
 
 
+def tls_in(directory: str) -> Tls | None:
+    """Return the files that both ends use for mutual TLS, or None if `directory` is empty."""
+    names = ("both.crt", "both.key", "authority.crt")
+    return Tls(*(f"{directory}/{name}" for name in names)) if directory else None
+
+
 def serve_counter(print_port: Callable[[int], None]) -> None:
     """Serve a class with a `def` method, with liferaft's default settings."""
     from liferaft.api import serve  # noqa: PLC0415 - each server loads only what it measures
 
-    with serve(Counter(), f"{HOST}:0") as server:
+    with serve(Counter(), f"{HOST}:0", tls=tls_in(sys.argv[2])) as server:
         print_port(int(server.address.rpartition(":")[2]))
         sys.stdin.read()
 
@@ -41,6 +49,7 @@ def serve_counter(print_port: Callable[[int], None]) -> None:
 def serve_rpyc(print_port: Callable[[int], None]) -> None:
     """Serve orders with RPyC, which returns the dataclass by reference or a tuple by value."""
     import rpyc  # type: ignore[import-untyped] # noqa: PLC0415 - installed for benchmarks only
+    from rpyc.utils import authenticators  # type: ignore[import-untyped] # noqa: PLC0415
     from rpyc.utils.server import ThreadedServer  # type: ignore[import-untyped] # noqa: PLC0415
 
     class Service(rpyc.Service):  # type: ignore[misc] # rpyc has no types
@@ -63,7 +72,11 @@ def serve_rpyc(print_port: Callable[[int], None]) -> None:
 
     # By default, RPyC does not allow clients to read the fields of a dataclass.
     settings = {"allow_public_attrs": True}
-    server = ThreadedServer(Service, hostname=HOST, port=0, protocol_config=settings)
+    tls = tls_in(sys.argv[2])
+    secure = tls and authenticators.SSLAuthenticator(tls.key, tls.certificate, tls.authority)
+    server = ThreadedServer(
+        Service, hostname=HOST, port=0, protocol_config=settings, authenticator=secure
+    )
     # RPyC only listens after `start`, but the client connects as soon as it knows the port.
     server.listener.listen(server.backlog)
     print_port(server.port)

@@ -7,6 +7,8 @@ import msgspec
 
 from tools.bench import (
     first_call,
+    locks,
+    long_run,
     monitoring,
     plots,
     recipes,
@@ -51,7 +53,21 @@ SECTIONS: Final = {
         (Table("rate", "Calls per second", "RPyC"),),
         """
         The README's `Counter`: a `def` method, a blocking stub and default settings. The server is
-        another process, and each client thread has its own connection.
+        another process, and each client thread has its own connection. With TLS, both ends show a
+        certificate.
+        """,
+    ),
+    "python-clients": Section(
+        "Python clients for both systems",
+        replication.python_clients,
+        (Table("rate", "Calls per second", "etcd"), _CPU, _P99),
+        """
+        One Python process calls the leader of three nodes, and uses 10,000 keys with values of 256
+        bytes. For etcd it uses `grpc.aio` with protobuf messages, as the package aetcd does. The
+        reads are linearizable. In the rows with TLS, liferaft runs as `liferaft init` configures
+        it, and etcd requires certificates from its clients and its peers.
+
+        The next sections replace etcd's client by a C++ load generator.
         """,
     ),
     "connections": Section(
@@ -108,9 +124,10 @@ SECTIONS: Final = {
         replication.sizes,
         (_WRITES, _CPU, _P99),
         """
-        The values are random bytes. Each size is measured on new clusters. The rate is that of a
-        short burst, while the CPU time also includes the snapshots that end after the burst. With
-        large values, the CPU time is therefore the better guide to a lasting load.
+        The values are random bytes. Each size is measured on new clusters. liferaft's store is
+        filled first, and then keeps its size: it has 10,000 keys, or 1,000 of 64 KiB. The rate is
+        that of a short burst, while the CPU time also includes the snapshots that end after the
+        burst. With large values, the CPU time is therefore the better guide to a lasting load.
         """,
     ),
     "clients": Section(
@@ -127,6 +144,23 @@ SECTIONS: Final = {
         strace delays each `fsync` and `fdatasync` of one follower by 50 ms. The throughput can
         rise, because this follower then takes less CPU time and disk time from the other nodes.
         """,
+    ),
+    "long-run": Section(
+        "Ten minutes of writes",
+        long_run.long_run,
+        (
+            Table("rate", "Writes per second"),
+            Table("p999", "99.9th percentile of the latency, ms"),
+            Table("longest", "Longest wait, ms"),
+            Table("memory", "Highest resident memory of the three nodes, MiB"),
+            Table("snapshots", "Snapshots of the leader"),
+        ),
+        """
+        64 connections write to `KeyValue` at half of their highest rate. The writes begin at fixed
+        times, whether or not earlier ones are answered, and the latency counts from that time. So a
+        pause of the cluster delays all writes that fall into it. There is one round.
+        """,
+        plots.latency_and_memory,
     ),
     "memory": Section(
         "Memory",
@@ -162,9 +196,19 @@ SECTIONS: Final = {
     ),
     "locks": Section(
         "Handovers of a lock",
-        recipes.handovers,
-        (Table("rate", "Handovers per second"), Table("p99", "99th percentile of the wait, ms")),
-        "Each client has its own session on three nodes, and releases the lock at once.",
+        locks.handovers,
+        (
+            Table("rate", "Handovers per second", "ZooKeeper"),
+            Table("p99", "99th percentile of the wait, ms"),
+        ),
+        """
+        Each client has its own connection and session on three nodes, and releases the lock at
+        once. All clients are in one Python process.
+
+        - etcd's clients call its service Lock with `grpc.aio`, each with a lease.
+        - ZooKeeper has its default durability. Each client is a thread with kazoo's `Lock`. Before
+          the first round, the same load runs for 30 s, so that the JVM has compiled its code.
+        """,
     ),
     "etcd-api": Section(
         "The etcd API",

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from tools.bench.actors.calls import LOADS
+from tools.bench.long_run import WHOLE_RUN
 
 
 class Row(NamedTuple):
@@ -34,14 +35,32 @@ class Topic(NamedTuple):
 
 TOPICS: Final = (
     Topic(
+        "What a Python program gets",
+        """
+        Three nodes store values of 256 bytes, and sync each write on a majority before they answer.
+        **Both systems have a Python client**: liferaft its async stubs, and etcd `grpc.aio`. A call
+        is *in flight* until it is answered. TLS is the set-up of `liferaft init`, and mutual TLS
+        for etcd. All figures are calls per second.
+        """,
+        tuple(
+            Row(label + tls, "python-clients", case + tls)
+            for tls in ("", ", TLS")
+            for label, case in {
+                "Writes, one at a time": "Writes, 1 in flight",
+                "Writes of 64 clients": "Writes, 64 connections",
+                "Writes of one client, 256 in flight": "Writes, 256 in flight",
+                "Linearizable reads, 64 in flight": "Reads, 64 in flight",
+            }.items()
+        ),
+        {"etcd": ("etcd",)},
+    ),
+    Topic(
         "Writes, reads and failover",
         """
-        Three nodes store values of 256 bytes. liferaft and etcd sync each write on a majority
-        before they answer. PySyncObj does not sync, and has no linearizable reads. liferaft's
-        clients are Python stubs, and etcd's client is a C++ load generator. A call is *in flight*
-        until it is answered. The time after a kill depends mostly on the election timeout: each
-        system has its default, and liferaft's is the shortest. The CPU time includes snapshots,
-        which are most of liferaft's cost with large values.
+        Here **etcd has a C++ load generator**, which leaves it nearly all of the CPU time, while
+        liferaft keeps its Python clients. PySyncObj does not sync, and has no linearizable reads.
+        The time after a kill depends mostly on the election timeout: each system has its default,
+        and liferaft's is the shortest. The CPU time includes snapshots.
         """,
         (
             Row("Writes per second, one at a time", "writes", "1 in flight"),
@@ -56,15 +75,26 @@ TOPICS: Final = (
         {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
     ),
     Topic(
+        "Ten minutes of writes",
+        "64 clients write at half of their highest rate, while the nodes take snapshots.",
+        (
+            Row("Writes per second", "long-run", WHOLE_RUN),
+            Row("99.9th percentile of the latency, ms", "long-run", WHOLE_RUN, "p999"),
+            Row("Longest wait, ms", "long-run", WHOLE_RUN, "longest"),
+            Row("Highest memory of the three nodes, MiB", "long-run", WHOLE_RUN, "memory"),
+        ),
+    ),
+    Topic(
         "Remote calls",
         """
-        One Python process calls another; all figures are calls per second. The first two rows use
+        One Python process calls another; all figures are calls per second. The first rows use
         the README's `Counter` with blocking stubs. The others send and return data of the given
         size. There liferaft uses asyncio, and gRPC and RPyC show the faster of two ways to call.
         """,
         (
             Row("`Counter`, one thread", "first-call", "1 thread"),
             Row("`Counter`, 8 threads", "first-call", "8 threads"),
+            Row("`Counter`, one thread, TLS", "first-call", "1 thread, TLS"),
             Row("200 bytes, one at a time", "rpc", "200 B, 1 in flight"),
             Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),
             Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
@@ -85,13 +115,14 @@ TOPICS: Final = (
     Topic(
         "Locks",
         """
-        16 clients compete for one lock on three nodes, and each releases it at once. ZooKeeper was
-        not measured.
+        16 clients compete for one lock on three nodes, and each releases it at once. The clients
+        are in one Python process; ZooKeeper's use kazoo.
         """,
         (
             Row("Handovers per second", "locks", "16 clients"),
             Row("99th percentile of the wait, ms", "locks", "16 clients", "p99"),
         ),
+        {"etcd": ("etcd",), "ZooKeeper": ("ZooKeeper",)},
     ),
     Topic(
         "Size of the key-value store",

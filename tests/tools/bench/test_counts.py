@@ -42,6 +42,7 @@ def test_the_counts_change_by_exactly_the_added_work(monkeypatch: pytest.MonkeyP
     writes = before["syncs"]
     assert writes > 0
     assert {
+        "Python calls": writes,
         "bytes copied by the kernel": 0,
         "bytes copied in memory": writes * LARGE_BYTES,
         "frames": 0,

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import os
+import sys
 import tempfile
 import time
 from abc import ABC, abstractmethod
@@ -10,14 +11,16 @@ from asyncio.subprocess import Process
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 import msgspec
 
-from liferaft.errors import NoLeader
+from liferaft.errors import LiferaftError, NoLeader
 from liferaft.testing.processes import free_addresses
-from tools.bench.load import Calls
-from tools.bench.worker import running
+from liferaft.transport.tls import Tls
+from tools.bench.builds import WORKING_TREE, Build
+from tools.bench.load import Calls, closed_loop
+from tools.bench.worker import Worker, running, worker_command
 from tools.processes import children_of, cpu_seconds
 
 NODES: Final = range(3)
@@ -29,13 +32,15 @@ RETRY_INTERVAL: Final = 0.02
 IDLE_INTERVAL: Final = 0.05
 IDLE_INTERVALS_MAX: Final = 100
 
+Connection = TypeVar("Connection")
+
 
 class Load(msgspec.Struct, frozen=True):
     """Each of `clients` processes keeps `in_flight` calls in flight on its `connections`.
 
     The load ends after `seconds`, or after `calls` calls if that is not 0. `reads` is the
     consistency of the reads, or empty for writes. `has_condition` makes each write of etcd's API a
-    transaction, as Kubernetes sends them.
+    transaction, as Kubernetes sends them. A Python client uses the first `keys` of `KEYS` in turn.
     """
 
     in_flight: int
@@ -46,6 +51,7 @@ class Load(msgspec.Struct, frozen=True):
     connections: int = 1
     reads: str = ""
     has_condition: bool = False
+    keys: int = len(KEYS)
 
     @property
     def limits(self) -> tuple[float, float]:
@@ -58,15 +64,20 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class Store(ABC):
-    """A cluster that runs inside an `async with` block. Each system has a subclass."""
+    """A cluster that runs inside an `async with` block. Each system has a subclass.
+
+    With `is_secure`, all connections use mutual TLS, with the certificates of `liferaft init`.
+    """
 
     _permanent_children = 0
     """The child processes of an idle node. A further one writes a snapshot."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, is_secure: bool = False) -> None:
         self.name: Final = name
+        self.is_secure: Final = is_secure
         self._stack = AsyncExitStack()
         self._processes: dict[int, Process] = {}
+        self._clients: list[Worker] = []
 
     @abstractmethod
     def _command(self, node: int) -> list[str]:
@@ -90,6 +101,8 @@ class Store(ABC):
         addresses = free_addresses(2 * len(NODES))
         self._addresses, self._peer_addresses = addresses[::2], addresses[1::2]
         try:
+            if self.is_secure:
+                await self._write_folders()
             for node in NODES:
                 await self.start(node)
             await self.leader()
@@ -100,6 +113,30 @@ class Store(ABC):
 
     async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
+
+    async def _write_folders(self) -> None:
+        nodes = (f"n{node}={self._addresses[node]}" for node in NODES)
+        command = [sys.executable, "-m", "liferaft", "init", "--directory", str(self._directory)]
+        async with running([*command, *nodes]) as process:
+            if await process.wait():
+                raise LiferaftError("liferaft init failed: see its error above")
+
+    def tls_of(self, folder: str) -> Tls | None:
+        """Return the files of a node or a client, such as "n0" or "admin", if TLS is used."""
+        own = self._directory / folder
+        files = (f"{own}/{folder}.crt", f"{own}/{folder}.key", f"{own}/authority.crt")
+        return Tls(*files) if self.is_secure else None
+
+    def address_of(self, node: int) -> str:
+        """Return the address at which a node serves clients."""
+        return self._addresses[node]
+
+    async def started_clients(self, count: int, build: Build = WORKING_TREE) -> list[Worker]:
+        """Return this many processes for Python clients. They end with the cluster."""
+        while len(self._clients) < count:
+            process = running(worker_command(build))
+            self._clients.append(Worker(await self._stack.enter_async_context(process)))
+        return self._clients[:count]
 
     async def start(self, node: int, prefix: Sequence[str] = ()) -> None:
         """Start a node. `prefix` is a program that runs the node's command."""
@@ -145,6 +182,26 @@ class Store(ABC):
                 and self.cpu_seconds() - before < IDLE_INTERVAL / 4
             ):
                 return
+
+
+async def run_on_connections(
+    load: Load,
+    connections: list[Connection],
+    send: Callable[[Connection, bytes, bytes], Awaitable[object]],
+) -> Calls:
+    """Run the load of one Python client. `send` gets a connection, a key and a value."""
+    # Each call in flight has one place in this list, so no connection gets more than its share.
+    places = connections * (load.in_flight // load.connections)
+    values = load.values()
+
+    async def call(number: int) -> None:
+        connection = places.pop()
+        try:
+            await send(connection, KEYS[number % load.keys], values[number % len(values)])
+        finally:
+            places.append(connection)
+
+    return await closed_loop(call, load.in_flight, *load.limits)
 
 
 async def until_success(write: Callable[[], Awaitable[object]]) -> None:

@@ -1,7 +1,8 @@
 """An etcd cluster and its clients. It needs Debian's packages etcd-server and nghttp2-client.
 
-Speed is measured with h2load, which sends a prepared gRPC message, so that a Python client does not
-limit the result. h2load can only repeat one message, so writes to many keys use `GrpcClient`.
+`Etcd` is measured with h2load, which sends a prepared gRPC message, so that a Python client does
+not limit the result. h2load can only repeat one message, so writes to many keys use `GrpcClient`.
+`EtcdFromPython` has the client that a Python program would use.
 """
 
 import asyncio
@@ -16,7 +17,9 @@ from typing import Any, Final
 from typing_extensions import override
 
 from liferaft.errors import LiferaftError
+from liferaft.transport.tls import Credentials
 from tools.bench.load import Calls, closed_loop
+from tools.bench.stores import etcd_client
 from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Store, until_success
 from tools.bench.stores.grpc_client import connect_grpc, grpc_message, protobuf
 from tools.bench.worker import running
@@ -37,21 +40,28 @@ def is_installed() -> bool:
 class Etcd(Store):
     """Three etcd processes with default settings, and a quota that is enough for large values."""
 
-    def __init__(self, name: str = "etcd") -> None:
-        super().__init__(name)
+    def __init__(self, name: str = "etcd", *, is_secure: bool = False) -> None:
+        super().__init__(name, is_secure=is_secure)
         self._nodes_by_id: dict[str, int] = {}
 
     @override
     def _command(self, node: int) -> list[str]:
-        client, peer = f"http://{self._addresses[node]}", f"http://{self._peer_addresses[node]}"
-        members = ",".join(f"n{each}=http://{self._peer_addresses[each]}" for each in NODES)
+        scheme = "https" if self.is_secure else "http"
+        client = f"{scheme}://{self._addresses[node]}"
+        peers = [f"{scheme}://{each}" for each in self._peer_addresses]
+        peer, members = peers[node], ",".join(f"n{each}={peers[each]}" for each in NODES)
+        secure: list[str] = []
+        if tls := self.tls_of(f"n{node}"):
+            for side in ("--", "--peer-"):
+                secure += [f"{side}cert-file", tls.certificate, f"{side}key-file", tls.key]
+                secure += [f"{side}trusted-ca-file", tls.authority, f"{side}client-cert-auth"]
         return [
             *("setpriv", "--pdeathsig", "KILL"),  # etcd must end even if the benchmark is killed
-            *("etcd", "--name", f"n{node}", "--data-dir", f"{self._directory}/n{node}"),
+            *("etcd", "--name", f"n{node}", "--data-dir", f"{self._directory}/etcd{node}"),
             *("--listen-client-urls", client, "--advertise-client-urls", client),
             *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
             *("--initial-cluster", members, "--quota-backend-bytes", str(8 * 2**30)),
-            *("--logger", "zap", "--log-level", "error"),
+            *("--logger", "zap", "--log-level", "error", *secure),
         ]
 
     @override
@@ -108,7 +118,7 @@ class Etcd(Store):
         puts = [grpc_message(key, values[n % len(values)]) for n, key in enumerate(KEYS)]
         with closing(await connect_grpc(self._addresses[node], PUT)) as client:
             calls = await closed_loop(
-                lambda number: client.call(puts[number % len(puts)]), load.in_flight, *load.limits
+                lambda number: client.call(puts[number % load.keys]), load.in_flight, *load.limits
             )
         # etcd keeps old values until they are compacted. liferaft compacts by itself.
         await self._post(node, "kv/compaction", revision=await self._revision(node), physical=True)
@@ -119,7 +129,11 @@ class Etcd(Store):
 
     async def _post(self, node: int, path: str, **fields: object) -> Any:
         def post() -> Any:
-            connection = http.client.HTTPConnection(self._addresses[node], timeout=WAIT_MAX)
+            address = self._addresses[node]
+            connection = http.client.HTTPConnection(address, timeout=WAIT_MAX)
+            if tls := self.tls_of("client"):
+                context = Credentials(tls, is_server=False).context
+                connection = http.client.HTTPSConnection(address, timeout=WAIT_MAX, context=context)
             with closing(connection):
                 connection.request("POST", f"/v3/{path}", json.dumps(fields))
                 response = connection.getresponse()
@@ -128,6 +142,16 @@ class Etcd(Store):
                 return json.load(response)
 
         return await asyncio.to_thread(post)
+
+
+class EtcdFromPython(Etcd):
+    """etcd with the Python client of `etcd_client`."""
+
+    @override
+    async def run(self, load: Load, leader: int) -> list[Calls]:
+        (client,) = await self.started_clients(1)
+        address, tls = self._addresses[leader], self.tls_of("client")
+        return [await client.run(etcd_client.run_load, address, load, tls)]
 
 
 class EtcdApi(Etcd):

@@ -13,13 +13,13 @@ from typing_extensions import override
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.status.report import NODE_OBJECT
-from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.kv import QUOTA_BYTES, KeyValue
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.sim.dictionary import Dictionary
+from liferaft.transport.tls import Tls
 from tools.bench.builds import Build
-from tools.bench.load import Calls, closed_loop
-from tools.bench.stores.base import KEYS, NODES, Load, Store, until_success
-from tools.bench.worker import Worker, running, worker_command
+from tools.bench.load import Calls
+from tools.bench.stores.base import KEYS, NODES, Load, Store, run_on_connections, until_success
 
 READS: Final[Mapping[str, Reads]] = {
     "linearizable": "linearizable",
@@ -36,35 +36,42 @@ class Liferaft(Store):
     With `is_plain`, they serve a plain dictionary instead of `KeyValue`.
     """
 
-    def __init__(self, build: Build, *options: str, is_plain: bool = False) -> None:
-        super().__init__(build.name + ", plain dict" * is_plain)
+    def __init__(
+        self, build: Build, *options: str, is_plain: bool = False, is_secure: bool = False
+    ) -> None:
+        super().__init__(build.name + ", plain dict" * is_plain, is_secure=is_secure)
         self._is_plain = is_plain
         self._build = build
         self._options = options
-        self._clients: list[Worker] = []
         self._stub: Any = None
 
     @override
     def _command(self, node: int) -> list[str]:
         hosted = Dictionary if self._is_plain else KeyValue
         peers = ",".join(f"n{each}={self._addresses[each]}" for each in NODES)
+        folder = f"{self._directory}/n{node}"
+        settings = ["--id", f"n{node}", "--peers", peers, "--data", folder]
+        if self.is_secure:
+            # The port that `init` has chosen for the metrics may be in use.
+            free = self._peer_addresses[node]
+            settings = ["--config", f"{folder}/liferaft.toml", "--http-listen", free]
         return [
-            *(*self._build.python, "-m", "liferaft", "node", "--stop-with-stdin"),
-            *("--id", f"n{node}", "--peers", peers, "--data", f"{self._directory}/n{node}"),
+            *(*self._build.python, "-m", "liferaft", "node", "--stop-with-stdin", *settings),
             *("--object", f"{hosted.__module__}:{hosted.__name__}", *self._options),
         ]
 
     @override
     async def _leader_of(self, node: int) -> int | None:
-        (client,) = await self._started_clients(1)
-        return await client.run(_ask_for_leader, self._addresses[node])
+        (client,) = await self.started_clients(1, self._build)
+        return await client.run(_ask_for_leader, self._addresses[node], self.tls_of("admin"))
 
     @override
     async def run(self, load: Load, leader: int) -> list[Calls]:
         needs_leader = load.reads in {"", "linearizable", "lease"}
         address = self._addresses[leader if needs_leader else leader - 1]
-        clients = await self._started_clients(load.clients)
-        runs = (each.run(_run_load, address, load, self._is_plain) for each in clients)
+        clients = await self.started_clients(load.clients, self._build)
+        tls = self.tls_of("client")
+        runs = (each.run(_run_load, address, load, self._is_plain, tls) for each in clients)
         return await asyncio.gather(*runs)
 
     @override
@@ -74,16 +81,10 @@ class Liferaft(Store):
             self._stack.push_async_callback(aclose, self._stub)
         await until_success(functools.partial(self._stub.put, KEYS[0], b""))
 
-    async def _started_clients(self, count: int) -> list[Worker]:
-        while len(self._clients) < count:
-            process = running(worker_command(self._build))
-            self._clients.append(Worker(await self._stack.enter_async_context(process)))
-        return self._clients[:count]
 
-
-async def _ask_for_leader(address: str) -> int | None:
+async def _ask_for_leader(address: str, tls: Tls | None) -> int | None:
     try:
-        admin = await aconnect(NodeAdmin, address, name=NODE_OBJECT)
+        admin = await aconnect(NodeAdmin, address, name=NODE_OBJECT, tls=tls)
     except (ConnectionError, TimeoutError):
         return None  # the node is still starting
     try:
@@ -93,27 +94,19 @@ async def _ask_for_leader(address: str) -> int | None:
     return None if leader is None else int(leader.removeprefix("n"))
 
 
-async def _run_load(address: str, load: Load, is_plain: bool) -> Calls:
+async def _run_load(address: str, load: Load, is_plain: bool, tls: Tls | None) -> Calls:
     interface, reads = Dictionary if is_plain else KeyValue, READS[load.reads or "linearizable"]
     stubs: list[Any] = [
-        await aconnect(interface, address, reads=reads) for _ in range(load.connections)
+        await aconnect(interface, address, reads=reads, tls=tls) for _ in range(load.connections)
     ]
-    # Large values exceed the default quota. A baseline from before the quotas has no such method.
-    if hasattr(interface, "set_quota") and not load.reads:
+    if load.size_bytes * load.keys > QUOTA_BYTES / 2 and not is_plain:
         await stubs[0].set_quota(8 * 2**30)
-    # Each call in flight has one place in this list, so no connection gets more than its share.
-    places = stubs * (load.in_flight // load.connections)
-    values = load.values()
 
-    async def call(number: int) -> None:
-        store, key = places.pop(), KEYS[number % len(KEYS)]
-        try:
-            await (store.get(key) if load.reads else store.put(key, values[number % len(values)]))
-        finally:
-            places.append(store)
+    def send(store: Any, key: bytes, value: bytes) -> Any:
+        return store.get(key) if load.reads else store.put(key, value)
 
     try:
-        return await closed_loop(call, load.in_flight, *load.limits)
+        return await run_on_connections(load, stubs, send)
     finally:
         for stub in stubs:
             await aclose(stub)
