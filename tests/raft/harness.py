@@ -224,6 +224,7 @@ class Cluster:
         """Step the events, then take the effects once and carry them out; return them."""
         node = self.nodes[node_id]
         before = observe(node.core)
+        can_wait, commit_index = all(map(node.core.can_wait, events)), node.core.commit_index
         for event in events:
             was_leader = node.core.role == "leader"
             node.core.step(event, self.now)
@@ -236,6 +237,9 @@ class Cluster:
         effects = node.core.take_effects()
         check_state(node.core)
         check_transition(before, observe(node.core))
+        # Any event can be the one at which a leader notices that it has lost its quorum.
+        if events and can_wait and node.core.role == "leader":
+            assert ([], commit_index) == (effects, node.core.commit_index), "the events cannot wait"
         node.effects.extend(effects)
         for effect in effects:
             self._carry_out(node_id, node, effect)

@@ -421,3 +421,24 @@ def test_the_term_increases_by_at_most_one_step_per_window(
         # A period as long as a window overlaps with up to two windows.
         reached = max(after for at, after in history if at < start + 0.3)
         assert reached - before <= 2 * TERM_STEP_MAX
+
+
+def test_a_leader_needs_only_the_first_acknowledgement_of_an_entry_at_once() -> None:
+    """The harness checks in all tests that an event that can wait has no effect."""
+    cluster = Cluster(3)
+    cluster.elect("a")
+    cluster.settle()
+    cluster.is_disk_fast = False
+    cluster.propose("a", b"x")
+    leader, own_write = cluster["a"], Stored(cluster.nodes["a"].stored_mark + 1)
+    cluster.settle()
+    cluster.store("b")
+    cluster.store("c")
+    first, second = cluster.take(lambda _: True)
+
+    assert leader.can_wait(own_write)
+    assert not leader.can_wait(Received(first))
+    cluster.deliver(first)
+    assert not leader.can_wait(own_write)
+    cluster.store("a")
+    assert leader.can_wait(Received(second))

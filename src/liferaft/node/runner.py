@@ -38,6 +38,7 @@ from liferaft.node.etcd_process import EtcdProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.node.process_status import ProcessStatus
 from liferaft.node.settings import NodeSettings
+from liferaft.node.shared_core import SharedCore
 from liferaft.node.tls_log import watch_handshakes
 from liferaft.node.watchdog import Watchdog, guarding
 from liferaft.operating_system import new_event_loop
@@ -152,6 +153,7 @@ async def serve_node(
         node.observers.extend([recorder, ElectionLog(node.event_log), *observers])
         await node.start()
         stack.push_async_callback(node.stop)
+        node.driver.after_acknowledging = SharedCore().give_way
 
         process = _complete_status(stack, node, disk, recorder)
         _serve_state(node)

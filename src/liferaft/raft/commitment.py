@@ -26,6 +26,14 @@ def next_commit_index(
     return stored_index
 
 
+def needs_followers(state: RaftState, leader: Leader) -> bool:
+    """Return whether no further entry can be committed before a follower acknowledges it."""
+    for progress in leader.progress.values():
+        if progress.match_index > state.commit_index:
+            return False
+    return len(state.configurations.latest.voters) > 1
+
+
 def advance_commit_index(state: RaftState, leader: Leader) -> None:
     """Commit the entries that a quorum has on stable storage.
 

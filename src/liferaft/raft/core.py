@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from liferaft.errors import InvariantViolated
 from liferaft.raft import config as raft_config
-from liferaft.raft.commitment import advance_commit_index
+from liferaft.raft.commitment import advance_commit_index, needs_followers
 from liferaft.raft.config import RaftConfig, work_seconds
 from liferaft.raft.configuration import ConfigurationLog, checked, is_voter
 from liferaft.raft.effects import (
@@ -87,6 +87,7 @@ from liferaft.raft.reads import (
 from liferaft.raft.replication import (
     begin_heartbeats,
     has_quorum_contact,
+    is_late_acknowledgement,
     propose,
     receive_append_reply,
     receive_entries,
@@ -275,6 +276,25 @@ class RaftCore:
             self._report_role()
         if self.on_step is not None:
             self.on_step(event)
+
+    def can_wait(self, event: Event) -> bool:
+        """Return whether `event` causes no effect, so that the driver may pass it with a later one.
+
+        A leader gets two such events for most entries: the end of its own write while no follower
+        has acknowledged the entry, and the acknowledgement of the slower follower. The driver must
+        keep the order of all events. The next heartbeat ends the wait, so a wrong answer could
+        delay a commit, but not break a rule of Raft.
+        """
+        state, leader = self.state, self.state.role
+        if type(leader) is not Leader or leader.transfer is not None:
+            return False
+        if state.configurations.latest is not leader.settled:
+            return False  # A membership change also depends on the progress of single nodes.
+        if type(event) is Stored:
+            return needs_followers(state, leader)
+        if type(event) is Received and type(event.message) is AppendEntriesReply:
+            return is_late_acknowledgement(state, leader, event.message)
+        return False
 
     def take_effects(self) -> list[Effect]:
         """Return the effects of all events since the last call.

@@ -12,7 +12,7 @@ from liferaft.errors import InvariantViolated
 from liferaft.raft.effects import Accepted, Outbox, Rejected
 from liferaft.raft.log import ENTRY_OVERHEAD_BYTES
 from liferaft.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
-from liferaft.raft.progress import PROBE, SNAPSHOT, Progress
+from liferaft.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from liferaft.raft.quorum import quorum_reached
 from liferaft.raft.snapshots import needs_offer
 from liferaft.raft.state import Leader, RaftState
@@ -188,6 +188,20 @@ def receive_append_reply(state: RaftState, leader: Leader, reply: AppendEntriesR
     # The search skips all conflicting entries of a term at once (end of section 5.3).
     common = state.log.last_at_or_below(reply.conflict_index, reply.conflict_term)
     progress.rewind(common.index + 1)
+
+
+def is_late_acknowledgement(state: RaftState, leader: Leader, reply: AppendEntriesReply) -> bool:
+    """Return whether a reply confirms only committed entries, and nothing else waits for it."""
+    progress = leader.progress.get(reply.source)
+    return (
+        progress is not None
+        and reply.is_success
+        and reply.term == state.hard_state.current_term
+        and reply.match_index <= state.commit_index
+        and reply.round <= progress.round_acked  # A new round can confirm reads.
+        and progress.next_index > state.log.last_index  # Flow control holds back no entries.
+        and progress.state is REPLICATE
+    )
 
 
 # Follower.

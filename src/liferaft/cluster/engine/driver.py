@@ -47,6 +47,7 @@ from liferaft.raft.events import (
     ChangeAsked,
     EntriesRead,
     Event,
+    Stored,
     TimePassed,
     TransferAsked,
 )
@@ -125,6 +126,8 @@ class Driver:
         self._observers = observers
         self.after_applying: Callable[[], None] | None = None
         """Called in each turn after the state may have changed, and before reads are answered."""
+        self.after_acknowledging: Callable[[], None] | None = None
+        """Called when a follower has written its log in a turn, before it applies entries."""
         self.record_time: Callable[[], None] = lambda: None
         """Lets a leader propose an entry with its clock. Call it before the term ends in an orderly
         way, because log time omits the time after the last entry of a term."""
@@ -240,9 +243,10 @@ class Driver:
             raise ChangeRefused("this node is stopping: ask another one")
 
     def post(self, event: Event) -> None:
-        """Queue an event for the next turn."""
+        """Queue an event for the next turn, and schedule that turn unless the event can wait."""
         self._executor.events.append(event)
-        self._schedule()
+        if not (self._is_scheduled or self.core.can_wait(event)):
+            self._schedule()
 
     def propose(self, data: bytes, proposal: Proposal, count: int = 1) -> None:
         """Queue an entry with `count` commands. `proposal` gets their outcomes."""
@@ -389,6 +393,8 @@ class Driver:
             # A follower writes its log before it applies entries, because the leader waits for its
             # acknowledgement.
             self._write()
+            if has_entries and self.after_acknowledging is not None:
+                self.after_acknowledging()
         if has_entries:
             self._apply_slice()
         if self.after_applying is not None:
@@ -469,7 +475,7 @@ class Driver:
         self._executor.flush()
         # A follower has just sent its acknowledgement, and needs no extra turn. The `Stored` event
         # stays queued until the next turn, in which the core gets it before any later event.
-        if not isinstance(self.core.state.role, Follower):
+        if not (isinstance(self.core.state.role, Follower) or self.core.can_wait(Stored(mark))):
             self._schedule()
 
     def _halt(self, halt: Halt) -> None:

@@ -57,8 +57,11 @@ class Terms:
 
     def append(self, *, term: int, first: int, last: int) -> None:
         """Replace everything from `first` on by entries of one term up to `last`."""
-        assert self.can_append(first=first, term=term)
         assert first <= last
+        if first == self.last + 1 and self._runs and self._runs[-1].term == term:
+            self.last = last  # The usual case: the last run grows.
+            return
+        assert self.can_append(first=first, term=term)
         while self._runs and self._runs[-1].first >= first:
             self._runs.pop()
         if not self._runs or self._runs[-1].term != term:
