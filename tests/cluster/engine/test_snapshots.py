@@ -361,6 +361,8 @@ def test_the_policy_waits_for_entries_or_bytes_and_never_writes_more_than_the_lo
     assert policy.is_due(1, 1000, 0)
     assert not policy.is_due(1000, 1999, 1000)
     assert policy.is_due(1000, 2000, 1000)
+    assert not policy.is_due(99, 3999, 1000)
+    assert policy.is_due(99, 4000, 1000)
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
     A snapshot is taken when the log after the previous snapshot reaches `entries` or `log_bytes`,
     and has at least `ratio` times the size of the previous snapshot. The last condition keeps a
-    large state from being rewritten for a few small changes.
+    large state from being rewritten for a few small changes. With fewer than `entries` commands the
+    log must be twice as large, because a restart applies a few large commands quickly.
 
     - `entries`: number of log entries, or of the commands in them, whichever is higher; a node
       applies them again when it starts.
@@ -63,8 +64,9 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
         `entries` and `log_bytes` count what was added since the previous snapshot, whose size is
         `snapshot_bytes`, 0 if there is none.
         """
-        is_grown = entries >= self.entries or log_bytes >= self.log_bytes
-        return is_grown and log_bytes >= self.ratio * snapshot_bytes
+        if entries >= self.entries:
+            return log_bytes >= self.ratio * snapshot_bytes
+        return log_bytes >= self.log_bytes and log_bytes >= 2 * self.ratio * snapshot_bytes
 
 
 def checked_policy(policy: SnapshotPolicy) -> SnapshotPolicy:
