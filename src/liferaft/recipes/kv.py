@@ -876,14 +876,16 @@ class KeyValue:
 
 def _with_changes(spans: list[_Span], changes: list[Entry]) -> list[_Span]:
     """Return sorted spans that do not overlap, and also cover the keys of these changes."""
+    changes = sorted(changes, key=_key_of)
+    keys, revisions = list(map(_key_of, changes)), list(map(_revision_of, changes))
     result: list[_Span] = []
-    newest = {each.key: each.mod_revision for each in changes}
-    for span in sorted(spans + [(key, key, revision) for key, revision in newest.items()]):
-        if result and span[0] <= result[-1][1]:
-            first, last, revision = result[-1]
-            result[-1] = first, max(last, span[1]), max(revision, span[2])
-        else:
-            result.append(span)
+    done = 0
+    for first, last, revision in spans:
+        start, stop = bisect_left(keys, first, done), bisect_right(keys, last, done)
+        result += _single_keys(keys[done:start], revisions[done:start])
+        result.append((first, last, max(revision, *revisions[start:stop], 0)))
+        done = stop
+    result += _single_keys(keys[done:], revisions[done:])
     if len(result) <= _SPANS_MAX:
         return result
     # Watchers name prefixes. So the gaps that stay are those between the least similar neighbors.
@@ -891,6 +893,13 @@ def _with_changes(spans: list[_Span], changes: list[Entry]) -> list[_Span]:
     gaps = sorted(sorted(range(len(shared)), key=shared.__getitem__)[: _SPANS_MAX // 2])
     groups = (result[a + 1 : b + 1] for a, b in pairwise([-1, *gaps, len(shared)]))
     return [(group[0][0], group[-1][1], max(each[2] for each in group)) for group in groups]
+
+
+def _single_keys(keys: list[bytes], revisions: list[int]) -> list[_Span]:
+    """Return a span for each of the sorted keys. Of equal keys, the last is the newest."""
+    return [
+        (key, key, revision) for key, revision in dict(zip(keys, revisions, strict=True)).items()
+    ]
 
 
 def _shared_bits(left: bytes, right: bytes) -> int:

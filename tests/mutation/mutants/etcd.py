@@ -10,7 +10,7 @@ MUTANTS = (
     ),
     Mutant(
         "keep_the_oldest_revision_of_merged_spans",
-        Edit("kv:_with_changes", "max(revision, span[2])", "revision"),
+        Edit("kv:_with_changes", "max(revision, *revisions[start:stop], 0)", "revision"),
         test="test_a_watcher_of_the_past_gets_all_its_changes_or_an_error",
     ),
     Mutant(
