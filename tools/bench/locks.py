@@ -77,7 +77,7 @@ async def _liferaft_clients(address: str, seconds: float) -> Calls:
 
 async def _etcd_clients(address: str, seconds: float) -> Calls:
     async def holder_on(channel: Any) -> Callable[[], Awaitable[None]]:
-        grant = method_of(channel, "/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse)
+        grant = method_of(channel, "/etcdserverpb.Lease/LeaseGrant", pb.LeaseResponse)
         lock = method_of(channel, "/v3lockpb.Lock/Lock", pb.LockResponse)
         unlock = method_of(channel, "/v3lockpb.Lock/Unlock", pb.HeaderResponse)
         lease = await grant(pb.LeaseGrantRequest(TTL=int(seconds + WAIT_MAX)))

@@ -81,11 +81,11 @@ async def long_run(options: Options) -> AsyncIterator[Sample]:
 
 
 async def _highest_rate(store: Liferaft, leader: int, options: Options) -> float:
-    seconds = CLOSED_WARM_UP + options.seconds
-    load = Load(CONNECTIONS, options.size_bytes, seconds, connections=CONNECTIONS)
+    seconds = max(options.seconds, 1.0)
+    load = Load(CONNECTIONS, options.size_bytes, CLOSED_WARM_UP + seconds, connections=CONNECTIONS)
     rounds = [await store.run(load, leader) for _ in range(options.rounds)]
-    measured = (measurement_of("", each, CONNECTIONS, 0, options.seconds) for each in rounds)
-    return max(1.0, median(each.calls_per_second for each in measured))
+    measured = (measurement_of("", each, CONNECTIONS, 0, seconds) for each in rounds)
+    return median(each.calls_per_second for each in measured)
 
 
 async def _write_at_rate(address: str, rate: float, interval: float, size_bytes: int) -> Writes:

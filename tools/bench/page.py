@@ -75,8 +75,8 @@ def describe_origin(command: str) -> str:
     if programs := postgres_programs():
         output = subprocess.check_output([programs / "postgres", "-V"], text=True)  # noqa: S603
         facts.append(f"PostgreSQL {output.split()[2]}")
-    if ZOOKEEPER_JAR.exists():
-        facts.append(f"ZooKeeper {ZOOKEEPER_JAR.resolve().stem.rpartition('-')[2]}")
+    if jar := max(ZOOKEEPER_JAR.parent.glob("zookeeper-[0-9]*.jar"), default=None):
+        facts.append(f"ZooKeeper {jar.stem.partition('-')[2]}")
     tools = ("etcd", "h2load", "strace")
     facts += [f"{name} not installed" for name in tools if not shutil.which(name)]
     return f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {', '.join(facts)}."

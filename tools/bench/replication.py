@@ -100,7 +100,9 @@ async def sizes(options: Options) -> AsyncIterator[Sample]:
             f"{size_text(size_bytes)}, {each} in flight": Load(each, size_bytes, keys=keys)
             for each in options.in_flight or (64,)
         }
-        async for sample in _compare(_stores(options), loads, options):
+        # Each round should contain snapshots, or the median would leave out their cost.
+        longer = replace(options, seconds=options.seconds * (4 if size_bytes > 16 else 1))
+        async for sample in _compare(_stores(options), loads, longer):
             yield sample
 
 

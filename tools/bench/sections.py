@@ -125,9 +125,9 @@ SECTIONS: Final = {
         (_WRITES, _CPU, _P99),
         """
         The values are random bytes. Each size is measured on new clusters. liferaft's store is
-        filled first, and then keeps its size: it has 10,000 keys, or 1,000 of 64 KiB. The rate is
-        that of a short burst, while the CPU time also includes the snapshots that end after the
-        burst. With large values, the CPU time is therefore the better guide to a lasting load.
+        filled first, and then keeps its size: it has 10,000 keys, or 1,000 of 64 KiB. The rounds
+        with large values are four times as long, so that they contain snapshots. The CPU time also
+        includes the snapshots that end after a round.
         """,
     ),
     "clients": Section(

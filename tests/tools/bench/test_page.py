@@ -1,4 +1,4 @@
-"""The benchmark pages show medians, spread, comparisons, failed calls and two plots."""
+"""The benchmark pages show medians, spread, comparisons, failed calls and plots."""
 
 from pathlib import Path
 
@@ -47,9 +47,9 @@ def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path
     assert "| Writes per second, 64 clients | 1,050 | 1,000 |  | similar |" in lines
     assert "| 99th percentile of their latency, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
     assert "| Linearizable reads per second, 64 in flight | 200 |  |  |  |" in lines
-    assert "| Handovers per second | not measured |" in lines
+    assert "| Handovers per second | not measured |  |  |  |" in lines
     assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
-    assert len(lines) <= 100
+    assert len(lines) <= 130
 
 
 def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:

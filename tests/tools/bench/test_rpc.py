@@ -4,6 +4,7 @@ import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
 from tools.bench import rpc
+from tools.bench.first_call import first_call
 from tools.bench.rpc import LIBRARIES, idle_connections, missing_packages, remote_calls
 from tools.bench.samples import Options
 
@@ -36,6 +37,14 @@ async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.M
     samples = remote_calls(Options(rounds=1, seconds=0.05, in_flight=(2,)))
 
     assert {"liferaft", "bare echo"} == {sample.system async for sample in samples}
+
+
+@pytest.mark.slow
+async def test_the_first_example_is_also_measured_with_tls() -> None:
+    samples = await measure_with_calls(first_call, Options(rounds=1, seconds=0.05))
+
+    assert ["liferaft", "RPyC"] == [s.system for s in samples if s.case == "1 thread, TLS"]
+    assert all(sample.figures["rate"] > 0 for sample in samples)
 
 
 @pytest.mark.slow
