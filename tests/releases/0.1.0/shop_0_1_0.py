@@ -145,8 +145,10 @@ def check(node: liferaft.Node, names: list[str]) -> None:
     assert store.get(b"receipt") == shop.last_receipt().encode()
     for name in names:
         (entry,) = store.range(name.encode()).entries
-        (old,) = store.range(name.encode(), revision=entry.create_revision).entries
-        assert (b"old", b"new", 2) == (old.value, entry.value, entry.version)
+        assert (b"new", 2) == (entry.value, entry.version)
+        if not store.status().compacted:  # A restore compacts the history.
+            (old,) = store.range(name.encode(), revision=entry.create_revision).entries
+            assert b"old" == old.value
         assert [name.encode()] == store.lease(entry.lease).keys
 
         (holder,) = coordination.holders(name)
