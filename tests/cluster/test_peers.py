@@ -199,6 +199,22 @@ def notify(arguments: bytes) -> None:
     MailboxDispatcher(mailbox).notify(call, mock.Mock(roles=frozenset({"peer"})))
 
 
+@pytest.mark.parametrize(("role", "deliveries"), [("peer", 1), ("admin", 0)])
+async def test_only_a_sender_with_the_role_peer_delivers_messages(
+    role: str, deliveries: int
+) -> None:
+    receiver = Remembering()
+    mailbox = Mailbox(lambda: "blue", "n2", receiver, invited=no_invitation)
+    envelope = encode_envelope(NodeInfo(""), "", (vote_request("n2"),))
+    arguments = msgspec.Raw(msgspec.msgpack.encode(("blue", envelope, b"")))
+
+    MailboxDispatcher(mailbox).notify(
+        Notify(PEER_OBJECT, "deliver", arguments), mock.Mock(roles=frozenset({role}))
+    )
+
+    assert deliveries == len(receiver.received)
+
+
 @pytest.mark.parametrize("arguments", [b"\x90", b"\x93\xa1\xff\xc4\x00\xc4\x00"])
 async def test_invalid_arguments_are_dropped(
     arguments: bytes, caplog: pytest.LogCaptureFixture
