@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from h2 import events
@@ -125,6 +125,19 @@ async def test_calls_beyond_the_limits_are_refused_and_the_others_continue(
     lab.may_answer.set()
     await lab.exchange()
     assert ["OK"] * 3 + ["etcdserver: too many requests"] == [lab.outcomes[each] for each in puts]
+
+
+@virtual_time
+@pytest.mark.parametrize(("response_bytes", "collections"), [(0, 0), (-1, 2)])
+async def test_only_failed_requests_start_garbage_collections(
+    lab: Lab, response_bytes: int, collections: int
+) -> None:
+    with patch("liferaft.etcd.backend.GARBAGE_BYTES_MAX", 25_000), patch("gc.collect") as collect:
+        for _ in range(7):
+            lab.call(value=bytes(10_000), lease=response_bytes)
+            await lab.exchange()
+
+    assert collections == collect.call_count
 
 
 @virtual_time

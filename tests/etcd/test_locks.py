@@ -2,7 +2,7 @@
 
 import asyncio
 from typing import Any
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from grpclib.const import Cardinality
@@ -124,6 +124,34 @@ async def test_waiters_that_arrive_together_share_the_reads_of_their_queue(clien
             await unlock(client, await next_holder)
 
     assert reads.call_count < 300
+
+
+async def test_a_failed_read_of_one_name_does_not_fail_other_locks(client: Client) -> None:
+    read = Locks._claims
+
+    async def fail_for_bad(locks: Locks, name: bytes, *, has_values: bool) -> Message:
+        if name == b"bad":
+            raise BadInput("it has failed")
+        return await read(locks, name, has_values=has_values)
+
+    lease = await client.grant()
+    requests = [pb.LockRequest(name=name, lease=lease) for name in (b"a", b"b", b"bad", b"c")]
+    with patch.object(Locks, "_claims", fail_for_bad):
+        answers = await asyncio.gather(*(client.answer("Lock/Lock", each) for each in requests))
+
+    assert [False, False, True, False] == [isinstance(each, tuple) for each in answers]
+
+
+async def test_an_observer_sends_nothing_if_its_connection_has_filled_during_the_read() -> None:
+    leader = pb.RangeResponse(kvs=[pb.KeyValue(key=b"e/1")])
+    locks = Locks(Mock(), Mock(range=AsyncMock(return_value=leader)), Mock(), Mock())
+    stream = Mock(is_full=True, receive=AsyncMock(return_value=[pb.LeaderRequest(name=b"e")]))
+    stream.wait_room = AsyncMock(side_effect=[None, ConnectionResetError])
+
+    with pytest.raises(ConnectionResetError):
+        await locks.observe(stream)
+
+    stream.send.assert_not_called()
 
 
 async def test_a_leader_key_without_a_revision_proclaims_nothing(client: Client) -> None:

@@ -1,6 +1,7 @@
 """`Backend`: a front's stubs of `KeyValue`, and what the front last learnt about the store."""
 
 import asyncio
+import gc
 import hashlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -22,6 +23,9 @@ REQUEST_BYTES_MAX: Final = 1536 * 1024
 
 MESSAGE_BYTES_MAX: Final = REQUEST_BYTES_MAX + 512 * 1024
 """The size of any request, as in etcd. A larger one is not even read."""
+
+GARBAGE_BYTES_MAX: Final = 32 * 1024 * 1024
+"""The size of the failed requests between two garbage collections."""
 
 CHECK_INTERVAL: Final = 1.0
 LEADER_TIMEOUT: Final = 4.0
@@ -90,6 +94,7 @@ class Backend:
         self._cluster_id, self._member_id = id_of(cluster), id_of(node)
         # The calls inside `waiting`, each with whether it needs a leader.
         self._waiting: dict[asyncio.Timeout, bool] = {}
+        self._garbage_bytes = 0
 
     async def call(
         self, method: Callable[Params, ResultT], *args: Params.args, **kwargs: Params.kwargs
@@ -113,6 +118,17 @@ class Backend:
             raise EtcdError(*(STOPPING if self.is_stopping else NO_LEADER)) from None
         finally:
             self._waiting.pop(limit, None)
+
+    def note_failure(self, request_bytes: int) -> None:
+        """Free the requests of failed calls from time to time.
+
+        The traceback of an exception holds the request in a reference cycle. Python starts a
+        collection by the number of new objects, so hundreds of large requests would wait for it.
+        """
+        self._garbage_bytes += request_bytes
+        if self._garbage_bytes > GARBAGE_BYTES_MAX:
+            self._garbage_bytes = 0
+            gc.collect()
 
     @property
     def waiting_count(self) -> int:

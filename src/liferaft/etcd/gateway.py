@@ -55,10 +55,12 @@ def gateway_app(backend: Backend, methods: Iterable[Method]) -> Starlette:
     async def call(request: Request) -> Response:
         path, began = request.path_params["path"], time.perf_counter()
         needs_leader = request.headers.get("grpc-metadata-hasleader") == "true"
+        content = b""
         try:
             if (method := by_path.get(path)) is None:
                 raise unimplemented(path)
-            values = _decoded(await _body(request))
+            content = await _body(request)
+            values = _decoded(content)
             if needs_leader:
                 backend.require_leader()
             if isinstance(method, Streaming):
@@ -73,6 +75,7 @@ def gateway_app(backend: Backend, methods: Iterable[Method]) -> Starlette:
                 result = await method.call(message)
             status, response = Status.OK, _json(to_json(result))
         except liferaft.LiferaftError as error:
+            backend.note_failure(len(content))
             status, text = problem_of(error)
             body = {"error": text, "message": text, "code": status.value}
             response = _json(body, _HTTP_STATUSES[status])

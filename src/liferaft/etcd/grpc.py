@@ -505,6 +505,8 @@ class GrpcConnection(asyncio.Protocol):
 
     def _release(self, call: _Call) -> None:
         self._held_bytes -= call.held_bytes
+        if call.outcome is not _OK:
+            self._backend.note_failure(call.held_bytes)
         self._end_grant(call)
 
     # Output.

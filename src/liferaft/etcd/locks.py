@@ -9,14 +9,14 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 import liferaft
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend
-from liferaft.etcd.errors import OUTAGE, RETRIES, EtcdError, invalid, log
-from liferaft.etcd.joining import Joiner
+from liferaft.etcd.errors import RETRIES, EtcdError, invalid, log
 from liferaft.etcd.keys import Keys
 from liferaft.etcd.leases import Leases
 from liferaft.etcd.messages import Message, pb
@@ -26,11 +26,6 @@ from liferaft.recipes import Compare, Delete, Entry, Outcome, Page, Put, Range, 
 
 DEFAULT_TTL: Final = 60
 """Seconds of the lease that a request without one gets, as in etcd. It is not renewed."""
-
-JOINED_MAX: Final = 1000
-
-_PATIENT: Final = liferaft.RetryPolicy(errors=(*OUTAGE, EtcdError))
-"""For a read that `Joiner` may also fail, because it has waited too long."""
 
 _DELETE: Final = 1
 _created: Final = attrgetter("create_revision")
@@ -56,10 +51,7 @@ class Locks:
 
     def __init__(self, backend: Backend, keys: Keys, leases: Leases, feed: Feed) -> None:
         self._backend, self._keys, self._leases, self._feed = backend, keys, leases, feed
-        # Each new waiter needs all claims of its name, so those of one moment share a read.
-        self._queues = Joiner(
-            self._read_queues, self._read_queue, timeout=backend.timeout, items_max=JOINED_MAX
-        )
+        self._reads: dict[bytes, asyncio.Task[_Queue]] = {}
         self._withdrawals: set[asyncio.Task[None]] = set()
 
     async def lock(self, request: Message) -> Message:
@@ -113,6 +105,9 @@ class Locks:
         while True:
             await stream.wait_room()
             found = await RETRIES.arepeat(lambda: self._claims(name, has_values=True))
+            if stream.is_full:
+                del found  # Other observers of the connection have filled it during the read.
+                continue
             create = {"start_revision": found.header.revision + 1}
             if found.kvs:
                 send(found.header, min(found.kvs, key=_created))
@@ -158,10 +153,19 @@ class Locks:
         found = await self._claims(name, has_values=False)
         return _Queue(found.header, sorted((each.create_revision, each.key) for each in found.kvs))
 
-    async def _read_queues(self, names: list[bytes]) -> list[_Queue]:
-        distinct = list(set(names))
-        found = await asyncio.gather(*map(self._read_queue, distinct))
-        return list(map(dict(zip(distinct, found, strict=True)).__getitem__, names))
+    async def _queue(self, name: bytes) -> _Queue:
+        """Return the claims of a name. The callers that arrive during a read share the next one."""
+        if name in self._reads:
+            await asyncio.wait([self._reads[name]])  # It may not show the caller's claim.
+        if name not in self._reads:
+            self._reads[name] = asyncio.create_task(self._read_queue(name))
+            self._reads[name].add_done_callback(partial(self._forget_read, name))
+        return await asyncio.shield(self._reads[name])
+
+    def _forget_read(self, name: bytes, read: asyncio.Task[_Queue]) -> None:
+        del self._reads[name]
+        if not read.cancelled():
+            read.exception()  # The callers get it. If all have left, asyncio would log it.
 
     # Waiting.
 
@@ -178,7 +182,7 @@ class Locks:
         try:
             claim = _entry_in((await asyncio.shield(adding)).results[1])
             while True:
-                found = await _PATIENT.arepeat(lambda: self._queues.submit(name))
+                found = await RETRIES.arepeat(lambda: self._queue(name))
                 if (before := found.key_before(claim)) is None:
                     first = pb.LeaderKey(name=name, key=key, rev=claim.create_revision, lease=lease)
                     return found.header, first

@@ -127,7 +127,7 @@ class Driver:
         self.after_applying: Callable[[], None] | None = None
         """Called in each turn after the state may have changed, and before reads are answered."""
         self.after_acknowledging: Callable[[], None] | None = None
-        """Called when a follower has written its log in a turn, before it applies entries."""
+        """Called when a follower has begun or finished a write of its log, before it applies."""
         self.record_time: Callable[[], None] = lambda: None
         """Lets a leader propose an entry with its clock. Call it before the term ends in an orderly
         way, because log time omits the time after the last entry of a term."""
