@@ -166,7 +166,7 @@ class OutcomeUnknown(LiferaftError):
 
     - A submitted call or message had no answer by its deadline, or the client lost its lease
       (`actors.session`).
-    - The actor was deleted during the call, or its workers died (`recipes.actors`).
+    - The actor was deleted during the call, or its workers died (`actors.store`).
     """
 
 

@@ -6,6 +6,12 @@ results of `Admin`, the parts of a `Description`, and the interface of a `networ
 
 from typing import TYPE_CHECKING
 
+from liferaft.actors.status import ActorClassStatus as ActorClassStatus
+from liferaft.actors.status import ActorCode as ActorCode
+from liferaft.actors.status import ActorsStatus as ActorsStatus
+from liferaft.actors.status import FailingMail as FailingMail
+from liferaft.actors.status import RunningMethod as RunningMethod
+from liferaft.actors.status import WorkerStatus as WorkerStatus
 from liferaft.cluster.admin.interface import NodeAdmin as NodeAdmin
 from liferaft.cluster.admin.interface import StateDigest as StateDigest
 from liferaft.cluster.admin.interface import TakenSnapshot as TakenSnapshot

@@ -6,7 +6,7 @@ from typing import Any
 
 import liferaft
 from liferaft.actors.session import default_clients
-from liferaft.recipes import ActorStore
+from liferaft.actors.store import ActorStore
 from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
 

@@ -7,7 +7,8 @@ import pytest
 
 import liferaft
 from liferaft import acall, asend
-from liferaft.recipes import ActorStore, BadInput
+from liferaft.actors.store import ActorStore
+from liferaft.recipes import BadInput
 from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
 from liferaft.testing import LocalClusterFactory, ManualClock, SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
@@ -92,7 +93,7 @@ async def test_keys_and_states_are_read_without_a_worker(cluster: SimulatedClust
             await do(lambda probe: liferaft.after(60, probe._ring), key)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.recipes.actors.KEYS_PER_PAGE", 2)
+        patch.setattr("liferaft.actors.store.actor_store.KEYS_PER_PAGE", 2)
         assert ["b/1", "b/2", "b/3"] == [each async for each in probes.akeys("b/")]
         assert ["b/3", "c"] == [each async for each in probes.akeys(after="b/2")]
     state = await probes.astate("a")
@@ -105,7 +106,7 @@ async def test_dead_letters_of_actors_are_retried_and_dropped(cluster: Simulated
     number = scripted(lambda probe: probe.note(effects[0]))
     cluster.worker([Probe])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.recipes.actors.ATTEMPTS_MAX", 1)
+        patch.setattr("liferaft.actors.store.actor_store.ATTEMPTS_MAX", 1)
         for key in "abc":
             await asend(probes[key].do, number)
         await asyncio.sleep(1)

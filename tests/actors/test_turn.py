@@ -9,7 +9,8 @@ import pytest
 
 import liferaft
 from liferaft import acall, asend
-from liferaft.recipes import ActorStore, LimitReached
+from liferaft.actors.store import ActorStore
+from liferaft.recipes import LimitReached
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Declined, Probe, do, effects, notes, probes, scripted, simulated
 
@@ -226,7 +227,7 @@ async def test_a_flood_of_messages_ends_beyond_the_quota(cluster: SimulatedClust
     await acall(store.set_quota, 50_000)
     cluster.worker([Probe])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.recipes.actors.EXCESS_BYTES_MAX", 50_000)
+        patch.setattr("liferaft.actors.store.actor_store.EXCESS_BYTES_MAX", 50_000)
         await do(flood)
         await asyncio.sleep(5)
 

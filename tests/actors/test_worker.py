@@ -9,8 +9,8 @@ import pytest
 
 import liferaft
 from liferaft import acall, asend
+from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Threads
-from liferaft.recipes import ActorStore
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
 

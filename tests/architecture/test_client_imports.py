@@ -5,7 +5,7 @@ import sys
 import pytest
 
 import liferaft.recipes
-from liferaft.recipes import CLASSES
+from liferaft import RECIPES
 from liferaft.testing.local import LocalClusterFactory
 from tests.running import output_of, running
 
@@ -77,7 +77,7 @@ def test_the_client_uses_both_forms_of_every_helper() -> None:
 @pytest.mark.sample
 @pytest.mark.processes
 def test_a_client_imports_no_package_of_a_node(local_cluster: LocalClusterFactory) -> None:
-    cluster = local_cluster(CLASSES, size=1)
+    cluster = local_cluster(RECIPES, size=1)
 
     with running(sys.executable, "-c", CLIENT, cluster.address) as client:
         visits, *modules = output_of(client).read().split()

@@ -12,10 +12,10 @@ import pytest
 from openapi_spec_validator import validate
 
 import liferaft
+from liferaft.actors.status import ActorsStatus, RunningMethod
 from liferaft.cli import main
 from liferaft.cli.actors import status_text
 from liferaft.http import Gateway
-from liferaft.recipes.mail import ActorsStatus, RunningMethod
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import Provisioned
 from tests.cli.recipes import LIFERAFT, Up, line_of
@@ -26,7 +26,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 Command = Callable[..., str]
 
 IMPATIENT = """
-from liferaft.recipes import ActorStore, actors
+from liferaft.actors.store import ActorStore
+from liferaft.actors.store import actor_store as actors
 actors.ATTEMPTS_MAX = 1
 """
 

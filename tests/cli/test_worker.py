@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import liferaft
-from liferaft.recipes import ActorStore
+from liferaft.actors.store import ActorStore
 from tests.cli import workshop
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of

@@ -9,7 +9,7 @@ from subprocess import Popen
 import httpx
 from playwright.sync_api import Page, expect
 
-from liferaft.recipes import ActorStore
+from liferaft.actors.store import ActorStore
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.testing.processes import free_addresses
 from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page

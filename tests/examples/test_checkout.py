@@ -10,7 +10,7 @@ from typing import Protocol
 import pytest
 
 import liferaft
-from liferaft.recipes import ActorStore
+from liferaft.actors.store import ActorStore
 from liferaft.testing.local import LocalClusterFactory
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, line_of

@@ -13,9 +13,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from liferaft import Actors, Gauge, Worker, send
+from liferaft.actors.status import ActorCode
+from liferaft.actors.store import ActorStore
 from liferaft.cluster.status.tolerance import judge_members
 from liferaft.node.metrics import exposition
-from liferaft.recipes import ActorCode, ActorStore, JobQueue, Schedule, Store
+from liferaft.recipes import JobQueue, Schedule, Store
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.processes import free_addresses

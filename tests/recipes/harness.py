@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from liferaft.recipes import CLASSES
+from liferaft import RECIPES
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
@@ -31,7 +31,7 @@ def simulated(name: str) -> Callable[[Callable[..., Awaitable[None]]], Callable[
     def decorate(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
         @functools.wraps(test)
         def run(**parameters: object) -> None:
-            objects = {name: CLASSES[name]}
+            objects = {name: RECIPES[name]}
             with SimulatedCluster(objects, settings=Settings(), checks_class=False) as cluster:
                 cluster.run(cluster.wait_leader)
                 cluster.run(asyncio.wait_for(test(cluster, **parameters), 3600))

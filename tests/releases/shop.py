@@ -91,7 +91,7 @@ class Shop:
         return self.expired
 
 
-CLASSES: dict[str, type] = {"Shop": Shop, **recipes.CLASSES}
+CLASSES: dict[str, type] = {"Shop": Shop, **liferaft.RECIPES}
 
 
 class Basket:

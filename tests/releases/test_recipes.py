@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 import liferaft
-from liferaft.recipes import CLASSES, BadInput, Counter
+from liferaft import RECIPES
+from liferaft.recipes import BadInput, Counter
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.versions.determinism import environment_of
 from liferaft.replicated.versions.fingerprint import Walk, class_fingerprint
@@ -21,7 +22,7 @@ from liferaft.testing.processes import free_addresses
 from tests.running import output_of, running
 
 PINNED = tomllib.loads(Path(__file__).with_name("recipes.toml").read_text(encoding="utf-8"))
-RECIPES = {**CLASSES, "TodoList": TodoList}
+SHIPPED = {**RECIPES, "TodoList": TodoList}
 
 DECIDE = """The source of a recipe has changed, or that of something it uses.
 Could any log give another state or another result now? The texts of exceptions do not count.
@@ -32,7 +33,7 @@ update recipes.toml."""
 def test_no_recipe_is_edited_without_a_decision_about_its_version() -> None:
     found = {
         name: {"version": vars(cls)["liferaft_version"], "source": Walk(cls).fingerprint}
-        for name, cls in RECIPES.items()
+        for name, cls in SHIPPED.items()
     }
 
     assert PINNED == found, DECIDE
@@ -43,7 +44,7 @@ def test_a_recipe_keeps_its_fingerprint_while_it_keeps_its_version() -> None:
 
 
 def test_recipes_add_nothing_to_the_environment() -> None:
-    assert ["python"] == list(environment_of(RECIPES.values()))
+    assert ["python"] == list(environment_of(SHIPPED.values()))
 
 
 class Votes:
@@ -131,9 +132,9 @@ def test_a_release_with_a_further_recipe_starts_after_a_crash_and_can_be_undone(
 class Further(Counter):
     liferaft_version = 1
 
-CLASSES: Final[dict[str, type]] = {"Further": Further} | {"""
-    old = "CLASSES: Final[dict[str, type]] = {"
-    release = edited_copy(tmp_path, "recipes/classes.py", old, further)
+RECIPES: Final[dict[str, type]] = {"Further": Further} | {"""
+    old = "RECIPES: Final[dict[str, type]] = {"
+    release = edited_copy(tmp_path, "catalog.py", old, further)
     installation = Installation(tmp_path)
 
     with installation.run(None):

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from liferaft.recipes import CLASSES
+from liferaft import RECIPES
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.recursion import RECURSIVE_IN_RECIPES, recursive_methods
@@ -45,14 +45,14 @@ def test_only_methods_that_may_recurse_are_slowed_down() -> None:
 
 
 def test_of_all_recipes_only_nested_transactions_are_slowed_down() -> None:
-    found = {name for cls in (*CLASSES.values(), TodoList) for name in recursive_methods(cls)}
+    found = {name for cls in (*RECIPES.values(), TodoList) for name in recursive_methods(cls)}
 
     assert {"transact", "transact_each", "_transact", "_plan", "_execute"} == found
     assert RECURSIVE_IN_RECIPES == found
 
 
 def test_the_recipes_pass_the_check_that_a_node_skips_for_them() -> None:
-    for cls in (*CLASSES.values(), TodoList):
+    for cls in (*RECIPES.values(), TodoList):
         check_deterministic(cls)
 
 

@@ -10,7 +10,8 @@ import pytest
 
 import liferaft
 from liferaft.actors import session
-from liferaft.recipes import ActorStore, Counter
+from liferaft.actors.store import ActorStore
+from liferaft.recipes import Counter
 from liferaft.testing import SimulatedCluster
 
 events: list[str] = []
@@ -141,6 +142,6 @@ def test_the_end_of_a_cluster_ends_endless_methods(
 def test_a_worker_needs_the_store() -> None:
     with (
         SimulatedCluster(Counter, size=1) as cluster,
-        pytest.raises(liferaft.ConfigurationError, match="ActorStore"),
+        pytest.raises(liferaft.ConfigurationError, match="RECIPES"),
     ):
         cluster.worker([Job])

@@ -20,10 +20,10 @@ from typing import Final, Literal
 import msgspec
 
 import liferaft
+from liferaft.actors.store import ActorStore
 from liferaft.client.client import local_client
 from liferaft.errors import LiferaftError, NotStarted, Refused, Unreachable
 from liferaft.node.child import ChildProcess
-from liferaft.recipes import ActorStore
 from liferaft.settings import environment_without_settings
 from liferaft.testing.processes import LocalCluster
 from tools.chaos.accounts import EFFECTS_VARIABLE, VERSION_VARIABLE, Account, Statement
@@ -109,7 +109,7 @@ class ActorsRun:
         self._began = time.monotonic()
         self._cluster = LocalCluster(
             options.nodes,
-            objects=["liferaft.recipes:ActorStore"],
+            objects=["liferaft.actors.store:ActorStore"],
             directory=directory / f"actors-{mode}",
             has_faults=False,
             is_checked=True,

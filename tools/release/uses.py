@@ -103,7 +103,7 @@ def use_etcd() -> None:
         writer.close()
 
     (address,) = free_addresses(1)
-    with liferaft.Node(recipes.CLASSES, etcd_listen=address):
+    with liferaft.Node(liferaft.RECIPES, etcd_listen=address):
         asyncio.run(put())
         answer = _fetch(
             f"http://{address}/v3/kv/range", {"key": base64.b64encode(b"color").decode()}
@@ -208,7 +208,7 @@ def miss_extras_in_python() -> None:
     (address,) = free_addresses(1)
     for extra, use in (
         ("cron", lambda: recipes.Cron("report", "0 3 * * *").next_runs(1)),
-        ("etcd", lambda: liferaft.Node(recipes.CLASSES, etcd_listen=address).start()),
+        ("etcd", lambda: liferaft.Node(liferaft.RECIPES, etcd_listen=address).start()),
         ("http", partial(importlib.import_module, "liferaft.http")),
         ("http", partial(importlib.import_module, "liferaft.dashboard")),
         ("otel", partial(interceptors.trace, "client")),

@@ -15,6 +15,8 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
+from liferaft.actors.mail import MailKind
+from liferaft.actors.status import ActorCode
 from liferaft.errors import (
     ConfigurationError,
     InterfaceError,
@@ -22,7 +24,6 @@ from liferaft.errors import (
     InvalidArgument,
     InvalidState,
 )
-from liferaft.recipes.mail import ActorCode, MailKind
 from liferaft.replicated.state.digest import CUSTOM_STATE_METHODS
 from liferaft.replicated.state.encoding import CUSTOM_STATE, encode_checked, state_of
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints

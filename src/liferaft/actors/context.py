@@ -12,10 +12,10 @@ from random import Random
 from typing import Any, Literal, Protocol
 
 from liferaft.actors.classes import ActorClass, encode_arguments, timer_identity
+from liferaft.actors.mail import MailEffects, SentMail, TurnMail, key_of
 from liferaft.client.client import Client
 from liferaft.errors import InvalidArgument, UsageError
 from liferaft.recipes.errors import SECONDS_MAX
-from liferaft.recipes.mail import MailEffects, SentMail, TurnMail, key_of
 from liferaft.replicated.object_api import actor_context, running
 from liferaft.rpc.wire.codec import encode, mark_as_call_error
 

@@ -19,6 +19,8 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from liferaft.actors.mail import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, MailAnswer, MailRequest
+from liferaft.actors.store import ActorStore
 from liferaft.client.client import Client, identity_of
 from liferaft.errors import (
     ClusterReplaced,
@@ -28,10 +30,8 @@ from liferaft.errors import (
     StubClosed,
     Unreachable,
 )
-from liferaft.recipes.actors import ActorStore
 from liferaft.recipes.errors import SECONDS_MAX, Lost
 from liferaft.recipes.helpers.base import AsyncHelper
-from liferaft.recipes.mail import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, MailAnswer, MailRequest
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import Bridge

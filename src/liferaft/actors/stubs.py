@@ -16,7 +16,11 @@ from typing_extensions import TypeForm, override
 
 from liferaft.actors import classes
 from liferaft.actors.context import current_attempt
+from liferaft.actors.mail import Mail, MailAnswer, MailRequest, key_of, subject_of
 from liferaft.actors.session import client_of, close_if_idle, default_clients, session_for
+from liferaft.actors.status import ActorsStatus, FailingMail
+from liferaft.actors.store import ActorStore
+from liferaft.actors.store.actor_store import check_request
 from liferaft.actors.threads import threads_for
 from liferaft.client.client import Client
 from liferaft.errors import (
@@ -31,17 +35,7 @@ from liferaft.errors import (
     Refused,
     UsageError,
 )
-from liferaft.recipes.actors import ActorStore, check_request
 from liferaft.recipes.errors import BadInput, LimitReached, QuotaExceeded, check_name
-from liferaft.recipes.mail import (
-    ActorsStatus,
-    FailingMail,
-    Mail,
-    MailAnswer,
-    MailRequest,
-    key_of,
-    subject_of,
-)
 from liferaft.rpc.context import deadline, replica
 from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.runtime.bridge import LoopRunner

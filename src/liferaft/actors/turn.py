@@ -23,11 +23,7 @@ from msgspec.structs import replace
 
 from liferaft.actors.classes import ActorClass, Loaded, decode_arguments
 from liferaft.actors.context import Attempt
-from liferaft.client.client import Client
-from liferaft.errors import InterfaceMismatch, InvalidArgument, InvalidState, NotYet, UsageError
-from liferaft.recipes.helpers.base import describe
-from liferaft.recipes.helpers.outcome import as_failure
-from liferaft.recipes.mail import (
+from liferaft.actors.mail import (
     MESSAGES_MAX,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
@@ -39,6 +35,10 @@ from liferaft.recipes.mail import (
     TurnMail,
     subject_of,
 )
+from liferaft.client.client import Client
+from liferaft.errors import InterfaceMismatch, InvalidArgument, InvalidState, NotYet, UsageError
+from liferaft.recipes.helpers.base import describe
+from liferaft.recipes.helpers.outcome import as_failure
 from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.replicated.object_api import actor_context
 from liferaft.rpc.context import cancellation, deadline

@@ -25,7 +25,16 @@ from msgspec.structs import replace
 
 from liferaft.actors.classes import ActorClass
 from liferaft.actors.context import Attempt
+from liferaft.actors.mail import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    MailReport,
+    Turn,
+    TurnMail,
+    class_of,
+)
 from liferaft.actors.session import RETRIES, client_of, poll, run_together
+from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Inbox, Threads, threads_for
 from liferaft.actors.turn import Host, RunningTurn, log
 from liferaft.client.client import Client
@@ -37,18 +46,9 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.operating_system import new_event_loop
-from liferaft.recipes.actors import ActorStore
 from liferaft.recipes.errors import Lost, TimeLimitExceeded, check_range, check_seconds
 from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, persist
 from liferaft.recipes.helpers.worker import Pool
-from liferaft.recipes.mail import (
-    BATCH_BYTES_MAX,
-    BATCH_ITEMS_MAX,
-    MailReport,
-    Turn,
-    TurnMail,
-    class_of,
-)
 from liferaft.replicated.object_api import actor_context
 from liferaft.rpc.context import deadline
 from liferaft.rpc.runtime.threads import complete

@@ -10,14 +10,15 @@ from cyclopts import App, Parameter
 from cyclopts.validators import Number
 
 import liferaft
+from liferaft.actors.status import ActorsStatus, FailingMail
+from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, ActorState, DeadLetter
 from liferaft.cli.call import read_arguments
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, details, local_time, printable, report, table
 from liferaft.cli.remote import RemoteObject, check_arguments
-from liferaft.recipes import ActorStore, BadInput
-from liferaft.recipes.mail import ActorsStatus, FailingMail
+from liferaft.recipes import BadInput
 from liferaft.rpc.runtime.stub import method_of_stub
 
 STUCK_SECONDS: Final = 60.0

@@ -5,11 +5,12 @@ from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 import liferaft
+from liferaft.catalog import RECIPES
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
 from liferaft.errors import InvalidArgument, NoSuchObject
-from liferaft.recipes import CLASSES, Quota
+from liferaft.recipes import Quota
 
 _UNITS: Final[dict[str, int]] = {"": 1, "b": 1} | {
     letter + ending: base**power
@@ -35,7 +36,7 @@ def quota(
     size
         The new quota, such as 500MB or 1GiB. Each node needs several times as much memory.
     """
-    classes = {name: each for name, each in CLASSES.items() if hasattr(each, "set_quota")}
+    classes = {name: each for name, each in RECIPES.items() if hasattr(each, "set_quota")}
     if recipe and recipe not in classes:
         raise InvalidArgument(f"{recipe!r} has no quota: name one of {', '.join(classes)}")
     limit_bytes = _parse_size(size) if size else None

@@ -8,6 +8,7 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
+from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
 from liferaft.node.child import watch_stdin
 from liferaft.node.loader import load_objects
@@ -15,7 +16,6 @@ from liferaft.node.log_format import log_to_stderr
 from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.node.settings import NodeSettings
 from liferaft.operating_system import check_can_run_node, notify_service_manager
-from liferaft.recipes import CLASSES
 from liferaft.transport.descriptors import raise_limit
 
 node = App(name="node")
@@ -44,7 +44,7 @@ def run(
     raise_limit()
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     check_directory(Path(settings.data))
-    recipes = CLASSES if settings.recipes or not settings.object else {}
+    recipes = RECIPES if settings.recipes or not settings.object else {}
     # A parent process takes the first line of stdout as the sign that the node listens. So a module
     # that prints while it is imported must not come first.
     with redirect_stdout(sys.stderr):

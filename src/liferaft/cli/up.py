@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from rich.console import Console
 from rich.text import Text
 
+from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.reloading import changed_files
@@ -30,7 +31,6 @@ from liferaft.node.etcd_process import check_extra
 from liferaft.node.loader import load_objects
 from liferaft.node.settings import read_settings
 from liferaft.operating_system import check_can_run_node
-from liferaft.recipes import CLASSES
 from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk
@@ -117,7 +117,7 @@ def up(
         # Cached bytecode would hide a second edit within one second that keeps the file's size.
         sys.dont_write_bytecode, os.environ["PYTHONDONTWRITEBYTECODE"] = True, "1"
     # Load the classes here too, so that a mistake is reported once and not by each node.
-    names = list(load_objects(classes, CLASSES if has_recipes else {}))
+    names = list(load_objects(classes, RECIPES if has_recipes else {}))
     endpoints = _addresses(etcd_listen, len(addresses)) if etcd_listen else {}
     if endpoints:
         check_extra()

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 import liferaft
 from liferaft import recipes
+from liferaft.actors.store import ActorStore
 from liferaft.dashboard.history import NodeView
 from liferaft.http import Gateway
 
@@ -156,7 +157,7 @@ class Objects:
 
     async def actors_status(self) -> recipes.ActorsStatus:
         """Return the classes of actors, their workers, and the running methods."""
-        status = await liferaft.acall((await self._reader(recipes.ActorStore)).status)
+        status = await liferaft.acall((await self._reader(ActorStore)).status)
         return replace(status, failing=self._shown(status.failing))
 
     def _shown(self, failing: list[recipes.FailingMail]) -> list[recipes.FailingMail]:
@@ -165,7 +166,7 @@ class Objects:
 
     async def actor_keys(self, name: str, prefix: str, after: str) -> dict[str, Any]:
         """Return a page of the keys of a class."""
-        reader = await self._reader(recipes.ActorStore)
+        reader = await self._reader(ActorStore)
         keys = await liferaft.acall(reader.keys, name, prefix, after)
         rows = keys[:ROWS_MAX]
         return {"rows": rows, "next": rows[-1] if len(keys) > ROWS_MAX else None}

@@ -11,11 +11,10 @@ asyncio, such as `AsyncSession`.
     schedule       Schedule       Cron        a function that runs on one of several machines
     limiter        RateLimiter    RateLimit   one rate limit for many processes
     counter        Counter        Counters    named integers
-    actors, mail   ActorStore                 the store of `liferaft.Actors` and `liferaft.Worker`
 
-The helpers are in the package `helpers`. `classes` lists the classes that a node hosts, `errors`
-has the exceptions, `table` the sorted tables that hold large states, `quota` the limit on their
-memory, and `todo` the to-do list of the documentation. Read `counter` first: it is the shortest.
+The helpers are in the package `helpers`. `errors` has the exceptions, `table` the sorted tables
+that hold large states, `quota` the limit on their memory, and `todo` the to-do list of the
+documentation. Read `counter` first: it is the shortest.
 """
 
 import importlib
@@ -24,8 +23,6 @@ from typing import TYPE_CHECKING, Any, Final
 # Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
 # table takes their place. A test compares the two.
 if TYPE_CHECKING:
-    from liferaft.recipes.actors import ActorStore as ActorStore
-    from liferaft.recipes.classes import CLASSES as CLASSES
     from liferaft.recipes.coordination import Claim as Claim
     from liferaft.recipes.coordination import Claims as Claims
     from liferaft.recipes.coordination import Coordination as Coordination
@@ -85,21 +82,6 @@ if TYPE_CHECKING:
     from liferaft.recipes.kv import end_of as end_of
     from liferaft.recipes.limiter import RateLimiter as RateLimiter
     from liferaft.recipes.limiter import Share as Share
-    from liferaft.recipes.mail import ActorClassStatus as ActorClassStatus
-    from liferaft.recipes.mail import ActorCode as ActorCode
-    from liferaft.recipes.mail import ActorsStatus as ActorsStatus
-    from liferaft.recipes.mail import FailingMail as FailingMail
-    from liferaft.recipes.mail import Mail as Mail
-    from liferaft.recipes.mail import MailAnswer as MailAnswer
-    from liferaft.recipes.mail import MailEffects as MailEffects
-    from liferaft.recipes.mail import MailReport as MailReport
-    from liferaft.recipes.mail import MailRequest as MailRequest
-    from liferaft.recipes.mail import RunningMethod as RunningMethod
-    from liferaft.recipes.mail import SentMail as SentMail
-    from liferaft.recipes.mail import StoredActor as StoredActor
-    from liferaft.recipes.mail import Turn as Turn
-    from liferaft.recipes.mail import TurnMail as TurnMail
-    from liferaft.recipes.mail import WorkerStatus as WorkerStatus
     from liferaft.recipes.queue import Counts as Counts
     from liferaft.recipes.queue import Job as Job
     from liferaft.recipes.queue import JobQueue as JobQueue
@@ -111,8 +93,6 @@ if TYPE_CHECKING:
     from liferaft.recipes.schedule import ScheduleStatus as ScheduleStatus
 else:
     _NAMES: Final = {
-        "actors": "ActorStore",
-        "classes": "CLASSES",
         "coordination": "Claim Claims Coordination Fence",
         "counter": "Counter",
         "errors": """
@@ -133,10 +113,6 @@ else:
             Operation Outcome Page Put Range Status Transaction end_of
         """,
         "limiter": "RateLimiter Share",
-        "mail": """
-            ActorClassStatus ActorCode ActorsStatus FailingMail Mail MailAnswer MailEffects
-            MailReport MailRequest RunningMethod SentMail StoredActor Turn TurnMail WorkerStatus
-        """,
         "queue": "Counts Job JobQueue",
         "quota": "Quota",
         "schedule": "Claimed Definition Run Schedule ScheduleStatus",

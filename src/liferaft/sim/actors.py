@@ -22,8 +22,9 @@ from typing_extensions import override
 
 import liferaft
 from liferaft import Actors, acall, recipes
+from liferaft.actors import store
+from liferaft.actors.store.actor_store import CRASHES_MAX
 from liferaft.check import UNKNOWN, Operation
-from liferaft.recipes.actors import CRASHES_MAX
 from liferaft.recipes.helpers.base import TEMPORARY, persist
 from liferaft.sim import actor_classes as classes
 from liferaft.sim.actor_classes import AccountInCents, Journal, Recipient
@@ -60,7 +61,7 @@ NOT_EXECUTED: Final = (
 CALL_ERRORS: Final[tuple[type[Exception], ...]] = (*NOT_EXECUTED, *TEMPORARY)
 
 
-class ActorStore(recipes.ActorStore):
+class ActorStore(store.ActorStore):
     """The store, with leases that can end several times in one run."""
 
     WORKER_LEASE = 1.5

@@ -17,14 +17,7 @@ from typing import Any, Final, Self, TypeVar
 from msgspec.structs import replace
 from typing_extensions import override
 
-from liferaft.actors.session import default_clients
-from liferaft.actors.threads import Threads, threads_for
-from liferaft.actors.worker import Worker
-from liferaft.client.client import Client
-from liferaft.errors import NotYet, UsageError
-from liferaft.recipes.actors import ActorStore, _Turn
-from liferaft.recipes.errors import check_seconds
-from liferaft.recipes.mail import (
+from liferaft.actors.mail import (
     AnswerKind,
     Mail,
     MailKind,
@@ -33,6 +26,14 @@ from liferaft.recipes.mail import (
     class_of,
     subject_of,
 )
+from liferaft.actors.session import default_clients
+from liferaft.actors.store import ActorStore
+from liferaft.actors.store.actor_store import _Turn
+from liferaft.actors.threads import Threads, threads_for
+from liferaft.actors.worker import Worker
+from liferaft.client.client import Client
+from liferaft.errors import NotYet, UsageError
+from liferaft.recipes.errors import check_seconds
 from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.timers import TIMER_SECONDS_MAX

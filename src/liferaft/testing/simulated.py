@@ -196,7 +196,7 @@ class SimulatedCluster:
         concurrency: int = CONCURRENCY,
         time_limit: float | None = None,
     ) -> SimulatedWorker:
-        """Start a `liferaft.Worker` on a new machine. The cluster must host `ActorStore`.
+        """Start a `liferaft.Worker` on a new machine. The cluster must host `liferaft.RECIPES`.
 
         From the first worker until the end of the cluster, each `liferaft.Actors` without
         `cluster=` uses this cluster.
@@ -204,7 +204,7 @@ class SimulatedCluster:
         if "ActorStore" not in self._names:
             raise ConfigurationError(
                 "no worker was started, because the cluster has no store for actors: create it"
-                " with the class liferaft.recipes.ActorStore"
+                " with liferaft.RECIPES"
             )
         client = SimulatedClient(self.world, f"worker-{len(self._workers) + 1}")
         worker = self._on_loop(lambda: SimulatedWorker(client, classes, concurrency, time_limit))

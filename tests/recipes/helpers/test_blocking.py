@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import liferaft
+from liferaft import RECIPES
 from liferaft.recipes import (
-    CLASSES,
     AsyncCron,
     AsyncJobs,
     AsyncRateLimit,
@@ -36,7 +36,7 @@ DEADLINE = 60
 
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    with liferaft.Node(CLASSES) as node:
+    with liferaft.Node(RECIPES) as node:
         yield node.address
 
 

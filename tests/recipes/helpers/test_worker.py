@@ -11,7 +11,8 @@ from contextlib import contextmanager
 import pytest
 
 import liferaft
-from liferaft.recipes import CLASSES, Cron, Firing, Jobs, Task, TimeLimitExceeded
+from liferaft import RECIPES
+from liferaft.recipes import Cron, Firing, Jobs, Task, TimeLimitExceeded
 from tests.cli.recipes import is_alive, line_of
 from tests.docs.pages import wait_until
 from tests.running import running
@@ -23,7 +24,7 @@ DEADLINE = 60
 
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    with liferaft.Node(CLASSES) as node:
+    with liferaft.Node(RECIPES) as node:
         yield node.address
 
 

@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 import liferaft
-from liferaft import NoLeader, Overloaded, PermissionDenied, RetryPolicy
-from liferaft.recipes import CLASSES, AsyncRateLimit, AsyncSession, KeyValue
+from liferaft import RECIPES, NoLeader, Overloaded, PermissionDenied, RetryPolicy
+from liferaft.recipes import AsyncRateLimit, AsyncSession, KeyValue
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.testing.simulated import SimulatedCluster
@@ -81,7 +81,7 @@ def test_helpers_and_watches_wait_for_retry_after(
             raise Overloaded("busy", retry_after=7)
         return call(connection, request)
 
-    with SimulatedCluster(CLASSES, size=1, checks_class=False) as cluster:
+    with SimulatedCluster(RECIPES, size=1, checks_class=False) as cluster:
         cluster.run(cluster.wait_leader)
         monkeypatch.setattr(ClientConnection, "call", refuse_first)
         cluster.run(use(cluster))

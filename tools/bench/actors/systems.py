@@ -144,7 +144,9 @@ class Liferaft(System):
 
     name = "liferaft"
 
-    def __init__(self, method: str = "add", store: str = "liferaft.recipes:ActorStore") -> None:
+    def __init__(
+        self, method: str = "add", store: str = "liferaft.actors.store:ActorStore"
+    ) -> None:
         super().__init__()
         self._method, self._workers = method, 0
         self.cluster: Final = LocalCluster(objects=[store], has_faults=False)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from time import thread_time
 from typing import Any, Final
 
-from liferaft import recipes
+from liferaft.actors import store
 
 LOG_PREFIX: Final = "longest method: "
 
@@ -19,7 +19,7 @@ longest: Final[dict[str, float]] = {}
 """The seconds of the longest call of each method in this process."""
 
 
-class TimedStore(recipes.ActorStore):
+class TimedStore(store.ActorStore):
     """Notes the times in `longest`."""
 
     def _note_longest(self, name: str, seconds: float) -> None:

@@ -68,7 +68,7 @@ class Node:
         if not self._classes:
             raise ConfigurationError("objects is empty: give liferaft.Node at least one class")
         if settings.get("recipes"):
-            raise ConfigurationError("pass liferaft.recipes.CLASSES as objects, not recipes=True")
+            raise ConfigurationError("pass liferaft.RECIPES as objects, not recipes=True")
         config = config or os.environ.get(CONFIG_VARIABLE)
         given = read_settings(config, data=data, **settings)
         self._is_in_memory = "data" not in given

@@ -47,7 +47,8 @@ FINGERPRINT_BYTES: Final = 8
 
 _log: Final = logging.getLogger("liferaft.replicated")
 
-_RECIPES: Final = "liferaft.recipes"
+_RECIPES: Final = "liferaft.recipes", "liferaft.actors"
+"""The packages that define the classes of `liferaft.RECIPES`."""
 _LIBRARIES: Final = tuple(
     f"{Path(sysconfig.get_path(name))}/" for name in ("stdlib", "platstdlib", "purelib", "platlib")
 )
@@ -78,7 +79,7 @@ def class_fingerprint(cls: type) -> str:
 
 def is_recipe(found: object) -> bool:
     """Return whether this is a replicated class that ships with liferaft."""
-    is_shipped = isinstance(found, type) and _is_inside(found.__module__ or "", _RECIPES)
+    is_shipped = isinstance(found, type) and _is_inside(found.__module__ or "", *_RECIPES)
     return is_shipped and "liferaft_version" in vars(found)
 
 
@@ -96,7 +97,7 @@ class Walk:
     def __init__(self, root: type) -> None:
         self._package: Final = root.__module__.partition(".")[0]
         self._shipped: Final = (
-            _RECIPES if _is_inside(root.__module__, _RECIPES) else root.__module__
+            _RECIPES if _is_inside(root.__module__, *_RECIPES) else (root.__module__,)
         )
         self._described: Final[dict[str, str]] = {}
         self._waiting: Final[list[type | types.FunctionType]] = []
@@ -120,7 +121,7 @@ class Walk:
     def is_covered(self, module_name: str) -> bool:
         """Return whether a module is part of the application."""
         if self._package == "liferaft":
-            return _is_inside(module_name, self._shipped)
+            return _is_inside(module_name, *self._shipped)
         if _is_inside(module_name, "liferaft"):
             return False
         if module_name.partition(".")[0] == self._package:
@@ -323,8 +324,8 @@ class Scope:
         yield used
 
 
-def _is_inside(module_name: str, package: str) -> bool:
-    return module_name == package or module_name.startswith(f"{package}.")
+def _is_inside(module_name: str, *packages: str) -> bool:
+    return any(module_name == each or module_name.startswith(f"{each}.") for each in packages)
 
 
 def _is_library(file: str) -> bool:

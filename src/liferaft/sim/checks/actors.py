@@ -3,7 +3,7 @@
 from collections import Counter
 from itertools import chain
 
-from liferaft.recipes.mail import class_of, mail_bytes
+from liferaft.actors.mail import class_of, mail_bytes
 from liferaft.sim.checks.violation import PropertyViolated
 
 _COUNTERS = ("actors", "mails", "retrying", "dead_letters", "query_bytes")

@@ -5,6 +5,7 @@ from itertools import chain
 from typing import Any
 
 from liferaft import recipes
+from liferaft.actors.store import ActorStore
 from liferaft.recipes import coordination, counter, kv, queue
 from liferaft.sim.checks.violation import PropertyViolated
 
@@ -24,7 +25,7 @@ def _item_sizes(instance: object, state: Mapping[str, Any]) -> Iterator[int]:
         case recipes.JobQueue():
             yield from map(queue.job_bytes, chain(*state["_jobs"]))
             yield from (queue.bytes_of_key(key.queue, key.name) for key in chain(*state["_keys"]))
-        case recipes.ActorStore():
+        case ActorStore():
             yield from instance._item_sizes()  # noqa: SLF001 - clients must not call it
         case recipes.KeyValue():
             yield from map(kv.entry_bytes, chain(*state["_entries"]))

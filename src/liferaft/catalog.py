@@ -6,7 +6,7 @@ with each change of its state, or of the effect or the result of a command.
 
 from typing import Final
 
-from liferaft.recipes.actors import ActorStore
+from liferaft.actors.store import ActorStore
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.counter import Counter
 from liferaft.recipes.kv import KeyValue
@@ -14,7 +14,7 @@ from liferaft.recipes.limiter import RateLimiter
 from liferaft.recipes.queue import JobQueue
 from liferaft.recipes.schedule import Schedule
 
-CLASSES: Final[dict[str, type]] = {
+RECIPES: Final[dict[str, type]] = {
     each.__name__: each
     for each in (Coordination, KeyValue, JobQueue, Schedule, RateLimiter, Counter, ActorStore)
 }

@@ -9,20 +9,11 @@ from typing import Any
 import pytest
 
 from liferaft import NotYet
-from liferaft.recipes import (
-    ActorClassStatus,
-    ActorCode,
-    ActorStore,
-    BadInput,
-    LimitReached,
-    Lost,
-    MailEffects,
-    MailReport,
-    MailRequest,
-    SentMail,
-    Turn,
-)
-from liferaft.recipes import actors as module
+from liferaft.actors.mail import MailEffects, MailReport, MailRequest, SentMail, Turn
+from liferaft.actors.status import ActorClassStatus, ActorCode
+from liferaft.actors.store import ActorStore
+from liferaft.actors.store import actor_store as module
+from liferaft.recipes import BadInput, LimitReached, Lost
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.checks.quotas import check_quotas
 from liferaft.testing import ManualClock

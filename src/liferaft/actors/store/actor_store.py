@@ -29,21 +29,35 @@ from typing import ClassVar, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft import (
-    Gauge,
-    NotYet,
-    after,
-    cancel_timer,
-    changed,
-    depends_on,
-    generation,
-    monotonic,
-    now,
-    query,
-    raises,
-    random,
-    role,
+from liferaft.actors.mail import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    VALUE_BYTES_MAX,
+    WORKER_ROLE,
+    AnswerKind,
+    Mail,
+    MailAnswer,
+    MailEffects,
+    MailKind,
+    MailReport,
+    MailRequest,
+    SentMail,
+    StoredActor,
+    Turn,
+    TurnMail,
+    class_of,
+    key_of,
+    mail_bytes,
 )
+from liferaft.actors.status import (
+    ActorClassStatus,
+    ActorCode,
+    ActorsStatus,
+    FailingMail,
+    RunningMethod,
+    WorkerStatus,
+)
+from liferaft.errors import NotYet
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
     BadInput,
@@ -55,33 +69,20 @@ from liferaft.recipes.errors import (
     check_room,
     check_seconds,
 )
-from liferaft.recipes.mail import (
-    BATCH_BYTES_MAX,
-    BATCH_ITEMS_MAX,
-    VALUE_BYTES_MAX,
-    WORKER_ROLE,
-    ActorClassStatus,
-    ActorCode,
-    ActorsStatus,
-    AnswerKind,
-    FailingMail,
-    Mail,
-    MailAnswer,
-    MailEffects,
-    MailKind,
-    MailReport,
-    MailRequest,
-    RunningMethod,
-    SentMail,
-    StoredActor,
-    Turn,
-    TurnMail,
-    WorkerStatus,
-    class_of,
-    key_of,
-    mail_bytes,
-)
 from liferaft.recipes.quota import MIB, Quota, text_bytes
+from liferaft.replicated.object_api import (
+    Gauge,
+    after,
+    cancel_timer,
+    changed,
+    depends_on,
+    generation,
+    monotonic,
+    now,
+    query,
+    random,
+)
+from liferaft.rpc.schema.interface import raises, role
 
 ItemT = TypeVar("ItemT")
 

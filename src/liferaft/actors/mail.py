@@ -7,6 +7,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from liferaft.actors.status import FailingMail
 from liferaft.recipes.quota import MIB, text_bytes
 
 WORKER_ROLE: Final = "worker"
@@ -167,74 +168,6 @@ class MailReport(Struct, frozen=True, gc=False, array_like=True):
     effects: MailEffects | None = None
     error: str = ""
     traceback: str = ""
-
-
-class ActorCode(Struct, frozen=True):
-    """The code of a class in a worker. Equal fingerprints can decode the same mails and states."""
-
-    version: int
-    fingerprint: str
-
-
-class ActorClassStatus(Struct, frozen=True):
-    """The figures of one class of actors.
-
-    `mails` counts those that wait or run, and `retrying` the messages and timers that have failed.
-    `waiting_seconds` is the age of the oldest mail that is next in line for a worker. `failures`
-    counts the attempts that were undone, `crashes` the turns that lost their worker, and `raised`
-    the declared exceptions of messages and timers.
-    """
-
-    name: str
-    actors: int
-    workers: int
-    mails: int
-    retrying: int
-    dead_letters: int
-    waiting_seconds: float
-    completed: int
-    failures: int
-    crashes: int
-    raised: int
-
-
-class WorkerStatus(Struct, frozen=True):
-    """A worker of actors: its classes by name, and the number of turns that it holds."""
-
-    name: str
-    classes: dict[str, ActorCode]
-    turns: int
-    slots: int
-
-
-class RunningMethod(Struct, frozen=True):
-    """A method that a worker has been running for `seconds`."""
-
-    class_name: str
-    key: str
-    method: str
-    worker: str
-    seconds: float
-
-
-class FailingMail(Struct, frozen=True):
-    """A message or timer whose `attempts` have failed. A dead letter has no `next_wall`."""
-
-    class_name: str
-    key: str
-    method: str
-    attempts: int
-    next_wall: float | None
-    error: str
-
-
-class ActorsStatus(Struct, frozen=True):
-    """Classes, workers, the methods that have run longest, and a sample of the failing actors."""
-
-    classes: list[ActorClassStatus]
-    workers: list[WorkerStatus]
-    running: list[RunningMethod]
-    failing: list[FailingMail]
 
 
 class StoredActor(Struct, frozen=True):
