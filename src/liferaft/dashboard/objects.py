@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 import liferaft
 from liferaft import recipes
+from liferaft.actors.status import ActorsStatus
 from liferaft.actors.store import ActorStore
 from liferaft.dashboard.history import NodeView
 from liferaft.http import Gateway
@@ -155,7 +156,7 @@ class Objects:
         """Return the actors of a class. All classes share one connection."""
         return liferaft.Actors(object, cluster=self._client, name=name)
 
-    async def actors_status(self) -> recipes.ActorsStatus:
+    async def actors_status(self) -> ActorsStatus:
         """Return the classes of actors, their workers, and the running methods."""
         status = await liferaft.acall((await self._reader(ActorStore)).status)
         return replace(status, failing=self._shown(status.failing))
