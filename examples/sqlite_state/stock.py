@@ -5,6 +5,14 @@ import weakref
 
 import liferaft
 
+# SQLite turns a sum that overflows into a float, which would not fit the type of the snapshot.
+SCHEMA = """
+CREATE TABLE stock (
+    name TEXT PRIMARY KEY,
+    count INT CHECK (count >= 0 AND typeof(count) = 'integer')
+) WITHOUT ROWID
+"""
+
 
 class Stock:
     """Counts of products, which never become negative."""
@@ -13,7 +21,7 @@ class Stock:
         # A node makes the object in one thread, and calls it in another, one call at a time.
         self._db = sqlite3.connect(":memory:", check_same_thread=False)
         weakref.finalize(self, self._db.close)
-        self._db.execute("CREATE TABLE stock (name TEXT PRIMARY KEY, count INT CHECK (count >= 0))")
+        self._db.execute(SCHEMA)
 
     @liferaft.raises(sqlite3.IntegrityError)
     def change(self, amounts: dict[str, int]) -> None:
@@ -30,10 +38,12 @@ class Stock:
         query = "SELECT name, count FROM stock WHERE count < ? ORDER BY name"
         return dict(self._db.execute(query, (count,)))
 
-    def snapshot(self) -> bytes:
-        """Return the whole database."""
-        return self._db.serialize()
+    def snapshot(self) -> list[tuple[str, int]]:
+        """Return all rows in the order of their key, so that equal tables give equal snapshots."""
+        return self._db.execute("SELECT name, count FROM stock ORDER BY name").fetchall()
 
-    def restore(self, state: bytes) -> None:
-        """Replace the database."""
-        self._db.deserialize(state)
+    def restore(self, state: list[tuple[str, int]]) -> None:
+        """Replace all rows."""
+        with self._db:
+            self._db.execute("DELETE FROM stock")
+            self._db.executemany("INSERT INTO stock VALUES (?, ?)", state)

@@ -22,3 +22,33 @@ def test_a_failed_command_changes_nothing_and_a_restored_database_stays_equal() 
         cluster.run(cluster.wait_equal())
 
         assert {"jam": 1, "milk": 3, "tea": 5} == cluster.run(acall(stock.below, 10))
+
+
+def test_equal_rows_give_equal_snapshots_after_different_commands() -> None:
+    one = Stock()
+    one.change({"tea": 5, "milk": 1})
+    other = Stock()
+    other.change({"milk": 1000})
+    other.change({"tea": 5, "milk": -999})
+
+    assert one.snapshot() == other.snapshot()
+
+
+def test_restore_replaces_all_rows_and_keeps_each_character_of_a_name() -> None:
+    counts = {"tea\0green": 1, "tea\0black": 2, "baker's yeast": 3}
+    original = Stock()
+    original.change(counts)
+    restored = Stock()
+    restored.change({"salt": 1})
+
+    restored.restore(original.snapshot())
+
+    assert counts == restored.below(10)
+
+
+def test_a_count_that_overflows_is_refused() -> None:
+    stock = Stock()
+    stock.change({"rice": 2**63 - 1})
+
+    with pytest.raises(sqlite3.IntegrityError):
+        stock.change({"rice": 1})
