@@ -10,6 +10,7 @@ import pytest
 
 import liferaft
 from liferaft import acall
+from liferaft.actors.mail import MailRequest
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, effects, notes, probes, scripted, simulated
 
@@ -160,7 +161,7 @@ async def test_snapshot_and_restore_define_the_state(cluster: SimulatedCluster) 
 async def test_a_client_cannot_call_a_private_method(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
     connection = probes["a"]._liferaft.connection  # type: ignore[attr-defined]
-    request = liferaft.recipes.MailRequest(0, "call", "Probe/a", "_ring", b"\x92\x80\x80")
+    request = MailRequest(0, "call", "Probe/a", "_ring", b"\x92\x80\x80")
 
     assert b"has no method _ring" in (await connection.ask(request, connection.end())).body
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 import liferaft
 from liferaft import recipes
-from liferaft.actors.status import ActorsStatus
+from liferaft.actors.status import ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.dashboard.history import NodeView
 from liferaft.http import Gateway
@@ -161,7 +161,7 @@ class Objects:
         status = await liferaft.acall((await self._reader(ActorStore)).status)
         return replace(status, failing=self._shown(status.failing))
 
-    def _shown(self, failing: list[recipes.FailingMail]) -> list[recipes.FailingMail]:
+    def _shown(self, failing: list[FailingMail]) -> list[FailingMail]:
         # The text of an error can contain data.
         return [replace(each, error=self._data(each.error) or "") for each in failing]
 
