@@ -12,7 +12,8 @@ from typing import Final
 
 from liferaft.client.client import Client
 from liferaft.errors import AddressError, ConfigurationError, DeadlineExceeded, Unreachable
-from liferaft.recipes import AsyncSession, Claim
+from liferaft.recipes.coordination import Claim
+from liferaft.recipes.helpers.session import AsyncSession
 from liferaft.rpc.context.deadline import deadline, time_left
 from liferaft.transport.address import Address, parse_address
 

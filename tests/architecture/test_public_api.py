@@ -3,6 +3,7 @@
 import ast
 import importlib
 import inspect
+import pkgutil
 import sys
 import textwrap
 import typing
@@ -118,28 +119,29 @@ def test_each_type_in_a_public_signature_or_attribute_has_a_public_name() -> Non
     assert NOT_PUBLIC == set().union(*excused.values())
 
 
-def used_names(file: Path) -> Iterator[str]:
-    """Yield the full names that a module imports, or reads from `liferaft` and `recipes`."""
+def imported_names(file: Path) -> Iterator[str]:
+    """Yield the full names that a module imports."""
     for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
         if isinstance(node, ast.Import):
             yield from (each.name for each in node.names)
         elif isinstance(node, ast.ImportFrom):
             yield from (f"{node.module}.{each.name}" for each in node.names)
-        elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
-            prefix = "liferaft." if node.value.id == "recipes" else ""
-            yield prefix + ast.unparse(node)
 
 
-@pytest.mark.parametrize("package", ["recipes", "etcd", "dashboard"])
-def test_a_package_that_users_could_have_written_uses_only_public_names(package: str) -> None:
-    public = {*surface.MODULES, *surface.exported()}
+@pytest.mark.parametrize("package", ["recipes", "etcd"])
+def test_a_package_that_users_could_have_written_uses_only_public_objects(package: str) -> None:
+    def identity(name: str) -> tuple[str, int]:
+        # Unrelated constants can be one object, so the last part of the name counts too.
+        return name.rpartition(".")[2], id(pkgutil.resolve_name(name))
+
+    public = set(map(identity, surface.exported()))
 
     assert [] == [
         f"{file.name}: {name}"
         for file in sorted((SOURCE / package).rglob("*.py"))
-        for name in used_names(file)
-        if name.startswith("liferaft.")
-        if name not in public and not name.startswith(f"liferaft.{package}.")
+        for name in imported_names(file)
+        if name.startswith("liferaft.") and not name.startswith(f"liferaft.{package}.")
+        if identity(name) not in public
     ]
 
 

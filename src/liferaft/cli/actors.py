@@ -9,16 +9,17 @@ import msgspec
 from cyclopts import App, Parameter
 from cyclopts.validators import Number
 
-import liferaft
+from liferaft.actors import stubs
 from liferaft.actors.status import ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, ActorState, DeadLetter
+from liferaft.api import close
 from liferaft.cli.call import read_arguments
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, details, local_time, printable, report, table
 from liferaft.cli.remote import RemoteObject, check_arguments
-from liferaft.recipes import BadInput
+from liferaft.recipes.errors import BadInput
 from liferaft.rpc.runtime.stub import method_of_stub
 
 STUCK_SECONDS: Final = 60.0
@@ -47,7 +48,7 @@ def status(
     try:
         found, quota = store.status(name), store.quota()
     finally:
-        liferaft.close(store)
+        close(store)
     text = status_text(found)
     if quota.used_bytes >= 0.9 * quota.limit_bytes:
         text += "\nWarning: the quota is full or nearly full: see `liferaft quota ActorStore`"
@@ -138,9 +139,9 @@ def send(
         check_arguments(signature, positional, named)
         target, is_added = method_of_stub(remote.stub, method), True
         if idempotency_key is None:
-            liferaft.send(target, *positional, **named)
+            stubs.send(target, *positional, **named)
         else:
-            is_added = liferaft.send_once(idempotency_key, target, *positional, **named)
+            is_added = stubs.send_once(idempotency_key, target, *positional, **named)
     repeated = "an earlier message had the same idempotency key: nothing was added"
     report(json, {"added": is_added}, "the message is stored" if is_added else repeated)
     return ExitStatus.OK

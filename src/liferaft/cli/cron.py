@@ -8,14 +8,17 @@ from typing import Annotated, TypeVar
 
 from cyclopts import Parameter
 
-from liferaft import Client, ConfigurationError, acall
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, report, table
-from liferaft.recipes import AsyncCron, Firing, RecipeError, Run, Schedule, ScheduleStatus
+from liferaft.client.client import Client
+from liferaft.errors import ConfigurationError
+from liferaft.recipes.errors import RecipeError
 from liferaft.recipes.helpers.base import AsyncHelper
-from liferaft.recipes.helpers.cron import Missed
+from liferaft.recipes.helpers.cron import AsyncCron, Firing, Missed
+from liferaft.recipes.schedule import Run, Schedule, ScheduleStatus
+from liferaft.rpc.runtime.typed_calls import acall
 
 ResultT = TypeVar("ResultT")
 

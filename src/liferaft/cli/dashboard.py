@@ -12,7 +12,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.http_server import open_page, serving
 from liferaft.cli.output import Json, report
 from liferaft.client.client import local_client
-from liferaft.dashboard import Dashboard
+from liferaft.dashboard.app import Dashboard
 from liferaft.errors import ConfigurationError
 from liferaft.transport.address import parse_address
 from liferaft.transport.exposure import Exposure

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from liferaft.client.client import Client
-from liferaft.etcd import Refusals, aserve
+from liferaft.etcd.server import Refusals, aserve
 from liferaft.node.etcd_process import FrontSettings
 from liferaft.node.log_format import log_to_stderr
 from liferaft.node.tls_log import watch_handshakes

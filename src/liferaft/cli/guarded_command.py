@@ -19,7 +19,8 @@ from liferaft.cli import guard
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import adopt_orphans, descendants, lease_clock, signal_all
-from liferaft.recipes import Grant, RecipeError
+from liferaft.recipes.errors import RecipeError
+from liferaft.recipes.helpers.grant import Grant
 from liferaft.recipes.helpers.worker import TERMINATED
 
 FENCING_VARIABLE: Final = "LIFERAFT_FENCING_TOKEN"

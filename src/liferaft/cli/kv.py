@@ -10,7 +10,7 @@ from cyclopts import App, Parameter
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, printable, report
-from liferaft.recipes import Store
+from liferaft.recipes.helpers.store import Store
 
 kv = App(name="kv", help="Read, write and watch the key-value store.")
 

@@ -11,9 +11,10 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, printable, report, table
 from liferaft.errors import ConfigurationError
-from liferaft.recipes import AsyncSession, Claim, LockLost
-from liferaft.recipes.coordination import Claims
+from liferaft.recipes.coordination import Claim, Claims
+from liferaft.recipes.errors import LockLost
 from liferaft.recipes.helpers.base import log
+from liferaft.recipes.helpers.session import AsyncSession
 
 RESTART_PAUSE: Final = 1.0
 """Seconds before `elect` stands for election again, so that a failing command cannot spin."""

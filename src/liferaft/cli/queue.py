@@ -7,13 +7,14 @@ from typing import Annotated
 import msgspec
 from cyclopts import App, Parameter
 
-import liferaft
+from liferaft.api import close
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, details, local_time, report, table
-from liferaft.recipes import AsyncJobs, BadInput, Job, JobQueue, Jobs, Task
-from liferaft.recipes.queue import Counts, State
+from liferaft.recipes.errors import BadInput
+from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
+from liferaft.recipes.queue import Counts, Job, JobQueue, State
 
 queue = App(name="queue", help="Put jobs into queues, work on them, and list them.")
 
@@ -303,5 +304,5 @@ def _queues(connection: ConnectionOptions) -> list[Counts]:
         while page := stub.queues(found[-1].queue if found else ""):
             found += page
     finally:
-        liferaft.close(stub)
+        close(stub)
     return found

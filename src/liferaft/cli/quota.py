@@ -4,13 +4,13 @@ import re
 from contextlib import ExitStack, suppress
 from typing import Any, Final
 
-import liferaft
+from liferaft.api import close
 from liferaft.catalog import RECIPES
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
 from liferaft.errors import InvalidArgument, NoSuchObject
-from liferaft.recipes import Quota
+from liferaft.recipes.quota import Quota
 
 _UNITS: Final[dict[str, int]] = {"": 1, "b": 1} | {
     letter + ending: base**power
@@ -46,7 +46,7 @@ def quota(
             if not recipe:
                 stack.enter_context(suppress(NoSuchObject))  # A cluster may host only some recipes.
             stub: Any = connection.client().connect(classes[name])
-            stack.callback(liferaft.close, stub)
+            stack.callback(close, stub)
             if limit_bytes is not None:
                 stub.set_quota(limit_bytes)
             found[name] = stub.quota()

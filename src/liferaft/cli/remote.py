@@ -9,11 +9,10 @@ import dataclasses
 import difflib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
 
-import liferaft
 from liferaft.api import aclose, aconnect
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.errors import ConfigurationError, InvalidArgument, NoSuchObject
@@ -25,6 +24,9 @@ from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, MethodSignature, describe
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 from liferaft.transport.address import NAME_PREFIX
+
+if TYPE_CHECKING:
+    from liferaft.actors.stubs import Actors
 
 ACTOR_STORE: Final = "ActorStore"
 
@@ -39,7 +41,7 @@ class RemoteObject:
         self.stub = stub
 
     @classmethod
-    def of_actor(cls, actors: "liferaft.Actors[Any]", key: str) -> Self:
+    def of_actor(cls, actors: "Actors[Any]", key: str) -> Self:
         """Return the actor with this key; raises `BadInput`."""
         stub = actors[key]
         interface = core_of(stub).connection.interface
@@ -83,7 +85,7 @@ class RemoteServer:
         self.timeout = connection.timeout
         self._reads = reads
         self._client = connection.client
-        self._actors: list[liferaft.Actors[Any]] = []
+        self._actors: list[Actors[Any]] = []
         is_name = self.address.startswith(NAME_PREFIX)
         self._connect = partial(
             aconnect,
@@ -106,9 +108,11 @@ class RemoteServer:
         while self._actors:
             await self._actors.pop().aclose()
 
-    async def actors(self, name: str) -> "liferaft.Actors[Any]":
+    async def actors(self, name: str) -> "Actors[Any]":
         """Return the actors of a class that a worker has described; raises `NoSuchObject`."""
-        self._actors.append(await liferaft.Actors.anamed(name, cluster=self._client()))
+        from liferaft.actors.stubs import Actors  # noqa: PLC0415 - slow to import
+
+        self._actors.append(await Actors.anamed(name, cluster=self._client()))
         return self._actors[-1]
 
     async def names(self) -> list[str]:

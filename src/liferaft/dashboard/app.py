@@ -27,11 +27,16 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
-import liferaft
+from liferaft.client.admin import AsyncAdmin
+from liferaft.client.client import Client
+from liferaft.client.monitor import AsyncMonitor
 from liferaft.dashboard.history import History, key_of
 from liferaft.dashboard.objects import Objects
-from liferaft.http import OriginGuard
-from liferaft.recipes import AsyncSession
+from liferaft.errors import LiferaftError, NoSuchObject, PermissionDenied, Refused
+from liferaft.http.guard import OriginGuard
+from liferaft.recipes.helpers.session import AsyncSession
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.server.access import new_token
 
 READ_TIMEOUT: Final = 3.0
 """Seconds for reading the objects. The page asks again, so it should learn of an outage soon."""
@@ -67,21 +72,21 @@ class Dashboard:
 
     def __init__(
         self,
-        cluster: str | liferaft.Client = "",
+        cluster: str | Client = "",
         *,
         token: str = "",
         allow_changes: bool = False,
         show_data: bool = False,
         hosts: Collection[str] = (),
     ) -> None:
-        self.token: Final = token or liferaft.new_token()
-        self._client = liferaft.Client(cluster) if isinstance(cluster, str) else cluster
-        liferaft.AsyncMonitor(self._client)  # This checks the address now.
+        self.token: Final = token or new_token()
+        self._client = Client(cluster) if isinstance(cluster, str) else cluster
+        AsyncMonitor(self._client)  # This checks the address now.
         self._allow_changes = allow_changes
         self._show_data = show_data
         self._history = History()
         self._objects = Objects(self._client, shows_data=show_data)
-        self._admin = liferaft.AsyncAdmin(self._client)
+        self._admin = AsyncAdmin(self._client)
         self._recording: asyncio.Task[None] | None = None
         self._is_closed = False
         self._page = (_HERE / "static" / "index.html").read_text(encoding="utf-8")
@@ -96,7 +101,7 @@ class Dashboard:
                 Route("/changes/{kind}", self._json(self._change), methods=["POST"]),
                 Mount("/call", self._call),
             ],
-            exception_handlers={HTTPException: _refuse, liferaft.LiferaftError: _refuse},
+            exception_handlers={HTTPException: _refuse, LiferaftError: _refuse},
             max_body_size=1024 * 1024,
         )
         routes = [
@@ -172,7 +177,7 @@ class Dashboard:
         async def respond(request: Request) -> Response:
             try:
                 return _encoded(await read(request))
-            except liferaft.LiferaftError:
+            except LiferaftError:
                 raise
             except (ValueError, msgspec.MsgspecError) as error:
                 raise HTTPException(400, f"the request is invalid: {error}") from error
@@ -207,7 +212,7 @@ class Dashboard:
         return _encoded(past | {"allow_changes": self._allow_changes, "show_data": self._show_data})
 
     async def _methods(self, _: Request) -> object:
-        with liferaft.deadline(READ_TIMEOUT):
+        with deadline(READ_TIMEOUT):
             return await self._objects.methods(self._history.nodes.values())
 
     async def _state(self, request: Request) -> object:
@@ -219,7 +224,7 @@ class Dashboard:
     async def _recipe(self, request: Request) -> object:
         objects, query = self._objects, request.query_params
         after, name, prefix = (query.get(each, "") for each in ("after", "name", "prefix"))
-        with liferaft.deadline(READ_TIMEOUT):
+        with deadline(READ_TIMEOUT):
             match request.path_params["kind"]:
                 case "locks":
                     return await objects.locks(after)
@@ -288,7 +293,7 @@ def _encoded(value: object, status: int = 200) -> Response:
 async def _refuse(_: Request, error: Any) -> Response:
     if isinstance(error, HTTPException):
         return _encoded({"detail": error.detail}, error.status_code)
-    statuses = {liferaft.PermissionDenied: 403, liferaft.NoSuchObject: 404, liferaft.Refused: 409}
+    statuses = {PermissionDenied: 403, NoSuchObject: 404, Refused: 409}
     status = next((each for kind, each in statuses.items() if isinstance(error, kind)), 502)
     return _encoded({"detail": str(error)}, status)
 

@@ -11,7 +11,11 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-import liferaft
+from liferaft.client.client import Client
+from liferaft.client.health import ClusterStatus
+from liferaft.client.monitor import AsyncMonitor
+from liferaft.cluster.status.report import NodeEvent, NodeStatus, Problem
+from liferaft.errors import LiferaftError
 
 INTERVAL: Final = 1.0
 NODE_TIMEOUT: Final = 0.8
@@ -33,7 +37,7 @@ class NodeView(msgspec.Struct, frozen=True):
     address: str
     problem: str = ""
     seen_wall: float | None = None
-    status: liferaft.NodeStatus | None = None
+    status: NodeStatus | None = None
     lag: int | None = None
     sync_p99: float | None = None
 
@@ -57,7 +61,7 @@ class Moment(msgspec.Struct, frozen=True):
     """What the overview shows for one second. `nodes` replaces the nodes' parts of `status`."""
 
     sample: Sample
-    status: liferaft.ClusterStatus
+    status: ClusterStatus
     nodes: list[NodeView]
 
 
@@ -66,24 +70,24 @@ class History:
 
     def __init__(self) -> None:
         self.samples: Final[deque[Sample]] = deque(maxlen=SECONDS_KEPT)
-        self.events: Final[deque[liferaft.NodeEvent]] = deque(maxlen=EVENTS_MAX)
+        self.events: Final[deque[NodeEvent]] = deque(maxlen=EVENTS_MAX)
         self.nodes: dict[str, NodeView] = {}
         self.updated = asyncio.Event()
         """Is set and replaced after each new moment."""
         # Compressed JSON, because an hour of moments would take 100 MB as objects.
         self._moments: deque[bytes] = deque(maxlen=SECONDS_KEPT)
 
-    async def run(self, client: liferaft.Client) -> None:
+    async def run(self, client: Client) -> None:
         """Add a moment each second until this is cancelled."""
         loop = asyncio.get_running_loop()
-        async with liferaft.AsyncMonitor(client) as monitor:
+        async with AsyncMonitor(client) as monitor:
             while True:
                 began = loop.time()
                 try:
                     status = await monitor.status(NODE_TIMEOUT)
-                except liferaft.LiferaftError as error:
-                    problem = liferaft.Problem("client_refused", text=str(error))
-                    status = liferaft.ClusterStatus("unavailable", [problem])
+                except LiferaftError as error:
+                    problem = Problem("client_refused", text=str(error))
+                    status = ClusterStatus("unavailable", [problem])
                 self.add(status, time.time())
                 await asyncio.sleep(began + INTERVAL - loop.time())
 
@@ -94,7 +98,7 @@ class History:
         place = bisect_left(self.samples, time_wall, key=lambda each: each.time_wall)
         return zlib.decompress(self._moments[min(place, len(self._moments) - 1)])
 
-    def add(self, status: liferaft.ClusterStatus, now: float) -> None:
+    def add(self, status: ClusterStatus, now: float) -> None:
         """Add the moment with this status."""
         # A restarted node has new counters, and one that was silent has none for this second.
         earlier = {name: view.status for name, view in self.nodes.items() if not view.problem}
@@ -143,7 +147,7 @@ class History:
         updated.set()
 
     def _view(
-        self, name: str, status: liferaft.ClusterStatus, now: float, sync_p99: float | None
+        self, name: str, status: ClusterStatus, now: float, sync_p99: float | None
     ) -> NodeView:
         view = self.nodes.get(name, NodeView(name, ""))
         view = replace(view, address=status.addresses.get(name, view.address))
@@ -164,7 +168,7 @@ class History:
         return replace(view, lag=max(0, lag))
 
 
-def key_of(event: liferaft.NodeEvent) -> tuple[str, int]:
+def key_of(event: NodeEvent) -> tuple[str, int]:
     """Return what identifies an event. The event itself has no hash, because of its facts."""
     return event.node_id, event.number
 

@@ -6,12 +6,22 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-import liferaft
-from liferaft import recipes
 from liferaft.actors.status import ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
+from liferaft.actors.stubs import Actors, DeadLetter, PendingTimer
+from liferaft.api import aclose
+from liferaft.client.client import Client
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.dashboard.history import NodeView
-from liferaft.http import Gateway
+from liferaft.errors import NoSuchObject
+from liferaft.http.gateway import Gateway
+from liferaft.recipes.coordination import Claim, Coordination
+from liferaft.recipes.kv import KeyValue, end_of
+from liferaft.recipes.queue import JobQueue
+from liferaft.recipes.schedule import Schedule
+from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.rpc.schema.description import Description
+from liferaft.rpc.schema.generation import interface_class
 
 StubT = TypeVar("StubT")
 
@@ -27,12 +37,12 @@ class Objects:
     jobs and actors.
     """
 
-    def __init__(self, client: liferaft.Client, *, shows_data: bool) -> None:
+    def __init__(self, client: Client, *, shows_data: bool) -> None:
         # The dashboard checks the host before a request reaches this gateway.
         self.gateway: Final = Gateway(hosts=["*"], timeout=client.timeout)
         self._client = client
         self._shows_data = shows_data
-        self._descriptions: dict[tuple[str, int], liferaft.Description] = {}
+        self._descriptions: dict[tuple[str, int], Description] = {}
         self._readers: dict[type, Any] = {}
         self._hosted: dict[str, object] = {}
         self._hosting = asyncio.Lock()
@@ -40,8 +50,8 @@ class Objects:
     async def close(self) -> None:
         """Close all stubs."""
         for stub in (*self._readers.values(), *self._hosted.values()):
-            await liferaft.aclose(stub)
-        await liferaft.Actors(object, cluster=self._client).aclose()
+            await aclose(stub)
+        await Actors(object, cluster=self._client).aclose()
         self.gateway.close()
 
     async def methods(self, nodes: Collection[NodeView]) -> list[dict[str, Any]]:
@@ -63,16 +73,16 @@ class Objects:
         async with self._hosting:
             if name not in self._hosted:
                 if name.startswith("_") or not name:
-                    raise liferaft.NoSuchObject(f"there is no object {name!r}")
-                interface = liferaft.interface_class(await self._client.adescribe(name))
+                    raise NoSuchObject(f"there is no object {name!r}")
+                interface = interface_class(await self._client.adescribe(name))
                 stub: object = await self._client.aconnect(interface, name)
                 self._hosted[name] = stub
                 self.gateway.host(stub, interface, name=name)
 
     async def locks(self, after: str) -> dict[str, Any]:
         """Return a page of the names that have claims."""
-        reader = await self._reader(recipes.Coordination)
-        names = await liferaft.acall(reader.names, after)
+        reader = await self._reader(Coordination)
+        names = await acall(reader.names, after)
         rows = [
             {
                 "name": each.name,
@@ -88,15 +98,15 @@ class Objects:
 
     async def queues(self, after: str) -> dict[str, Any]:
         """Return a page of the queues, with their numbers of jobs."""
-        reader = await self._reader(recipes.JobQueue)
-        counts = await liferaft.acall(reader.queues, after)
+        reader = await self._reader(JobQueue)
+        counts = await acall(reader.queues, after)
         rows = counts[:ROWS_MAX]
         return {"rows": rows, "next": rows[-1].queue if len(counts) > ROWS_MAX else None}
 
     async def dead_letters(self, queue: str) -> dict[str, Any]:
         """Return the first jobs of a queue that have failed for good."""
-        reader = await self._reader(recipes.JobQueue)
-        jobs = await liferaft.acall(reader.jobs, queue, "dead")
+        reader = await self._reader(JobQueue)
+        jobs = await acall(reader.jobs, queue, "dead")
         rows = [
             {
                 "id": each.id,
@@ -112,8 +122,8 @@ class Objects:
 
     async def schedules(self, after: str) -> dict[str, Any]:
         """Return a page of the schedules, each with its next and its last run."""
-        reader = await self._reader(recipes.Schedule)
-        page = await liferaft.acall(reader.schedules, after)
+        reader = await self._reader(Schedule)
+        page = await acall(reader.schedules, after)
         rows = []
         for each in page[:ROWS_MAX]:
             row: dict[str, Any] = {
@@ -137,8 +147,8 @@ class Objects:
 
     async def keys(self, prefix: bytes, start: bytes) -> dict[str, Any]:
         """Return a page of the keys with a prefix. `next` is a `start` in hexadecimal."""
-        store, end = await self._reader(recipes.KeyValue), recipes.end_of(prefix)
-        page = await liferaft.acall(store.range, max(prefix, start), end, limit=ROWS_MAX)
+        store, end = await self._reader(KeyValue), end_of(prefix)
+        page = await acall(store.range, max(prefix, start), end, limit=ROWS_MAX)
         rows = [
             {
                 "key": _text(each.key),
@@ -152,13 +162,13 @@ class Objects:
         ]
         return {"rows": rows, "count": page.count, "next": page.next and page.next.hex()}
 
-    def actors(self, name: str) -> liferaft.Actors[Any]:
+    def actors(self, name: str) -> Actors[Any]:
         """Return the actors of a class. All classes share one connection."""
-        return liferaft.Actors(object, cluster=self._client, name=name)
+        return Actors(object, cluster=self._client, name=name)
 
     async def actors_status(self) -> ActorsStatus:
         """Return the classes of actors, their workers, and the running methods."""
-        status = await liferaft.acall((await self._reader(ActorStore)).status)
+        status = await acall((await self._reader(ActorStore)).status)
         return replace(status, failing=self._shown(status.failing))
 
     def _shown(self, failing: list[FailingMail]) -> list[FailingMail]:
@@ -168,7 +178,7 @@ class Objects:
     async def actor_keys(self, name: str, prefix: str, after: str) -> dict[str, Any]:
         """Return a page of the keys of a class."""
         reader = await self._reader(ActorStore)
-        keys = await liferaft.acall(reader.keys, name, prefix, after)
+        keys = await acall(reader.keys, name, prefix, after)
         rows = keys[:ROWS_MAX]
         return {"rows": rows, "next": rows[-1] if len(keys) > ROWS_MAX else None}
 
@@ -208,11 +218,11 @@ class Objects:
         stub: StubT = self._readers[recipe]
         return stub
 
-    def _claim_row(self, claim: recipes.Claim) -> dict[str, Any]:
+    def _claim_row(self, claim: Claim) -> dict[str, Any]:
         facts = {"kind": claim.kind, "owner": claim.owner, "token": claim.token}
         return facts | {"value": self._data(claim.value)}
 
-    def _mail_row(self, mail: liferaft.DeadLetter | liferaft.PendingTimer) -> dict[str, Any]:
+    def _mail_row(self, mail: DeadLetter | PendingTimer) -> dict[str, Any]:
         arguments = ", ".join(f"{name}={value!r}" for name, value in mail.arguments.items())
         return {
             "method": mail.method,
@@ -226,7 +236,7 @@ class Objects:
         return text[:characters_max] + "…" * (len(text) > characters_max)
 
 
-def _method_row(name: str, method: Any, nodes: Collection[liferaft.NodeStatus]) -> dict[str, Any]:
+def _method_row(name: str, method: Any, nodes: Collection[NodeStatus]) -> dict[str, Any]:
     counts = [
         each
         for node in nodes

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-import liferaft
+from liferaft.api import close, connect
 from liferaft.demo.verification import ClientResults
 from liferaft.errors import LiferaftError, Refused, Unreachable
 from liferaft.node.child import ChildProcess, finish_children, watch_stdin_in_thread
@@ -183,16 +183,14 @@ def main() -> None:
         while not stopping.wait(random.uniform(0, PAUSE_MAX)):
             client.make_call()
     finally:
-        liferaft.close(todo)
+        close(todo)
 
 
 def _connect(address: str, network: Network, stopping: threading.Event) -> Todo | None:
     """Try to connect until it succeeds; return None if the client is stopped before that."""
     while not stopping.is_set():
         try:
-            return liferaft.connect(
-                Todo, address, name="Todo", timeout=CALL_TIMEOUT, network=network
-            )
+            return connect(Todo, address, name="Todo", timeout=CALL_TIMEOUT, network=network)
         except (Unreachable, Refused) as error:
             _print_report(Failed("connect", _reason(error)))
     return None

@@ -8,12 +8,14 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, ParamSpec, TypeVar
 
-import liferaft
-from liferaft import acall
+from liferaft.errors import LiferaftError, Overloaded
 from liferaft.etcd.errors import NO_LEADER, RETRIES, STOPPING, EtcdError, log
 from liferaft.etcd.messages import Message, pb
 from liferaft.etcd.metrics import Counts
-from liferaft.recipes import Entry, KeyValue, Status
+from liferaft.recipes.kv import Entry, KeyValue, Status
+from liferaft.rpc.client.retry_policy import RetryPolicy
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.runtime.typed_calls import acall
 
 ResultT = TypeVar("ResultT")
 Params = ParamSpec("Params")
@@ -36,9 +38,7 @@ TERM: Final = 1
 """The term in each header. Patroni leaves a server whose term is lower than the last one that it
 has seen, and fronts would learn a new term at different times. Status has the real term."""
 
-_REFUSALS: Final = liferaft.RetryPolicy(
-    backoff=0.02, backoff_max=0.5, errors=(liferaft.Overloaded,)
-)
+_REFUSALS: Final = RetryPolicy(backoff=0.02, backoff_max=0.5, errors=(Overloaded,))
 """An overloaded leader has executed nothing, so even a write can be repeated."""
 
 
@@ -100,7 +100,7 @@ class Backend:
         self, method: Callable[Params, ResultT], *args: Params.args, **kwargs: Params.kwargs
     ) -> ResultT:
         """Call a method of a stub. While the leader is overloaded, repeat it until the timeout."""
-        with liferaft.deadline(self.timeout):
+        with deadline(self.timeout):
             return await _REFUSALS.arepeat(partial(acall, method, *args, **kwargs))
 
     @asynccontextmanager
@@ -179,12 +179,12 @@ class Backend:
         while True:
             pause = CHECK_INTERVAL
             try:
-                with liferaft.deadline(LEADER_TIMEOUT):
+                with deadline(LEADER_TIMEOUT):
                     await self.status()
-            except liferaft.Overloaded as error:
+            except Overloaded as error:
                 log.debug("the leader is busy: %s", error)
                 pause = max(pause, RETRIES.pause(error))
-            except liferaft.LiferaftError as error:
+            except LiferaftError as error:
                 if self.has_leader:
                     log.warning("the etcd API gets no answer from the cluster: %s", error)
                 self.has_leader = False

@@ -4,8 +4,17 @@ import logging
 from enum import IntEnum
 from typing import Final, TypeAlias
 
-import liferaft
-from liferaft import recipes
+from liferaft.errors import InvalidArgument, LiferaftError, NoLeader, Overloaded, Unreachable
+from liferaft.recipes.errors import (
+    BadInput,
+    Compacted,
+    FutureRevision,
+    LimitReached,
+    NoSuchKey,
+    NoSuchLease,
+    QuotaExceeded,
+)
+from liferaft.rpc.client.retry_policy import RetryPolicy
 
 log: Final = logging.getLogger("liferaft.etcd")
 
@@ -66,28 +75,28 @@ RESULT_LOST: Final = (
     "liferaft: the transaction was executed, but its ranges are too large: read them separately",
 )
 
-RETRIES: Final = liferaft.RetryPolicy()
+RETRIES: Final = RetryPolicy()
 
 OUTAGE: Final = RETRIES.errors
 """The exceptions of a stub after which the same call may succeed later."""
 
 # The first matching row applies. An empty text means the message of the exception.
 _TRANSLATIONS: Final[dict[type[Exception] | tuple[type[Exception], ...], Problem]] = {
-    recipes.Compacted: COMPACTED,
-    recipes.FutureRevision: FUTURE_REVISION,
-    recipes.NoSuchLease: LEASE_NOT_FOUND,
-    recipes.NoSuchKey: KEY_NOT_FOUND,
-    (recipes.BadInput, liferaft.InvalidArgument): (Status.INVALID_ARGUMENT, ""),
-    recipes.QuotaExceeded: NO_SPACE,
-    recipes.LimitReached: (Status.RESOURCE_EXHAUSTED, ""),
-    liferaft.Overloaded: TOO_MANY_REQUESTS,
-    (liferaft.NoLeader, liferaft.Unreachable): NO_LEADER,
+    Compacted: COMPACTED,
+    FutureRevision: FUTURE_REVISION,
+    NoSuchLease: LEASE_NOT_FOUND,
+    NoSuchKey: KEY_NOT_FOUND,
+    (BadInput, InvalidArgument): (Status.INVALID_ARGUMENT, ""),
+    QuotaExceeded: NO_SPACE,
+    LimitReached: (Status.RESOURCE_EXHAUSTED, ""),
+    Overloaded: TOO_MANY_REQUESTS,
+    (NoLeader, Unreachable): NO_LEADER,
     OUTAGE: TIMED_OUT,  # The request may have been executed.
-    liferaft.LiferaftError: (Status.UNAVAILABLE, ""),
+    LiferaftError: (Status.UNAVAILABLE, ""),
 }
 
 
-class EtcdError(liferaft.LiferaftError):
+class EtcdError(LiferaftError):
     """A request has failed with a status code of gRPC."""
 
     def __init__(self, status: Status, text: str) -> None:
@@ -112,7 +121,7 @@ def problem_of(error: BaseException) -> Problem:
     """Return the status code and the text that the client gets for an exception."""
     if isinstance(error, EtcdError):
         return error.status, str(error)
-    if not isinstance(error, liferaft.LiferaftError):
+    if not isinstance(error, LiferaftError):
         log.error("a request to the etcd API has failed", exc_info=error)
         return Status.INTERNAL, "liferaft: the request may have been executed; see the node's log"
     status, text = next(each for kind, each in _TRANSLATIONS.items() if isinstance(error, kind))

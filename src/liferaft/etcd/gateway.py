@@ -17,7 +17,7 @@ from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 from typing_extensions import override
 
-import liferaft
+from liferaft.errors import LiferaftError
 from liferaft.etcd import errors
 from liferaft.etcd.backend import LEADER_TIMEOUT, MESSAGE_BYTES_MAX, Backend
 from liferaft.etcd.errors import EtcdError, Status, invalid, problem_of
@@ -26,6 +26,7 @@ from liferaft.etcd.messages import Message, from_json, to_json
 from liferaft.etcd.methods import Method, Streaming, Unary, unimplemented
 from liferaft.etcd.metrics import CONTENT_TYPE
 from liferaft.etcd.streams import STREAM_BYTES_MAX
+from liferaft.rpc.context.deadline import deadline
 
 ResultT = TypeVar("ResultT")
 
@@ -76,7 +77,7 @@ def gateway_app(backend: Backend, methods: Iterable[Method]) -> Starlette:
             else:
                 result = await method.call(message)
             status, response = Status.OK, _json(to_json(result))
-        except liferaft.LiferaftError as error:
+        except LiferaftError as error:
             backend.note_failure(request_bytes)
             status, text = problem_of(error)
             body = {"error": text, "message": text, "code": status.value}
@@ -120,9 +121,9 @@ async def _why_not_ready(backend: Backend) -> str:
         return errors.STOPPING[1]
     try:
         backend.require_leader()
-        with liferaft.deadline(LEADER_TIMEOUT):
+        with deadline(LEADER_TIMEOUT):
             await backend.status()
-    except liferaft.LiferaftError as error:
+    except LiferaftError as error:
         return problem_of(error)[1]
     return ""
 
@@ -255,7 +256,7 @@ class _Chunks(Response):
         try:
             async with self._backend.waiting(needs_leader=self._needs_leader):
                 await self._method.call(self)
-        except liferaft.LiferaftError as error:
+        except LiferaftError as error:
             status, text = problem_of(error)
             http = _HTTP_STATUSES[status]
             codes = {"grpc_code": status.value, "http_code": http.value, "http_status": http.phrase}

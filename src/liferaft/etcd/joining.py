@@ -15,8 +15,8 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
-import liferaft
 from liferaft.etcd.errors import TIMED_OUT, EtcdError
+from liferaft.rpc.context.deadline import deadline
 
 ItemT = TypeVar("ItemT")
 ResultT = TypeVar("ResultT")
@@ -118,7 +118,7 @@ class Joiner(Generic[ItemT, ResultT]):
     def _deadline(self, end: float) -> AbstractContextManager[None]:
         if (seconds := end - self._loop.time()) <= 0:
             raise EtcdError(*TIMED_OUT)
-        return liferaft.deadline(seconds)
+        return deadline(seconds)
 
 
 def _settle(future: asyncio.Future[ResultT], outcome: ResultT | Exception) -> None:

@@ -11,18 +11,17 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
 
-import liferaft
+from liferaft.errors import LiferaftError
 from liferaft.etcd import errors
 from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import EtcdError, invalid
 from liferaft.etcd.joining import Joiner
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes import (
+from liferaft.recipes.errors import BadInput, Compacted
+from liferaft.recipes.kv import (
     KEYS_MAX,
     OPERATIONS_MAX,
-    BadInput,
     Changed,
-    Compacted,
     Compare,
     Delete,
     Entry,
@@ -34,6 +33,7 @@ from liferaft.recipes import (
     Range,
     Transaction,
 )
+from liferaft.rpc.context.deadline import deadline
 
 SERIALIZABLE_TIMEOUT: Final = 1.0
 """Seconds after which a serializable read stops waiting for the leader, and asks any node."""
@@ -198,7 +198,7 @@ class Keys:
             raise EtcdError(*errors.RESULT_LOST)
         try:
             return await self._complete(self._store, request, page)
-        except liferaft.LiferaftError as error:
+        except LiferaftError as error:
             raise EtcdError(*errors.RESULT_LOST) from error
 
     async def _split(self, delete: Delete) -> list[Delete]:
@@ -214,7 +214,7 @@ class Keys:
 
     async def _read(self, store: KeyValue, request: Message) -> Message:
         # The wait for other reads counts for the time of the request.
-        with liferaft.deadline(self._backend.timeout):
+        with deadline(self._backend.timeout):
             async with self._reads[id(store)]:
                 return await self._read_now(store, request)
 

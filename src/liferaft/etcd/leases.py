@@ -10,7 +10,8 @@ from liferaft.etcd.errors import EtcdError
 from liferaft.etcd.joining import Joiner
 from liferaft.etcd.messages import Message, pb
 from liferaft.etcd.streams import Stream
-from liferaft.recipes import KEYS_MAX, BadInput, NoSuchLease
+from liferaft.recipes.errors import BadInput, NoSuchLease
+from liferaft.recipes.kv import KEYS_MAX
 
 TTL_MIN: Final = 2
 """Seconds, as in etcd with its default election timeout. A shorter lease is extended to this."""

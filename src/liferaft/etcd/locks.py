@@ -13,7 +13,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-import liferaft
+from liferaft.errors import LiferaftError
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend
 from liferaft.etcd.errors import RETRIES, EtcdError, invalid, log
@@ -22,7 +22,17 @@ from liferaft.etcd.leases import Leases
 from liferaft.etcd.messages import Message, pb
 from liferaft.etcd.streams import Stream
 from liferaft.etcd.watches import Feed
-from liferaft.recipes import Compare, Delete, Entry, Outcome, Page, Put, Range, Transaction, end_of
+from liferaft.recipes.kv import (
+    Compare,
+    Delete,
+    Entry,
+    Outcome,
+    Page,
+    Put,
+    Range,
+    Transaction,
+    end_of,
+)
 
 DEFAULT_TTL: Final = 60
 """Seconds of the lease that a request without one gets, as in etcd. It is not renewed."""
@@ -201,7 +211,7 @@ class Locks:
 
     async def _withdraw(self, adding: Awaitable[Outcome], *, is_waiting: bool) -> None:
         """Delete the claim of a failed call, unless it holds the lock or was requested again."""
-        with suppress(liferaft.LiferaftError):  # Nothing was added, or the client got this error.
+        with suppress(LiferaftError):  # Nothing was added, or the client got this error.
             claim = _entry_in((await adding).results[1])
             # A claim that existed before may hold the lock. A later request changes its revision.
             if claim.version == 1 or is_waiting:
@@ -209,7 +219,7 @@ class Locks:
                 delete = Transaction([unchanged], [Delete(claim.key)])
                 try:
                     await self._backend.call(self._backend.store.transact, delete)
-                except liferaft.LiferaftError as error:
+                except LiferaftError as error:
                     log.warning("the claim %r stays until its lease ends: %s", claim.key, error)
 
     async def _watch_until(

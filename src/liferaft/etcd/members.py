@@ -3,7 +3,8 @@
 import asyncio
 from typing import Final
 
-import liferaft
+from liferaft.client.health import ClusterStatus
+from liferaft.client.monitor import AsyncMonitor
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend, id_of
 from liferaft.etcd.errors import EtcdError, Status
@@ -19,12 +20,12 @@ NODE_TIMEOUT: Final = 1.0
 class Members:
     """The methods that describe the cluster, for the front of `node`."""
 
-    def __init__(self, backend: Backend, monitor: liferaft.AsyncMonitor, node: str) -> None:
+    def __init__(self, backend: Backend, monitor: AsyncMonitor, node: str) -> None:
         self._backend = backend
         self._monitor = monitor
         self._node = node
         self._size_bytes = 0
-        self._asking: asyncio.Task[liferaft.ClusterStatus] | None = None
+        self._asking: asyncio.Task[ClusterStatus] | None = None
         # As in etcd, a member that is down keeps its URL.
         self._urls: dict[str, str] = {}
 
@@ -81,7 +82,7 @@ class Members:
         """Answer with a header alone: Defragment has no work, and authentication is off."""
         return pb.HeaderResponse(header=self._backend.header())
 
-    async def _status(self) -> liferaft.ClusterStatus:
+    async def _status(self) -> ClusterStatus:
         # Concurrent requests share one round of questions to the nodes.
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(self._monitor.status(NODE_TIMEOUT))
@@ -92,6 +93,6 @@ class Members:
         return found
 
 
-def _is_learner(found: liferaft.ClusterStatus, node: str) -> bool:
+def _is_learner(found: ClusterStatus, node: str) -> bool:
     members = found.membership.members if found.membership else ()
     return any(each.node_id == node and each.kind in ("learner", "joining") for each in members)

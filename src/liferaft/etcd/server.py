@@ -12,14 +12,16 @@ import uvicorn
 from typing_extensions import override
 from uvicorn.server import ServerState
 
-import liferaft
+from liferaft.api import aclose
+from liferaft.client.client import Client
+from liferaft.client.monitor import AsyncMonitor
 from liferaft.etcd.backend import Backend
 from liferaft.etcd.gateway import gateway_app
 from liferaft.etcd.grpc import HEADERS_TIMEOUT, GrpcServer
 from liferaft.etcd.members import Members
 from liferaft.etcd.methods import methods_of
-from liferaft.http import OriginGuard
-from liferaft.recipes import KeyValue
+from liferaft.http.guard import OriginGuard
+from liferaft.recipes.kv import KeyValue
 
 CONNECTIONS_MAX: Final = 10_000
 KEEP_ALIVE_TIMEOUT: Final = 3600
@@ -61,7 +63,7 @@ class Refusals:
 
 async def aserve(
     listener: socket.socket,
-    client: liferaft.Client,
+    client: Client,
     *,
     cluster: str,
     node: str,
@@ -88,7 +90,7 @@ async def aserve(
         async def connect_store(reads: Literal["linearizable", "stale"]) -> KeyValue:
             creator = client.stub_creator(KeyValue, "KeyValue", reads=reads)
             store = await creator.aconnect_in_background(client.address)
-            stack.push_async_callback(liferaft.aclose, store)
+            stack.push_async_callback(aclose, store)
             return store
 
         backend = Backend(
@@ -99,7 +101,7 @@ async def aserve(
             cluster=cluster,
             node=node,
         )
-        members = Members(backend, liferaft.AsyncMonitor(client), node)
+        members = Members(backend, AsyncMonitor(client), node)
         stack.push_async_callback(members.close)
         methods = methods_of(backend, members)
 

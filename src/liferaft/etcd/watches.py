@@ -16,13 +16,14 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final
 
-import liferaft
-from liferaft import acall
+from liferaft.errors import DeadlineExceeded
 from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import OUTAGE, RETRIES
 from liferaft.etcd.messages import Message, pb
 from liferaft.etcd.streams import Stream
-from liferaft.recipes import Compacted, KeyEvent, Status
+from liferaft.recipes.errors import Compacted
+from liferaft.recipes.kv import KeyEvent, Status
+from liferaft.rpc.runtime.typed_calls import acall
 
 RESPONSE_BYTES_MAX: Final = 128 * 1024
 """A response gets no further revision beyond this size. Clients accept 4 MiB by default."""
@@ -84,7 +85,7 @@ async def _next_revisions(
             page = await acall(
                 backend.store.changes, start, end, revision, position, True, may_wait=may_wait
             )
-        except liferaft.DeadlineExceeded:
+        except DeadlineExceeded:
             continue  # Nothing has changed, or the leader does not answer.
         except OUTAGE as error:
             await RETRIES.asleep(error)

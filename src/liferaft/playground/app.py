@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 from starlette.routing import Route
 
-from liferaft.http import OriginGuard
+from liferaft.http.guard import OriginGuard
 from liferaft.playground.actions import RUN_BYTES_MAX
 from liferaft.playground.requests import Tab
 

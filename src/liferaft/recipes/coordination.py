@@ -17,17 +17,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft import (
-    Gauge,
-    NotYet,
-    after,
-    cancel_timer,
-    changed,
-    depends_on,
-    generation,
-    query,
-    raises,
-)
+from liferaft.errors import NotYet
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
     BadInput,
@@ -42,6 +32,16 @@ from liferaft.recipes.errors import (
     check_seconds,
 )
 from liferaft.recipes.quota import MIB, Quota, text_bytes
+from liferaft.replicated.object_api import (
+    Gauge,
+    after,
+    cancel_timer,
+    changed,
+    depends_on,
+    generation,
+    query,
+)
+from liferaft.rpc.schema.interface import raises
 
 Kind = Literal["lock", "read", "semaphore", "member", "barrier"]
 """A "lock" has one holder, or any number of holders of the kind "read". A "semaphore" has up to

@@ -22,7 +22,7 @@ A command that raises keeps its earlier changes. So each command checks all of i
 
 from typing import Final
 
-from liferaft import LiferaftError
+from liferaft.errors import LiferaftError
 
 NAME_CHARACTERS_MAX: Final = 256
 

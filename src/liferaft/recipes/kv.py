@@ -22,18 +22,7 @@ from typing import Any, Final, Literal, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft import (
-    Gauge,
-    NotYet,
-    after,
-    cancel_timer,
-    changed,
-    depends_on,
-    generation,
-    monotonic,
-    query,
-    raises,
-)
+from liferaft.errors import NotYet
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
     BadInput,
@@ -49,6 +38,17 @@ from liferaft.recipes.errors import (
     check_seconds,
 )
 from liferaft.recipes.quota import MIB, Quota
+from liferaft.replicated.object_api import (
+    Gauge,
+    after,
+    cancel_timer,
+    changed,
+    depends_on,
+    generation,
+    monotonic,
+    query,
+)
+from liferaft.rpc.schema.interface import raises
 
 QUOTA_BYTES: Final = 64 * MIB
 """The default for the present keys. The history has its own limit and compacts itself, so a

@@ -13,7 +13,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from liferaft import after, monotonic, raises
 from liferaft.recipes.errors import (
     BadInput,
     LimitReached,
@@ -22,6 +21,8 @@ from liferaft.recipes.errors import (
     check_room,
     check_seconds,
 )
+from liferaft.replicated.object_api import after, monotonic
+from liferaft.rpc.schema.interface import raises
 
 WINDOWS_MAX: Final = 100_000
 """The windows that are not empty."""

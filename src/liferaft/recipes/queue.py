@@ -23,20 +23,7 @@ from typing import Final, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft import (
-    Gauge,
-    NotYet,
-    after,
-    cancel_timer,
-    changed,
-    depends_on,
-    generation,
-    monotonic,
-    now,
-    query,
-    raises,
-    random,
-)
+from liferaft.errors import NotYet
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
     BadInput,
@@ -49,6 +36,19 @@ from liferaft.recipes.errors import (
     check_seconds,
 )
 from liferaft.recipes.quota import MIB, Quota, text_bytes
+from liferaft.replicated.object_api import (
+    Gauge,
+    after,
+    cancel_timer,
+    changed,
+    depends_on,
+    generation,
+    monotonic,
+    now,
+    query,
+    random,
+)
+from liferaft.rpc.schema.interface import raises
 
 State = Literal["dead", "delayed", "ready", "running"]
 

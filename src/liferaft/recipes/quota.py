@@ -9,8 +9,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from liferaft import Gauge
 from liferaft.recipes.errors import QuotaExceeded, check_range
+from liferaft.replicated.object_api import Gauge
 
 MIB: Final = 1024 * 1024
 QUOTA_BYTES_MAX: Final = 2**40

@@ -19,8 +19,18 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft import Gauge, NotYet, changed, depends_on, generation, monotonic, now, query, raises
+from liferaft.errors import NotYet
 from liferaft.recipes.errors import BadInput, LimitReached, check_name, check_range, check_room
+from liferaft.replicated.object_api import (
+    Gauge,
+    changed,
+    depends_on,
+    generation,
+    monotonic,
+    now,
+    query,
+)
+from liferaft.rpc.schema.interface import raises
 
 SCHEDULES_MAX: Final = 10_000
 NAMES_PER_PAGE: Final = 100

@@ -8,7 +8,8 @@ served by one process or replicated on several nodes. To stay short, it has no l
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from liferaft import now, query, raises
+from liferaft.replicated.object_api import now, query
+from liferaft.rpc.schema.interface import raises
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,10 @@ from typing import ClassVar, Final
 from msgspec import Struct
 from typing_extensions import override
 
-import liferaft
+from liferaft.actors.context import call_id, delete_actor, key
+from liferaft.actors.stubs import Actors, send
+from liferaft.replicated.object_api import after, cancel_timer, query
+from liferaft.rpc.schema.interface import raises
 from liferaft.sim.environment.loop import running_loop
 
 START_BALANCE: Final = 100
@@ -42,8 +45,8 @@ def _note_run(token: str) -> None:
 
 
 def _fail_once() -> None:
-    if liferaft.call_id() not in witness.get().failed_call_ids:
-        witness.get().failed_call_ids.add(liferaft.call_id())
+    if call_id() not in witness.get().failed_call_ids:
+        witness.get().failed_call_ids.add(call_id())
         witness.get().outcomes["failed messages and timers"] += 1
         raise Planned
 
@@ -66,7 +69,7 @@ class Account:
         self.card: _Card = _Card()
         self.transfers: list[str] = []
 
-    @liferaft.raises(Overdrawn)
+    @raises(Overdrawn)
     def transfer(self, token: str, target: str, amount: int, fails: bool) -> None:
         """Send money to another account."""
         _note_run(token)
@@ -74,7 +77,7 @@ class Account:
         self.card.uses += 1
         if amount * self.UNIT > self.balance:
             raise Overdrawn
-        liferaft.send(liferaft.Actors(Account)[target].credit, amount)
+        send(Actors(Account)[target].credit, amount)
         if fails:
             raise Planned
         self.balance -= amount * self.UNIT
@@ -149,12 +152,12 @@ class Journal:
     def discard(self, token: str) -> None:
         """Delete the actor."""
         _note_run(token)
-        liferaft.delete_actor()
+        delete_actor()
 
-    @liferaft.query
+    @query
     def read(self, path: list[str]) -> str:
         """Return the text at the end of a chain of journals, each of which asks the next."""
-        return liferaft.Actors(Journal)[path[0]].read(path[1:]) if path else self.text
+        return Actors(Journal)[path[0]].read(path[1:]) if path else self.text
 
 
 class Recipient:
@@ -168,14 +171,14 @@ class Recipient:
     async def receive(self, token: str) -> None:
         """Keep a token, and pass it on to the actor "copy"."""
         self.received.append(token)
-        if liferaft.key() != "copy":
+        if key() != "copy":
             _note_run(token)
-            liferaft.send(liferaft.Actors(Recipient)["copy"].receive, token)
+            send(Actors(Recipient)["copy"].receive, token)
 
     async def set_timer(self, token: str, number: int, delay: float, fails: bool) -> None:
         """Set or move a timer, whose delay counts from the end of this method."""
         _note_run(token)
-        liferaft.after(delay, self._ring, number)
+        after(delay, self._ring, number)
         await asyncio.sleep(delay / 4)
         if fails:
             raise Planned
@@ -185,7 +188,7 @@ class Recipient:
         """Cancel a timer."""
         _note_run(token)
         was_set = self.timers.pop(number, None) is not None
-        is_right = liferaft.cancel_timer(self._ring, number) == was_set
+        is_right = cancel_timer(self._ring, number) == was_set
         witness.get().require(is_right, "timer", f"{token} found the wrong timers")
         witness.get().outcomes["cancelled timers"] += was_set
 
@@ -204,7 +207,7 @@ class Recipient:
     async def poison(self, is_delayed: bool) -> None:
         """Kill the worker, now or in a timer."""
         if is_delayed:
-            liferaft.after(0.1, self.poison, False)
+            after(0.1, self.poison, False)
         else:
             witness.get().kill_worker()
             await asyncio.Future[None]()

@@ -20,12 +20,24 @@ from typing import Any, Final, Literal
 
 from typing_extensions import override
 
-import liferaft
-from liferaft import Actors, acall, recipes
 from liferaft.actors import store
 from liferaft.actors.store.actor_store import CRASHES_MAX
-from liferaft.check import UNKNOWN, Operation
+from liferaft.actors.stubs import Actors, asend, asend_once
+from liferaft.check.history import UNKNOWN, Operation
+from liferaft.errors import (
+    ClusterReplaced,
+    InterfaceMismatch,
+    InvalidState,
+    Refused,
+    RemoteError,
+    Unreachable,
+)
+from liferaft.recipes.errors import QuotaExceeded
 from liferaft.recipes.helpers.base import TEMPORARY, persist
+from liferaft.rpc.client.retry_policy import RetryPolicy
+from liferaft.rpc.client.watch import watch
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim import actor_classes as classes
 from liferaft.sim.actor_classes import AccountInCents, Journal, Recipient
 from liferaft.sim.checks.actors import unfinished_work
@@ -52,11 +64,11 @@ BURSTS_PER_SECOND: Final = 1.0
 DRAIN_SECONDS: Final = 22.0
 
 NOT_EXECUTED: Final = (
-    liferaft.Refused,
-    liferaft.Unreachable,
-    liferaft.InterfaceMismatch,
-    liferaft.InvalidState,
-    recipes.QuotaExceeded,
+    Refused,
+    Unreachable,
+    InterfaceMismatch,
+    InvalidState,
+    QuotaExceeded,
 )
 CALL_ERRORS: Final[tuple[type[Exception], ...]] = (*NOT_EXECUTED, *TEMPORARY)
 
@@ -177,7 +189,7 @@ class ActorCalls(Scenario):
     async def run(self, client: SimulatedClient) -> None:
         self._clients.append(client)
         key = self._random.choice(JOURNALS)
-        after_restore = liferaft.RetryPolicy(errors=(liferaft.ClusterReplaced,))
+        after_restore = RetryPolicy(errors=(ClusterReplaced,))
         self._start(after_restore.arepeat(lambda: self._watch(client, key)))
         if self._has_poison and client is self._clients[0]:
             self._start(self._send_poison(client))
@@ -211,9 +223,9 @@ class ActorCalls(Scenario):
         call = _Call(f"<{len(self._calls)}>", client.machine.name, running_loop().true_time)
         self._calls.append(call)
         try:
-            with liferaft.deadline(self._random.choice((0.1, 1, 3, 10, 10))):
+            with deadline(self._random.choice((0.1, 1, 3, 10, 10))):
                 call.result = await action(client, call)
-        except liferaft.RemoteError as error:
+        except RemoteError as error:
             # A nested read also fails with the errors of its inner calls.
             is_planned = "Planned" in str(error) or "TimeLimitExceeded" in str(error)
             if not is_planned and call.kind != "nested read":
@@ -256,10 +268,10 @@ class ActorCalls(Scenario):
         receive = Actors(Recipient, cluster=client)["first"].receive
         call.kind = self._random.choice(("send", "send", "send_once"))
         if call.kind == "send":
-            await liferaft.asend(receive, call.token)
+            await asend(receive, call.token)
             return True
         call.token = f"<once {len(self._calls) // 30}>"
-        is_added = await liferaft.asend_once(call.token, receive, call.token)
+        is_added = await asend_once(call.token, receive, call.token)
         self._outcomes["duplicate messages"] += not is_added
         return is_added
 
@@ -278,7 +290,7 @@ class ActorCalls(Scenario):
     async def _send_poison(self, client: SimulatedClient) -> None:
         poison = Actors(Recipient, cluster=client)["first"].poison
         await asyncio.sleep(self._random.uniform(0, 2))
-        send = partial(liferaft.asend_once, "poison", poison, self._random.random() < 0.4)
+        send = partial(asend_once, "poison", poison, self._random.random() < 0.4)
         # The innocent message shares the first turn of the poison.
         await asyncio.gather(persist(send), self._call(client, self._send))
         self._is_poison_unsent = False
@@ -286,7 +298,7 @@ class ActorCalls(Scenario):
     async def _watch(self, client: SimulatedClient, key: str) -> None:
         self._watched[client] = key, ""
         earlier: list[str] = []
-        async for text in liferaft.watch(Actors(Journal, cluster=client)[key].read, []):
+        async for text in watch(Actors(Journal, cluster=client)[key].read, []):
             # Texts only grow, except that a deletion empties them and a restore takes them back.
             is_old = any(each.startswith(text) for each in earlier)
             may_be_old = (key == "deleted" and not text) or self._restored_at < math.inf

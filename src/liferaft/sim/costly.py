@@ -3,7 +3,8 @@
 import itertools
 from typing import Final
 
-import liferaft
+from liferaft.errors import NotYet
+from liferaft.replicated.object_api import changed, depends_on, query
 from liferaft.sim.environment.loop import current_machine
 
 COSTLY: Final = "Costly"
@@ -18,22 +19,22 @@ class Costly:
 
     def touch(self) -> None:
         """Wake the calls of `wait`."""
-        liferaft.changed(COSTLY)
+        changed(COSTLY)
 
-    @liferaft.query
+    @query
     def report(self, seconds: float, *, holds_gil: bool = False) -> float:
         """Compute for `seconds`, and return them."""
         current_machine().compute(seconds, holds_gil=holds_gil)
         return seconds
 
-    @liferaft.query
+    @query
     def wait(self, seconds: float) -> None:
         """Compute for `seconds`, and find no answer."""
-        liferaft.depends_on(COSTLY)
+        depends_on(COSTLY)
         current_machine().compute(seconds)
-        raise liferaft.NotYet
+        raise NotYet
 
-    @liferaft.query
+    @query
     def endless(self) -> None:
         """Compute until the query is interrupted."""
         for seconds in itertools.repeat(1.0, ENDLESS_MAX):

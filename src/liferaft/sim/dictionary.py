@@ -1,6 +1,6 @@
 """`Dictionary`: the simplest replicated class, for the simulator, the tests and the benchmarks."""
 
-from liferaft import query
+from liferaft.replicated.object_api import query
 
 
 class Dictionary:

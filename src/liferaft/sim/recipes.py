@@ -19,11 +19,23 @@ from typing import Final, TypeVar, get_args
 
 from typing_extensions import override
 
-from liferaft import acall, recipes
-from liferaft.recipes import Compacted, Grant, Lost, NotGranted, Put
+from liferaft.recipes import counter
+from liferaft.recipes.coordination import Coordination
+from liferaft.recipes.errors import BadInput, Compacted, Lost, NotGranted
 from liferaft.recipes.helpers.base import TEMPORARY, persist
-from liferaft.recipes.helpers.cron import Missed
-from liferaft.recipes.schedule import ANSWER_WAIT, RUNS_KEPT
+from liferaft.recipes.helpers.counters import AsyncCounters
+from liferaft.recipes.helpers.cron import AsyncCron, Firing, Missed
+from liferaft.recipes.helpers.grant import Grant
+from liferaft.recipes.helpers.jobs import AsyncJobs, Task
+from liferaft.recipes.helpers.lock import AsyncLock
+from liferaft.recipes.helpers.rate_limit import AsyncRateLimit
+from liferaft.recipes.helpers.session import AsyncSession
+from liferaft.recipes.helpers.store import AsyncStore
+from liferaft.recipes.kv import KeyValue, Put
+from liferaft.recipes.limiter import RateLimiter
+from liferaft.recipes.queue import JobQueue
+from liferaft.recipes.schedule import ANSWER_WAIT, RUNS_KEPT, Run, Schedule
+from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim.actors import ActorCalls
 from liferaft.sim.checks.actors import check_counters
 from liferaft.sim.checks.quotas import check_quotas
@@ -49,23 +61,23 @@ FAULT_PROBABILITY: Final = 0.006
 class Locks(Scenario):
     """Locks, a semaphore and an election, with timeouts and forced releases."""
 
-    hosted = recipes.Coordination
+    hosted = Coordination
 
     def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._holders: list[tuple[str, str, Grant]] = []
         self._tokens: set[int] = {0}
-        self._locks: dict[object, recipes.AsyncLock] = {}
+        self._locks: dict[object, AsyncLock] = {}
 
     @override
     async def run(self, client: SimulatedClient) -> None:
-        session = await self._stack.enter_async_context(recipes.AsyncSession(client, ttl=LEASE))
+        session = await self._stack.enter_async_context(AsyncSession(client, ttl=LEASE))
         await session.register("machines", client.machine.name)
         async with asyncio.TaskGroup() as tasks:
             for _ in range(2):
                 tasks.create_task(self._claim_forever(session, client))
 
-    async def _claim_forever(self, session: recipes.AsyncSession, client: SimulatedClient) -> None:
+    async def _claim_forever(self, session: AsyncSession, client: SimulatedClient) -> None:
         while True:
             await self._work()
             try:
@@ -73,7 +85,7 @@ class Locks(Scenario):
             except CLAIM_ERRORS as error:
                 self._outcomes[f"claims with {type(error).__name__}"] += 1
 
-    async def _claim(self, session: recipes.AsyncSession, client: SimulatedClient) -> None:
+    async def _claim(self, session: AsyncSession, client: SimulatedClient) -> None:
         kind = self._random.choice(("write", "read", "semaphore", "leader") * 6 + ("force",))
         timeout = self._random.choice((None, None, 0, self._random.expovariate(20)))
         name, greatest = "lock" if kind in ("read", "write") else kind, max(self._tokens)
@@ -109,9 +121,7 @@ class Locks(Scenario):
                 with suppress(Lost):
                     await lock.release()
 
-    def _lock(
-        self, session: recipes.AsyncSession, kind: str, timeout: float | None
-    ) -> recipes.AsyncLock:
+    def _lock(self, session: AsyncSession, kind: str, timeout: float | None) -> AsyncLock:
         """Return a stored lock, which both tasks of a machine use."""
         if kind == "semaphore":
             lock = session.semaphore(kind, 2, timeout=timeout)
@@ -124,7 +134,7 @@ class Locks(Scenario):
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
         # The sessions are still renewed, so a claim that was not released would stay for ever.
-        async with recipes.AsyncSession(judge) as session:
+        async with AsyncSession(judge) as session:
             for name in ("lock", "semaphore", "leader"):
                 async for holders in session.watch(name):
                     if not holders:
@@ -134,7 +144,7 @@ class Locks(Scenario):
 class Keys(Scenario):
     """Writes, leases and compactions, and watchers that compare their events with reads."""
 
-    hosted = recipes.KeyValue
+    hosted = KeyValue
 
     def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
@@ -142,16 +152,16 @@ class Keys(Scenario):
 
     @override
     async def run(self, client: SimulatedClient) -> None:
-        store = await self._stack.enter_async_context(recipes.AsyncStore(client))
+        store = await self._stack.enter_async_context(AsyncStore(client))
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_forever(store))
             tasks.create_task(self._change_quota_forever(client, 1000))
             while True:
                 await self._work()
-                with suppress(Lost, recipes.BadInput, *TEMPORARY), self._counting_refusals():
+                with suppress(Lost, BadInput, *TEMPORARY), self._counting_refusals():
                     await self._write(store, client.new_name())
 
-    async def _write(self, store: recipes.AsyncStore, value: str) -> None:
+    async def _write(self, store: AsyncStore, value: str) -> None:
         key, other = self._random.sample("abcdef", 2)
         draw = self._random.random()
         if draw < 0.5:
@@ -169,12 +179,12 @@ class Keys(Scenario):
                 self._note(await store.put(key, value, lease=lease), {key: value})
                 await self._work()
 
-    async def _watch_forever(self, store: recipes.AsyncStore) -> None:
+    async def _watch_forever(self, store: AsyncStore) -> None:
         while True:
             with suppress(Compacted, *TEMPORARY):
                 await self._watch(store)
 
-    async def _watch(self, store: recipes.AsyncStore) -> None:
+    async def _watch(self, store: AsyncStore) -> None:
         revision = (await store.status()).revision
         state: dict[str, str | None] = {k: v async for k, v in store.items("", revision=revision)}
         events: dict[str, str | None] = {}
@@ -199,7 +209,7 @@ class Keys(Scenario):
 
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
-        async with recipes.AsyncStore(judge) as store:
+        async with AsyncStore(judge) as store:
             status = await persist(store.status)
         # Six keys have a lease each, and each machine has those of its last `LEASE` seconds.
         self._require(status.leases <= 6 + 5 * MACHINES, "leaked lease", f"{status}")
@@ -210,7 +220,7 @@ class Keys(Scenario):
 class Queue(Scenario):
     """Producers that repeat their calls, workers that sometimes fail, and dead letters."""
 
-    hosted = recipes.JobQueue
+    hosted = JobQueue
 
     def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
@@ -219,11 +229,11 @@ class Queue(Scenario):
         self._added: set[int] = set()
         self._begun: set[int] = set()
         self._done: set[int] = set()
-        self._running: list[recipes.Task] = []
+        self._running: list[Task] = []
 
     @override
     async def run(self, client: SimulatedClient) -> None:
-        jobs = recipes.AsyncJobs("jobs", cluster=client, visibility=LEASE)
+        jobs = AsyncJobs("jobs", cluster=client, visibility=LEASE)
         await self._stack.enter_async_context(jobs)
         time_limit = self._random.choice((None, 0.15, 1.1 * LEASE))
         async with asyncio.TaskGroup() as tasks:
@@ -235,7 +245,7 @@ class Queue(Scenario):
                 with self._counting_refusals():
                     await self._put(jobs, client.new_name())
 
-    async def _put(self, jobs: recipes.AsyncJobs, name: str) -> None:
+    async def _put(self, jobs: AsyncJobs, name: str) -> None:
         unique, attempts = self._random.choice((None, None, "a", "b")), self._random.choice((1, 3))
         # Without a delay, an idle worker frees a unique key before the next `put`.
         delay = self._random.choice((0, 0.5, 1) if unique else (0, 0, 0.5))
@@ -269,17 +279,17 @@ class Queue(Scenario):
             earlier = await persist(lambda: jobs.job(previous)) if previous else None
             self._require(not earlier or earlier.token, "job twice", f"{name} and {earlier} wait")
 
-    async def _clear_forever(self, jobs: recipes.AsyncJobs, client: SimulatedClient) -> None:
+    async def _clear_forever(self, jobs: AsyncJobs, client: SimulatedClient) -> None:
         while True:
             await asyncio.sleep(self._random.expovariate(0.5))
             with suppress(*CLAIM_ERRORS), self._counting_refusals():
                 count = await jobs.retry_dead()
                 self._outcomes["retried jobs"] += count
                 # Only a queue that no other call changes has a known number of dead letters.
-                async with recipes.AsyncJobs(client.new_name(), cluster=client) as own:
+                async with AsyncJobs(client.new_name(), cluster=client) as own:
                     await self._clear(own)
 
-    async def _clear(self, jobs: recipes.AsyncJobs) -> None:
+    async def _clear(self, jobs: AsyncJobs) -> None:
         for _ in range(self._random.randint(1, 3)):
             await jobs.put("doomed", attempts=1)
             with suppress(ZeroDivisionError):
@@ -296,7 +306,7 @@ class Queue(Scenario):
     def _note(self, name: str, job_id: int) -> None:
         self._require(self._ids.setdefault(name, job_id) == job_id, "job twice", f"{name}")
 
-    async def _handle(self, task: recipes.Task) -> None:
+    async def _handle(self, task: Task) -> None:
         self._note(task.value, task.id)
         self._begun.add(task.id)
         others = [each for each in self._running if each.id == task.id and not each.is_lost]
@@ -311,7 +321,7 @@ class Queue(Scenario):
 
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
-        async with recipes.AsyncJobs("jobs", cluster=judge) as jobs:
+        async with AsyncJobs("jobs", cluster=judge) as jobs:
             while (left := await persist(jobs.counts)).ready + left.delayed + left.running:
                 with suppress(NotGranted, Lost, *TEMPORARY):
                     async with jobs.take(timeout=0.5) as task:
@@ -334,7 +344,7 @@ class _Fired:
 class Runs(Scenario):
     """A schedule whose workers restart with other definitions, and sometimes have a long run."""
 
-    hosted = recipes.Schedule
+    hosted = Schedule
     DEFINITIONS: Final = (
         (4, "UTC", ("*/4 * * * * *", "0-59/4 * * * * *")),
         (1, "UTC", ("* * * * * *", "*/1 * * * * *")),
@@ -362,13 +372,13 @@ class Runs(Scenario):
             self._outcomes["restarts of workers"] += 1
             definition = self._random.choice((self._first, *range(len(self.DEFINITIONS))))
 
-    def _cron(self, client: SimulatedClient, definition: int) -> recipes.AsyncCron:
+    def _cron(self, client: SimulatedClient, definition: int) -> AsyncCron:
         _, zone, spellings = self.DEFINITIONS[definition]
         missed: Missed = self._random.choice(get_args(Missed))
         expression = self._random.choice(spellings)
-        return recipes.AsyncCron("s", expression, cluster=client, time_zone=zone, missed=missed)
+        return AsyncCron("s", expression, cluster=client, time_zone=zone, missed=missed)
 
-    async def _fire(self, definition: int, firing: recipes.Firing) -> None:
+    async def _fire(self, definition: int, firing: Firing) -> None:
         wall, now = int(firing.time.timestamp()), running_loop().true_time
         is_new = all(each.time_wall != wall for each in self._fired)
         self._require(is_new, "run time twice", f"{firing.time}")
@@ -404,7 +414,7 @@ class Runs(Scenario):
             is_flip = is_early and second.definition != first.definition
             self._require(not is_flip, "definition flips", f"{first}, {second}, {third}")
 
-    def _check_history(self, history: list[recipes.Run]) -> None:
+    def _check_history(self, history: list[Run]) -> None:
         """Check that the history has each run time between two runs, and no run as skipped."""
         skips = [each for each in history if not each.token]
         skipped = {
@@ -424,12 +434,12 @@ class Runs(Scenario):
                 is_lost = first.definition == second.definition and max(lost, default=0) > kept_from
                 self._require(not is_lost, "silent skip", f"{sorted(lost)[-5:]} are not recorded")
 
-    async def _check_rollback(self, cron: recipes.AsyncCron, judge: SimulatedClient) -> None:
+    async def _check_rollback(self, cron: AsyncCron, judge: SimulatedClient) -> None:
         """Check that the first definition returns when only its worker is left."""
         with suppress(TimeoutError):
             async with asyncio.timeout(1.5 * ANSWER_WAIT):
                 await cron.run(lambda _: asyncio.sleep(ANSWER_WAIT))
-        stub = await judge.aconnect(recipes.Schedule, "Schedule")
+        stub = await judge.aconnect(Schedule, "Schedule")
         self._stack.push_async_callback(judge.aclose, stub)
         status = await persist(lambda: acall(stub.status, "s"))
         _, zone, spellings = self.DEFINITIONS[self._first]
@@ -441,7 +451,7 @@ class Runs(Scenario):
 class Permits(Scenario):
     """Machines that want more permits than the limit has."""
 
-    hosted = recipes.RateLimiter
+    hosted = RateLimiter
 
     def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
@@ -451,7 +461,7 @@ class Permits(Scenario):
 
     @override
     async def run(self, client: SimulatedClient) -> None:
-        limit = recipes.AsyncRateLimit("api", self._limit, per=self._per, cluster=client)
+        limit = AsyncRateLimit("api", self._limit, per=self._per, cluster=client)
         await self._stack.enter_async_context(limit)
         while True:
             # After a rest, the window is empty, and a late permit would be one too many.
@@ -478,16 +488,14 @@ class Permits(Scenario):
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
         # No fault may block the window for ever.
-        async with recipes.AsyncRateLimit(
-            "api", self._limit, per=self._per, cluster=judge
-        ) as limit:
+        async with AsyncRateLimit("api", self._limit, per=self._per, cluster=judge) as limit:
             await limit.acquire()
 
 
 class Counts(Scenario):
     """Machines that add to one counter."""
 
-    hosted = recipes.Counter
+    hosted = counter.Counter
 
     def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
@@ -496,7 +504,7 @@ class Counts(Scenario):
 
     @override
     async def run(self, client: SimulatedClient) -> None:
-        counters = await self._stack.enter_async_context(recipes.AsyncCounters(client))
+        counters = await self._stack.enter_async_context(AsyncCounters(client))
         while True:
             await self._work()
             self._calls += 1
@@ -509,7 +517,7 @@ class Counts(Scenario):
 
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
-        async with recipes.AsyncCounters(judge) as counters:
+        async with AsyncCounters(judge) as counters:
             value = await persist(lambda: counters.get("visits"))
         is_exact = max(self._results, default=0) <= value <= self._calls
         self._require(is_exact, "exactly once", f"{self._calls} calls have counted {value}")

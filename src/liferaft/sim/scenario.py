@@ -9,8 +9,9 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import Context
 from typing import ClassVar
 
-from liferaft import acall, recipes
+from liferaft.recipes.errors import QuotaExceeded
 from liferaft.recipes.helpers.base import TEMPORARY
+from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import running_loop
@@ -60,7 +61,7 @@ class Scenario(ABC):
     def _counting_refusals(self) -> Iterator[None]:
         try:
             yield
-        except recipes.QuotaExceeded:
+        except QuotaExceeded:
             self._outcomes["puts beyond the quota"] += 1
 
     def _require(self, condition: object, name: str, detail: str) -> None:

@@ -51,7 +51,7 @@ async def test_a_late_reply_neither_exceeds_the_limit_nor_loses_a_permit(
         return result
 
     async with AsyncRateLimit("api", 1, per=5, cluster=cluster.client()) as limit:
-        monkeypatch.setattr(liferaft, "acall", delayed)
+        monkeypatch.setattr("liferaft.recipes.helpers.rate_limit.acall", delayed)
         assert await limit.allow()
         began = cluster.now
         await limit.acquire()
@@ -99,7 +99,7 @@ async def test_unused_permits_are_given_back_once_although_the_reply_is_lost(
         for _ in range(4):
             assert await limit.allow()
         await asyncio.sleep(0.2)
-        monkeypatch.setattr(liferaft, "acall", lose_reply)
+        monkeypatch.setattr("liferaft.recipes.helpers.rate_limit.acall", lose_reply)
         for _ in range(2):
             with pytest.raises(liferaft.OutcomeUnknown):
                 await limit.allow()

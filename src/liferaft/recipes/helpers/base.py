@@ -8,26 +8,36 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
 
-import liferaft
+from liferaft.client.client import Client
+from liferaft.errors import (
+    ClusterReplaced,
+    NoSuchObject,
+    StubClosed,
+    TlsFailed,
+    Unreachable,
+    UsageError,
+)
 from liferaft.recipes.errors import Lost, NotGranted, check_seconds
 from liferaft.recipes.helpers.grant import Renewal
+from liferaft.rpc.client.retry_policy import RetryPolicy
+from liferaft.rpc.context.deadline import deadline, time_left
 
 ObjectT = TypeVar("ObjectT")
 ResultT = TypeVar("ResultT")
 
-Cluster: TypeAlias = "str | liferaft.Client"
+Cluster: TypeAlias = str | Client
 """The addresses of the nodes, "" for the configured ones, or a `liferaft.Client`."""
 
 log: Final = logging.getLogger("liferaft.recipes")
 
 # A helper also continues with a restored cluster, where it finds out that its grants are lost.
 TEMPORARY: Final[tuple[type[Exception], ...]] = (
-    *liferaft.RetryPolicy().errors,
-    liferaft.ClusterReplaced,
+    *RetryPolicy().errors,
+    ClusterReplaced,
 )
 """The errors of an outage. The failed call may have been executed."""
 
-_RETRIES: Final = liferaft.RetryPolicy(errors=TEMPORARY)
+_RETRIES: Final = RetryPolicy(errors=TEMPORARY)
 persist: Final = _RETRIES.arepeat
 pause_after: Final = _RETRIES.asleep
 
@@ -53,7 +63,7 @@ class AsyncHelper(Generic[ObjectT]):
     """
 
     def __init__(self, interface: type[ObjectT], cluster: Cluster) -> None:
-        self._client: Final = liferaft.Client(cluster) if isinstance(cluster, str) else cluster
+        self._client: Final = Client(cluster) if isinstance(cluster, str) else cluster
         self._interface = interface
         self._stub: ObjectT | None = None
         self._connecting: asyncio.Task[Exception | None] | None = None
@@ -95,7 +105,7 @@ class AsyncHelper(Generic[ObjectT]):
             if is_forked:
                 inherited.append(dict(vars(self)))
             elif not (self._loop.is_closed() or self._is_closed):
-                raise liferaft.UsageError(
+                raise UsageError(
                     f"this {type(self).__name__} is in use on another event loop; nothing was sent."
                     " Create one for each loop, or share the blocking form between threads"
                 )
@@ -110,7 +120,7 @@ class AsyncHelper(Generic[ObjectT]):
     def _check_open(self) -> None:
         self._adopt_loop()
         if self._is_closed:
-            raise liferaft.StubClosed(f"this {type(self).__name__} is closed; nothing was sent")
+            raise StubClosed(f"this {type(self).__name__} is closed; nothing was sent")
 
     async def _connected(self, timeout: float | None = 0) -> ObjectT:
         """Return the stub, and wait for the first connection for `timeout` seconds.
@@ -124,10 +134,10 @@ class AsyncHelper(Generic[ObjectT]):
         return self._stub
 
     async def _wait_for_cluster(self, timeout: float | None) -> None:
-        clock, ambient = asyncio.get_running_loop().time, liferaft.time_left()
+        clock, ambient = asyncio.get_running_loop().time, time_left()
         limits = [each for each in (timeout or None, ambient) if each is not None]
         end = clock() + min(limits, default=math.inf if timeout is None else self._client.timeout)
-        error: Exception = liferaft.Unreachable(f"no leader answers at {self._client.address}")
+        error: Exception = Unreachable(f"no leader answers at {self._client.address}")
         while True:
             left, is_quiet = end - clock(), timeout != 0 and not self._has_warned
             # Concurrent calls share one attempt, but each leaves at its own time.
@@ -143,7 +153,7 @@ class AsyncHelper(Generic[ObjectT]):
             error = (attempt.result() if attempt.done() else None) or error
             # A proxy in front of a starting node also looks like a failure of TLS, so the short
             # first attempt does not decide that.
-            is_wrong = isinstance(error, liferaft.TlsFailed) and not is_quiet
+            is_wrong = isinstance(error, TlsFailed) and not is_quiet
             is_over = clock() > end - 0.01  # A timer may fire a little early.
             if is_over or is_wrong or not isinstance(error, TEMPORARY):
                 raise _with_advice(error)
@@ -154,7 +164,7 @@ class AsyncHelper(Generic[ObjectT]):
     async def _connect(self, seconds: float) -> Exception | None:
         """Try to connect for `seconds`. Return the error, because its callers may have left."""
         try:
-            with liferaft.deadline(seconds):
+            with deadline(seconds):
                 self._stub = await self._client.aconnect(self._interface, self._interface.__name__)
         except Exception as error:  # noqa: BLE001 - `_wait_for_cluster` raises it
             return error
@@ -202,7 +212,7 @@ class AsyncHelper(Generic[ObjectT]):
         self._reports.discard(task)
         error = None if task.cancelled() else task.exception()
         # `Lost` is the normal end of a refused renewal. The holder learns it from its grant.
-        if error is not None and not isinstance(error, Lost | liferaft.StubClosed):
+        if error is not None and not isinstance(error, Lost | StubClosed):
             log.error("%s failed in the background", type(self).__name__, exc_info=error)
 
     def _keep(
@@ -225,8 +235,8 @@ def describe(error: Exception) -> str:
 
 
 def _with_advice(error: Exception) -> Exception:
-    if type(error) is liferaft.Unreachable:
-        return liferaft.Unreachable(f"{str(error).rstrip('.')}. {_ADVICE}")
-    if isinstance(error, liferaft.NoSuchObject):
-        return liferaft.NoSuchObject(f"{error}. Start the nodes with --recipes")
+    if type(error) is Unreachable:
+        return Unreachable(f"{str(error).rstrip('.')}. {_ADVICE}")
+    if isinstance(error, NoSuchObject):
+        return NoSuchObject(f"{error}. Start the nodes with --recipes")
     return error

@@ -21,11 +21,12 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, clos
 from contextvars import ContextVar
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias, TypeVar, cast
 
-import liferaft
+from liferaft.errors import StubClosed, UsageError
 from liferaft.recipes.errors import Lost
 from liferaft.recipes.helpers.base import AsyncHelper, log
 from liferaft.recipes.helpers.grant import Grant, lose
 from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, is_interruption
+from liferaft.rpc.runtime.bridge import BackgroundLoop
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
 ResultT = TypeVar("ResultT")
@@ -52,7 +53,7 @@ class Blocking(Generic[HelperT]):
         self._make = make
         # Make the helper now, so that a wrong argument raises here and not at the first call.
         self._helper = make()
-        self._loop: liferaft.BackgroundLoop | None = None
+        self._loop: BackgroundLoop | None = None
         self._pid = os.getpid()
         self._starting = threading.RLock()  # A signal handler may call the helper.
         self._calls: set[asyncio.Task[Any]] = set()
@@ -61,7 +62,7 @@ class Blocking(Generic[HelperT]):
     def __enter__(self) -> Self:
         try:
             self._run(lambda helper: helper.__aenter__())
-        except liferaft.UsageError:
+        except UsageError:
             raise  # Nothing was opened. A global helper must give each command the same error.
         except BaseException:
             self.close()
@@ -86,17 +87,17 @@ class Blocking(Generic[HelperT]):
             with closing(loop):
                 loop.run(close())
 
-    def _started(self) -> liferaft.BackgroundLoop:
+    def _started(self) -> BackgroundLoop:
         with self._starting:
             if self._is_closed:
-                raise liferaft.StubClosed(_CLOSED)
+                raise StubClosed(_CLOSED)
             # A fork copies the helper, but not the thread of its loop. And if both processes used
             # one session, both would hold its locks.
             if self._pid != os.getpid():
                 _inherited.append(self._helper)
                 self._helper, self._loop, self._calls = self._make(), None, set()
                 self._pid = os.getpid()
-            self._loop = self._loop or liferaft.BackgroundLoop()
+            self._loop = self._loop or BackgroundLoop()
             return self._loop
 
     def _run(self, start: Callable[[HelperT], Awaitable[ResultT]]) -> ResultT:
@@ -110,7 +111,7 @@ class Blocking(Generic[HelperT]):
             return self._started().run(run())
         except concurrent.futures.CancelledError:
             # `close` has cancelled the task. Blocking code does not expect a cancellation.
-            raise liferaft.StubClosed(_CLOSED) from None
+            raise StubClosed(_CLOSED) from None
 
     def _track(self, task: asyncio.Task[Any] | None) -> None:
         assert task is not None
@@ -128,7 +129,7 @@ class Blocking(Generic[HelperT]):
         """Run `start` with an async form of `function`, which runs here or on `threads`."""
         advice = f"{type(self).__name__} cannot await a function: use Async{type(self).__name__}"
         if inspect.iscoroutinefunction(function):
-            raise liferaft.UsageError(advice)
+            raise UsageError(advice)
 
         def answer(request: _Request) -> None:
             with call.answering(request):
@@ -136,7 +137,7 @@ class Blocking(Generic[HelperT]):
                 if inspect.iscoroutine(request.result):
                     # The work was not done, so it must not count as a success.
                     request.result.close()
-                    raise liferaft.UsageError(advice)
+                    raise UsageError(advice)
 
         # The pool starts its threads on first use. It is closed last, after the call has ended.
         with (
@@ -199,7 +200,7 @@ class Blocking(Generic[HelperT]):
 
         self._started()
         # The call needs the loop until it has ended, even if another thread closes the helper.
-        with closing(liferaft.BackgroundLoop()) as loop:
+        with closing(BackgroundLoop()) as loop:
             call = loop.run(begin())
             try:
                 yield call
@@ -228,7 +229,7 @@ class _Call(Generic[ResultT]):
 
     def __init__(
         self,
-        loop: liferaft.BackgroundLoop,
+        loop: BackgroundLoop,
         start: Callable[[HandOver], Coroutine[Any, Any, ResultT]],
         *,
         is_attempt: bool,
@@ -276,7 +277,7 @@ class _Call(Generic[ResultT]):
         if self._is_forked:
             if isinstance(request.value, Grant):
                 request.value.check()
-            raise liferaft.UsageError("a forked child cannot continue its parent's work: exit it")
+            raise UsageError("a forked child cannot continue its parent's work: exit it")
 
     @property
     def _is_forked(self) -> bool:
@@ -288,7 +289,7 @@ class _Call(Generic[ResultT]):
         if self._interrupt is not None:
             raise self._interrupt
         if self.task.cancelled():
-            raise liferaft.StubClosed(_CLOSED)
+            raise StubClosed(_CLOSED)
         error = self.task.exception()
         if isinstance(error, HandlerExited) and error.__cause__ is not None:
             raise error.__cause__  # `sys.exit` in a `with` block

@@ -2,10 +2,10 @@
 
 from functools import partial
 
-import liferaft
 from liferaft.recipes.counter import Counter
 from liferaft.recipes.helpers.base import AsyncHelper, Cluster
 from liferaft.recipes.helpers.blocking import Blocking, blocking
+from liferaft.rpc.runtime.typed_calls import acall
 
 
 class AsyncCounters(AsyncHelper[Counter]):
@@ -16,15 +16,15 @@ class AsyncCounters(AsyncHelper[Counter]):
 
     async def add(self, name: str, amount: int = 1) -> int:
         """Add to a counter exactly once, and return its new value."""
-        return await liferaft.acall((await self._connected()).add, name, amount)
+        return await acall((await self._connected()).add, name, amount)
 
     async def get(self, name: str) -> int:
         """Return the value of a counter, which begins at 0."""
-        return await liferaft.acall((await self._connected()).get, name)
+        return await acall((await self._connected()).get, name)
 
     async def set(self, name: str, value: int) -> int:
         """Set a counter, and return its previous value."""
-        return await liferaft.acall((await self._connected()).set, name, value)
+        return await acall((await self._connected()).set, name, value)
 
 
 class Counters(Blocking[AsyncCounters]):

@@ -15,7 +15,7 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, Literal, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-import liferaft
+from liferaft.errors import ConfigurationError
 from liferaft.recipes.errors import BadInput, check_name, check_range
 from liferaft.recipes.helpers.base import (
     TEMPORARY,
@@ -28,6 +28,7 @@ from liferaft.recipes.helpers.base import (
 from liferaft.recipes.helpers.blocking import blocking
 from liferaft.recipes.helpers.worker import AsyncWorker, BlockingWorker, Pool
 from liferaft.recipes.schedule import ANSWER_WAIT, LATE_MAX, Claimed, Definition, Run, Schedule
+from liferaft.rpc.runtime.typed_calls import acall
 
 if TYPE_CHECKING:
     from cronsim import CronSim
@@ -142,11 +143,11 @@ class AsyncCron(AsyncWorker[Schedule]):
 
     async def history(self) -> list[Run]:
         """Return the last 20 runs and the last 20 skipped run times, the oldest first."""
-        return await liferaft.acall((await self._connected()).runs, self._name)
+        return await acall((await self._connected()).runs, self._name)
 
     async def remove(self) -> bool:
         """Make the cluster forget the schedule, and return whether it existed."""
-        return await liferaft.acall((await self._connected()).remove, self._name)
+        return await acall((await self._connected()).remove, self._name)
 
     async def _work(self, function: Callable[[Firing], Awaitable[object]], pool: Pool) -> None:
         # The cluster gives the same token to a repeated claim with the same name, so each `run`
@@ -174,7 +175,7 @@ class AsyncCron(AsyncWorker[Schedule]):
 
         async def finish(result: str) -> None:
             watching.cancel()
-            call = partial(liferaft.acall, worker.stub.finish, self._name, token, result)
+            call = partial(acall, worker.stub.finish, self._name, token, result)
             await self._deliver(call)
 
         async def give_up(error: Exception | None) -> None:
@@ -213,10 +214,10 @@ class AsyncCron(AsyncWorker[Schedule]):
             pool.begin_work()
             try:
                 if due is None:
-                    answer = await liferaft.acall(stub.skip, name, key, skipped, following)
+                    answer = await acall(stub.skip, name, key, skipped, following)
                 else:
                     run = Run(due, worker.name, 0)
-                    answer = await liferaft.acall(stub.claim, name, key, run, following, skipped)
+                    answer = await acall(stub.claim, name, key, run, following, skipped)
             except TEMPORARY as error:
                 pool.end_work()
                 await pause_after(error)
@@ -236,17 +237,17 @@ class AsyncCron(AsyncWorker[Schedule]):
         """Report this worker's definition, and the first run time if the definition is new."""
         stub, name, definition = worker.stub, self._name, self._definition
         answer = await persist(
-            lambda: liferaft.acall(stub.join, name, definition, worker.name, self._client.now())
+            lambda: acall(stub.join, name, definition, worker.name, self._client.now())
         )
         self._learn(worker, answer)
         if answer.status is not None and not worker.is_outdated and not answer.status.next_wall:
             last = answer.status.last_wall
-            plan = partial(liferaft.acall, stub.plan, name, definition.key, last)
+            plan = partial(acall, stub.plan, name, definition.key, last)
             self._learn(worker, await persist(partial(plan, next(self._times(last)))))
 
     async def _keep_definition(self, worker: _Worker) -> None:
         """Answer workers with older definitions, and notice a newer one, also during a run."""
-        wait = partial(liferaft.acall, worker.stub.wait_for_rival, self._name, self._definition.key)
+        wait = partial(acall, worker.stub.wait_for_rival, self._name, self._definition.key)
         while True:
             await persist(wait)
             await self._join(worker)
@@ -269,10 +270,10 @@ class AsyncCron(AsyncWorker[Schedule]):
             reported = news
             if skipped:
                 following = next(self._times(max(skipped[-1].time_wall, skipped[-1].until_wall)))
-                note = partial(liferaft.acall, stub.note_skipped, name, key, skipped, following)
+                note = partial(acall, stub.note_skipped, name, key, skipped, following)
                 self._learn(worker, await persist(note))
             else:
-                status = await persist(partial(liferaft.acall, stub.status, name))
+                status = await persist(partial(acall, stub.status, name))
                 self._learn(worker, Claimed(status))
             is_overdue = worker.last_wall < (due or 0)
             if is_overdue and not (has_warned or worker.is_outdated):
@@ -352,7 +353,7 @@ class AsyncCron(AsyncWorker[Schedule]):
         try:
             from cronsim import CronSim, CronSimError  # noqa: PLC0415 - an optional extra
         except ImportError as error:
-            raise liferaft.ConfigurationError(
+            raise ConfigurationError(
                 "schedules need the package cronsim: pip install 'liferaft[cron]'"
             ) from error
         try:

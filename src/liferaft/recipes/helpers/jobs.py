@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, overload
 
 from typing_extensions import override
 
-import liferaft
+from liferaft.errors import DeadlineExceeded
 from liferaft.recipes.errors import (
     JobLost,
     NotGranted,
@@ -43,6 +43,8 @@ from liferaft.recipes.queue import (
     JobQueue,
     State,
 )
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.runtime.typed_calls import acall
 
 TICKET_SECONDS: Final = 30.0
 """An idle worker asks for a new ticket after this time."""
@@ -200,7 +202,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         """
         body = self._values.encode(value)
         stub = await self._connected()
-        job_id, is_added = await liferaft.acall(
+        job_id, is_added = await acall(
             stub.put, self._queue, body, priority, delay, key, attempts, backoff, unique
         )
         return job_id if is_added else Duplicate(job_id)
@@ -239,27 +241,27 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
 
     async def counts(self) -> Counts:
         """Return the number of jobs in each state."""
-        return await liferaft.acall((await self._connected()).counts, self._queue)
+        return await acall((await self._connected()).counts, self._queue)
 
     async def jobs(self, state: State = "ready") -> AsyncIterator[Job]:
         """Yield the jobs that are "ready", "delayed", "running" or "dead"."""
         stub, last = await self._connected(), None
-        while page := await liferaft.acall(stub.jobs, self._queue, state, last):
+        while page := await acall(stub.jobs, self._queue, state, last):
             last = page[-1].priority, page[-1].id
             for job in page:
                 yield job
 
     async def job(self, job_id: int) -> Job | None:
         """Return a job in any state, or None if it is completed or deleted."""
-        return await liferaft.acall((await self._connected()).job, self._queue, _plain(job_id))
+        return await acall((await self._connected()).job, self._queue, _plain(job_id))
 
     async def retry(self, job_id: int) -> bool:
         """Give a dead letter all its attempts again; return whether the job was a dead letter."""
-        return await liferaft.acall((await self._connected()).retry, self._queue, _plain(job_id))
+        return await acall((await self._connected()).retry, self._queue, _plain(job_id))
 
     async def delete(self, job_id: int) -> bool:
         """Delete a job, and return whether it existed. A worker that holds it loses it."""
-        return await liferaft.acall((await self._connected()).delete, self._queue, _plain(job_id))
+        return await acall((await self._connected()).delete, self._queue, _plain(job_id))
 
     async def retry_dead(self) -> int:
         """Retry all dead letters, each once, and return their number.
@@ -275,7 +277,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
     async def _change_dead(self, command: Callable[[str, int], tuple[int, int]]) -> int:
         total = last_token = 0
         while True:
-            count, last_token = await liferaft.acall(command, self._queue, last_token)
+            count, last_token = await acall(command, self._queue, last_token)
             if not count:
                 return total
             total += count
@@ -313,7 +315,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
     async def _holding(self, job: Job, began: float) -> AsyncIterator[_Attempt[ValueT]]:
         """Renew a job during the block, and report the block's outcome."""
         stub = await self._connected()
-        extend = partial(liferaft.acall, stub.extend, job.id, job.token, self._visibility)
+        extend = partial(acall, stub.extend, job.id, job.token, self._visibility)
         renewal = self._keep(self._visibility, began, extend)
         task = Task(job, renewal, self._values)
         attempt = self._attempts[job.id] = _Attempt(job, task, renewal, job.token)
@@ -354,19 +356,19 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         stub, job = self._stub, attempt.job
         assert stub is not None
         if error is None:
-            call = partial(liferaft.acall, stub.give_back, job.id, job.token, pause)
+            call = partial(acall, stub.give_back, job.id, job.token, pause)
         else:
             # Only a dead letter keeps its traceback.
             is_last = job.attempt >= job.attempts_max
             text = self._client.format_traceback(error) if is_last else ""
             texts = describe(error), text[-TRACEBACK_CHARACTERS_MAX:]
-            call = partial(liferaft.acall, stub.fail, job.id, job.token, *texts, pause)
+            call = partial(acall, stub.fail, job.id, job.token, *texts, pause)
         await self._report(attempt, call)
 
     async def _complete(self, attempt: _Attempt[ValueT]) -> None:
         assert self._stub is not None
         try:
-            await liferaft.acall(self._stub.complete, attempt.job.id, attempt.token)
+            await acall(self._stub.complete, attempt.job.id, attempt.token)
         except JobLost:
             # Remember the attempt: it may be this helper that has taken the job again.
             if len(self._attempts) > UNCONFIRMED_MAX:
@@ -408,8 +410,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                 raise NotGranted(f"the queue {self._queue!r} had no job within {timeout:g} s")
             # A ticket holds no job, so the next round must take one however this wait ends.
             try:
-                with suppress(liferaft.DeadlineExceeded), liferaft.deadline(wait):
-                    await liferaft.acall(stub.called, self._queue, answer)
+                with suppress(DeadlineExceeded), deadline(wait):
+                    await acall(stub.called, self._queue, answer)
             except TEMPORARY as error:
                 await pause_after(error)
 
@@ -417,7 +419,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         self, stub: JobQueue, job: Job, isolation: _Isolation
     ) -> Callable[[], Awaitable[object]] | None:
         """Return the call that disposes of a job which must not run here now, or None."""
-        give_back = partial(liferaft.acall, stub.give_back, job.id, job.token)
+        give_back = partial(acall, stub.give_back, job.id, job.token)
         # After an outage, the job of one task of a worker can come back to another one.
         if earlier := self._attempts.get(job.id):
             earlier.token = job.token
@@ -432,12 +434,10 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         async def give_back() -> None:
             await asyncio.wait([taking])
             if not taking.exception() and isinstance(job := taking.result(), Job):
-                await liferaft.acall(stub.give_back, job.id, job.token)
+                await acall(stub.give_back, job.id, job.token)
 
         began = self._client.monotonic()
-        taking = asyncio.ensure_future(
-            liferaft.acall(stub.take, self._queue, self._visibility, wait)
-        )
+        taking = asyncio.ensure_future(acall(stub.take, self._queue, self._visibility, wait))
         # After `close` nothing awaits the call, and asyncio would log its `StubClosed`.
         taking.add_done_callback(lambda _: taking.cancelled() or taking.exception())
         try:
@@ -450,7 +450,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         # The lease counts from `began`, so this job would be lost before its handler starts.
         if self._client.monotonic() >= began + VALID_PART * self._visibility:
             await self._deliver(give_back)
-            raise liferaft.DeadlineExceeded("the cluster answered after the visibility timeout")
+            raise DeadlineExceeded("the cluster answered after the visibility timeout")
         return answer
 
 

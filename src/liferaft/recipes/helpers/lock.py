@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
-import liferaft
+from liferaft.errors import StubClosed, UsageError
 from liferaft.recipes.errors import NotGranted
 from liferaft.recipes.helpers.blocking import Blocking, calling_thread
 from liferaft.recipes.helpers.grant import Grant, guarded_by
@@ -79,10 +79,10 @@ class _Holds(Generic[BlockT]):
     def grant(self, owner: object) -> Grant:
         holds = [hold for hold in self._ordered(owner) if hold.pid == os.getpid()]
         if not holds:
-            raise liferaft.UsageError(f"{self._name!r} has no grant: call `acquire` first")
+            raise UsageError(f"{self._name!r} has no grant: call `acquire` first")
         # A guess could give the token of the present holder to one that has lost the lock.
         if holds[0].owner != owner and len({hold.grant for hold in holds}) > 1:
-            raise liferaft.UsageError(
+            raise UsageError(
                 f"other threads or tasks have several grants of {self._name!r}: read `grant` where"
                 " `acquire` was called"
             )
@@ -92,7 +92,7 @@ class _Holds(Generic[BlockT]):
         for hold in self._ordered(owner):
             if hold.block is None and hold.pid == os.getpid() and self._holds.pop(hold, False):
                 return hold.grant
-        raise liferaft.UsageError(
+        raise UsageError(
             f"this process has not acquired {self._name!r} with this object; nothing was released."
             " Call `release` once for each `acquire` that returned True, and not for a `with` block"
         )
@@ -101,7 +101,7 @@ class _Holds(Generic[BlockT]):
         for hold in self._ordered(owner):
             if hold.block is not None and self._holds.pop(hold, False):
                 return hold.block
-        raise liferaft.UsageError(f"no `with` block holds {self._name!r}; nothing was released")
+        raise UsageError(f"no `with` block holds {self._name!r}; nothing was released")
 
     def _ordered(self, owner: object) -> list[_Hold[BlockT]]:
         # The grants of other owners follow, because any thread may release a `threading.Lock`, and
@@ -262,6 +262,6 @@ class Lock(ContextDecorator):
         grant = self._holds.pop_acquired(threading.get_ident())
         try:
             self._session._run(lambda session: self._make(session)._release(grant))
-        except liferaft.StubClosed:
+        except StubClosed:
             grant.check()  # Closing the session has ended the grant.
             raise

@@ -16,11 +16,11 @@ from typing import Final
 
 from typing_extensions import override
 
-import liferaft
 from liferaft.recipes.errors import NotGranted, check_name
 from liferaft.recipes.helpers.base import AsyncHelper, Cluster, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking
 from liferaft.recipes.limiter import RateLimiter, Share, check_window
+from liferaft.rpc.runtime.typed_calls import acall
 
 SHARE_SECONDS: Final = 1.0
 SHARE_PERIODS: Final = 0.04
@@ -114,9 +114,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
         # A failed call may have been executed, and permits must not be given back twice.
         share.granted = share.left = 0
         name = f"{self._name}\0{key}" if key else self._name
-        taken = await liferaft.acall(
-            stub.take, name, self._limit, self._per, wanted, within, unused
-        )
+        taken = await acall(stub.take, name, self._limit, self._per, wanted, within, unused)
         # Count from before the call, so that a late reply cannot extend the share.
         share.granted = share.left = taken.permits
         share.slot, share.ends = taken.slot, began + within

@@ -16,7 +16,6 @@ from typing import TypeVar
 
 from typing_extensions import override
 
-import liferaft
 from liferaft.recipes.coordination import TTL_MIN, Claim, Claims, Coordination, Kind
 from liferaft.recipes.errors import LockLost, check_name, check_seconds
 from liferaft.recipes.helpers.base import (
@@ -35,6 +34,8 @@ from liferaft.recipes.helpers.blocking import (
 )
 from liferaft.recipes.helpers.grant import Grant, Renewal, State, guarded_by, lose
 from liferaft.recipes.helpers.lock import AsyncLock, Lock, current_owner, owned_by_thread
+from liferaft.rpc.client.watch import watch
+from liferaft.rpc.runtime.typed_calls import acall
 
 ResultT = TypeVar("ResultT")
 
@@ -131,7 +132,7 @@ class AsyncSession(AsyncHelper[Coordination]):
                     held.token and held.kind != "member" and held.acquirer != current_owner()
                     for held in session.claims.values()
                 ):
-                    await self._deliver(partial(liferaft.acall, self._stub.close, session.id), 0)
+                    await self._deliver(partial(acall, self._stub.close, session.id), 0)
         finally:
             await super().close()
 
@@ -226,7 +227,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         grant.check()
         assert isinstance(grant, _Held), "the grant must come from a session"
         stub = await self._connected()
-        await liferaft.acall(stub.proclaim, grant.session.id, grant.name, grant.token, value)
+        await acall(stub.proclaim, grant.session.id, grant.name, grant.token, value)
 
     # Registries.
 
@@ -262,12 +263,12 @@ class AsyncSession(AsyncHelper[Coordination]):
     async def members(self, name: str) -> list[Claim]:
         """Return the members of a registry, or the holders of any other name, the oldest first."""
         check_name("the name", name)
-        return await liferaft.acall((await self._connected()).holders, name)
+        return await acall((await self._connected()).holders, name)
 
     async def watch(self, name: str) -> AsyncGenerator[list[Claim], None]:
         """Yield the present `members`, and then each change. A brief state may be skipped."""
         check_name("the name", name)
-        changes = liferaft.watch((await self._connected(None)).holders, name)
+        changes = watch((await self._connected(None)).holders, name)
         while True:
             yield await persist(changes.__anext__)
 
@@ -286,7 +287,7 @@ class AsyncSession(AsyncHelper[Coordination]):
             yield grant
         # The participants of one passage share a token, so it is held until the last has left.
         async with self._waiting_for(f"the end of {name!r}", timeout) as stub:
-            changes = liferaft.watch(stub.is_held, name, grant.token)
+            changes = watch(stub.is_held, name, grant.token)
             while timeout != 0 and await persist(changes.__anext__):
                 pass
 
@@ -294,13 +295,13 @@ class AsyncSession(AsyncHelper[Coordination]):
 
     async def is_held(self, name: str, token: int) -> bool:
         """Return whether this token holds the name now."""
-        return await liferaft.acall((await self._connected()).is_held, name, token)
+        return await acall((await self._connected()).is_held, name, token)
 
     async def claims(self) -> list[Claims]:
         """Return all names that are in use, with their holders and waiters."""
         stub = await self._connected()
         found: list[Claims] = []
-        while page := await liferaft.acall(stub.names, found[-1].name if found else ""):
+        while page := await acall(stub.names, found[-1].name if found else ""):
             found += page
         return found
 
@@ -310,10 +311,10 @@ class AsyncSession(AsyncHelper[Coordination]):
         That takes up to their `ttl`, so that they can stop their work first.
         """
         stub = await self._connected()
-        revoked = await liferaft.acall(stub.revoke, name)
+        revoked = await acall(stub.revoke, name)
         # The name may never be free, because a waiter gets it at once. So wait for these tokens.
         tokens = {claim.token for claim in revoked}
-        changes = liferaft.watch(stub.holders, name)
+        changes = watch(stub.holders, name)
         while tokens.intersection(claim.token for claim in await persist(changes.__anext__)):
             pass
         return revoked
@@ -356,9 +357,9 @@ class AsyncSession(AsyncHelper[Coordination]):
         try:
             async with guarded_by(held):
                 # Repeating is safe: a claim with the same number keeps its place in the queue.
-                held.token = await persist(lambda: liferaft.acall(stub.claim, *arguments))
+                held.token = await persist(lambda: acall(stub.claim, *arguments))
                 if not held.token:
-                    held.token = await persist(liferaft.watch(stub.granted, *identity).__anext__)
+                    held.token = await persist(watch(stub.granted, *identity).__anext__)
         except BaseException:
             # Without a release, a cancelled claim could be granted, and would then hold the name
             # until the session ends.
@@ -372,7 +373,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         # Another stub means that the claim belongs to the parent process, or to an ended loop.
         self._adopt_loop()
         if session.claims.pop(held.number, None) and stub is self._stub and not self._is_closed:
-            await self._deliver(partial(liferaft.acall, stub.release, session.id, held.number))
+            await self._deliver(partial(acall, stub.release, session.id, held.number))
 
     # The session.
 
@@ -387,7 +388,7 @@ class AsyncSession(AsyncHelper[Coordination]):
                     # be reported before the new session is "connected".
                     self._session.renewal.set_state("lost")
                 began = self._client.monotonic()
-                opened = await liferaft.acall(stub.open, self._client.new_name(), self._ttl)
+                opened = await acall(stub.open, self._client.new_name(), self._ttl)
                 session = _Open(opened, stub)
                 session.renewal = self._keep(self._ttl, began, partial(self._renew, stub, session))
                 session.renewal.on_state = partial(self._report, session)
@@ -397,12 +398,12 @@ class AsyncSession(AsyncHelper[Coordination]):
 
     async def _close_abandoned(self) -> None:
         if (session := self._abandoned) is not None:
-            await liferaft.acall((await self._connected()).close, session.id)
+            await acall((await self._connected()).close, session.id)
             self._abandoned = None
 
     async def _renew(self, stub: Coordination, session: _Open) -> None:
         # The reply lists the claims that were released by force. The session itself continues.
-        for number in await liferaft.acall(stub.renew, session.id):
+        for number in await acall(stub.renew, session.id):
             if number in session.claims:
                 lose(session.claims[number])
 

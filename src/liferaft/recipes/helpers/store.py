@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import AnyStr, Generic
 
-import liferaft
+from liferaft.errors import ClusterReplaced
 from liferaft.recipes.errors import BadInput, Compacted, LeaseLost, NoSuchLease
 from liferaft.recipes.helpers.base import TEMPORARY, AsyncHelper, Cluster, pause_after, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking, blocking_context
@@ -23,6 +23,8 @@ from liferaft.recipes.kv import (
     Transaction,
     end_of,
 )
+from liferaft.rpc.client.watch import watch
+from liferaft.rpc.runtime.typed_calls import acall
 
 
 @dataclass(frozen=True)
@@ -58,27 +60,27 @@ class AsyncStore(AsyncHelper[KeyValue]):
         `BadInput`. Each `put` replaces the key's earlier `ttl` or lease.
         """
         stub, lease_id = await self._connected(), lease.token if isinstance(lease, Grant) else lease
-        return await liferaft.acall(stub.put, _encoded(key), _encoded(value), lease_id, ttl)
+        return await acall(stub.put, _encoded(key), _encoded(value), lease_id, ttl)
 
     async def get(self, key: AnyStr) -> AnyStr | None:
         """Return the value of a key, or None if the key does not exist."""
-        value = await liferaft.acall((await self._connected()).get, _encoded(key))
+        value = await acall((await self._connected()).get, _encoded(key))
         return None if value is None else _like(key, value)
 
     async def entry(self, key: str | bytes, *, revision: int = 0) -> Entry | None:
         """Return a key with its revisions, as it is now or as it was at `revision`."""
-        page = await liferaft.acall((await self._connected()).range, _encoded(key), None, revision)
+        page = await acall((await self._connected()).range, _encoded(key), None, revision)
         return next(iter(page.entries), None)
 
     async def delete(self, key: str | bytes) -> bool:
         """Delete a key, and return whether it existed."""
-        return await liferaft.acall((await self._connected()).delete, _encoded(key))
+        return await acall((await self._connected()).delete, _encoded(key))
 
     async def delete_prefix(self, prefix: str | bytes) -> int:
         """Delete all keys with this prefix, 1,000 in each revision, and return their number."""
         stub, start, total = await self._connected(), _encoded(prefix), 0
         while True:
-            count = await liferaft.acall(stub.delete_page, start, end_of(start))
+            count = await acall(stub.delete_page, start, end_of(start))
             total += count
             if count < KEYS_MAX:
                 return total
@@ -109,7 +111,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
     ) -> Outcome:
         """Execute `success` if all comparisons hold, and `failure` otherwise, as one change."""
         transaction = Transaction(list(compare), list(success), list(failure))
-        return await liferaft.acall((await self._connected()).transact, transaction)
+        return await acall((await self._connected()).transact, transaction)
 
     async def items(
         self, prefix: AnyStr, *, revision: int = 0
@@ -119,7 +121,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
         start: bytes | None = _encoded(prefix)
         end = end_of(_encoded(prefix))
         while start is not None:
-            page = await liferaft.acall(stub.range, start, end, revision)
+            page = await acall(stub.range, start, end, revision)
             # Later pages use the revision of the first, so writes in between do not appear.
             start, revision = page.next, page.revision
             for entry in page.entries:
@@ -141,17 +143,15 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 yield Change(key, value, present)
             revision = present + 1
         else:
-            status = await persist(partial(liferaft.acall, stub.status))
+            status = await persist(partial(acall, stub.status))
             if revision < status.compacted:
                 raise Compacted(revision, status.oldest)
         while True:
             try:
-                page = await anext(
-                    liferaft.watch(stub.changes, start, end_of(start), revision, position)
-                )
+                page = await anext(watch(stub.changes, start, end_of(start), revision, position))
             # `TEMPORARY` includes this error, but a watch cannot continue: the restored cluster may
             # lack changes that were already yielded.
-            except liferaft.ClusterReplaced:
+            except ClusterReplaced:
                 raise
             except TEMPORARY as error:
                 await pause_after(error)
@@ -173,13 +173,13 @@ class AsyncStore(AsyncHelper[KeyValue]):
 
         async def call(method: Callable[[int], object]) -> None:
             try:
-                await liferaft.acall(method, lease)
+                await acall(method, lease)
             except NoSuchLease as error:
                 # A background task may end with `Lost`. Any other error is logged as a failure.
                 raise LeaseLost(str(error)) from error
 
         stub, began = await self._connected(), self._client.monotonic()
-        lease = await liferaft.acall(stub.grant, ttl)
+        lease = await acall(stub.grant, ttl)
         renewal = self._keep(ttl, began, partial(call, stub.renew))
         grant = Grant(lease, renewal, f"lease {lease}", LeaseLost)
         try:
@@ -191,19 +191,19 @@ class AsyncStore(AsyncHelper[KeyValue]):
 
     async def create_lease(self, ttl: float) -> int:
         """Return the id of a lease that is not renewed: its keys expire after `ttl` seconds."""
-        return await liferaft.acall((await self._connected()).grant, ttl)
+        return await acall((await self._connected()).grant, ttl)
 
     async def revoke_lease(self, lease: int) -> None:
         """End a lease now, and delete its keys. Raises `NoSuchLease` if it has ended before."""
-        await liferaft.acall((await self._connected()).revoke, lease)
+        await acall((await self._connected()).revoke, lease)
 
     async def status(self) -> Status:
         """Return the present revision, the oldest one, and the numbers of keys and leases."""
-        return await liferaft.acall((await self._connected()).status)
+        return await acall((await self._connected()).status)
 
     async def compact(self, revision: int) -> None:
         """Drop the history before `revision`."""
-        await liferaft.acall((await self._connected()).compact, revision)
+        await acall((await self._connected()).compact, revision)
 
     async def _read_all(self, prefix: AnyStr) -> tuple[int, list[tuple[AnyStr, AnyStr]]]:
         revision = (await self.status()).revision

@@ -20,7 +20,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from msgspec import Struct
 from typing_extensions import override
 
-import liferaft
+from liferaft.client.client import Client
 from liferaft.recipes.errors import TimeLimitExceeded, check_seconds
 from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, Cluster, ObjectT, log
 from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread
@@ -64,9 +64,7 @@ class Pool:
     `other_work` has the handlers that the owner runs without a task.
     """
 
-    def __init__(
-        self, client: liferaft.Client, time_limit: float | None, other_work: Sized = ()
-    ) -> None:
+    def __init__(self, client: Client, time_limit: float | None, other_work: Sized = ()) -> None:
         if time_limit is not None:
             check_seconds("time_limit", time_limit, 0.001)
         self._client = client

@@ -4,9 +4,12 @@ from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any
 
-from liferaft import recipes
 from liferaft.actors.store import ActorStore
 from liferaft.recipes import coordination, counter, kv, queue
+from liferaft.recipes.coordination import Coordination
+from liferaft.recipes.counter import Counter
+from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.queue import JobQueue
 from liferaft.sim.checks.violation import PropertyViolated
 
 
@@ -22,16 +25,16 @@ def check_quotas(node_id: str, objects: Mapping[str, object]) -> None:
 
 def _item_sizes(instance: object, state: Mapping[str, Any]) -> Iterator[int]:
     match instance:
-        case recipes.JobQueue():
+        case JobQueue():
             yield from map(queue.job_bytes, chain(*state["_jobs"]))
             yield from (queue.bytes_of_key(key.queue, key.name) for key in chain(*state["_keys"]))
         case ActorStore():
             yield from instance._item_sizes()  # noqa: SLF001 - clients must not call it
-        case recipes.KeyValue():
+        case KeyValue():
             yield from map(kv.entry_bytes, chain(*state["_entries"]))
-        case recipes.Counter():
+        case Counter():
             yield from (counter.count_bytes(each.key) for each in chain(*state["_counts"]))
-        case recipes.Coordination():
+        case Coordination():
             for name in chain(*state["_names"]):
                 for claim in (name.holders | name.waiters).values():
                     yield coordination.claim_bytes(name.key, claim)
