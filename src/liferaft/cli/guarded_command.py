@@ -166,7 +166,7 @@ class Runner:
             # The caller releases the grant next, so the command must have ended.
             while not ended.done():
                 with contextlib.suppress(asyncio.CancelledError):
-                    await asyncio.shield(ended)
+                    await asyncio.wait([ended])
 
     async def run_step(
         self,

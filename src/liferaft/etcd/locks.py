@@ -170,7 +170,9 @@ class Locks:
         if name not in self._reads:
             self._reads[name] = asyncio.create_task(self._read_queue(name))
             self._reads[name].add_done_callback(partial(self._forget_read, name))
-        return await asyncio.shield(self._reads[name])
+        read = self._reads[name]
+        await asyncio.wait([read])
+        return read.result()
 
     def _forget_read(self, name: bytes, read: asyncio.Task[_Queue]) -> None:
         del self._reads[name]
@@ -190,7 +192,8 @@ class Locks:
         )
         is_waiting = False
         try:
-            claim = _entry_in((await asyncio.shield(adding)).results[1])
+            await asyncio.wait([adding])
+            claim = _entry_in(adding.result().results[1])
             while True:
                 found = await RETRIES.arepeat(lambda: self._queue(name))
                 if (before := found.key_before(claim)) is None:
@@ -206,7 +209,8 @@ class Locks:
             task = asyncio.create_task(self._withdraw(adding, is_waiting=is_waiting))
             self._withdrawals.add(task)
             task.add_done_callback(self._withdrawals.discard)
-            await asyncio.shield(task)
+            await asyncio.wait([task])
+            task.result()
             raise
 
     async def _withdraw(self, adding: Awaitable[Outcome], *, is_waiting: bool) -> None:

@@ -86,7 +86,11 @@ class Members:
         # Concurrent requests share one round of questions to the nodes.
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(self._monitor.status(NODE_TIMEOUT))
-        found = await asyncio.shield(self._asking)
+            # The requests get its exception. If all have left, asyncio would log it.
+            self._asking.add_done_callback(lambda task: task.cancelled() or task.exception())
+        asking = self._asking
+        await asyncio.wait([asking])
+        found = asking.result()
         if not found.addresses:
             raise EtcdError(*errors.NO_LEADER)
         self._urls |= {name: each.etcd_url for name, each in found.nodes.items()}

@@ -127,12 +127,13 @@ async def hold_briefly(
 
     try:
         steps.append("claim")
-        await asyncio.shield(claiming)
+        await asyncio.wait([claiming])
+        claiming.result()
         steps.append("wait")
         await lock.granted(claim_id)
         steps.append("release")
     finally:
-        await asyncio.shield(tasks.create_task(release()))
+        await asyncio.wait([tasks.create_task(release())])
 
 
 @seeds

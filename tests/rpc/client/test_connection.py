@@ -420,6 +420,20 @@ async def test_an_address_without_a_server_is_reported_within_the_deadline() -> 
     assert pytest.approx(2.0, abs=0.1) == loop.time()
 
 
+async def test_closing_after_a_failed_wait_for_the_server_logs_no_error(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """With `asyncio.shield`, Python 3.14 logged "StubClosed exception in shielded future"."""
+    connection = connection_to(MemoryNetwork(), Counter, timeout=2.0)
+    with pytest.raises(Unreachable):
+        await connection.wait_bound()
+
+    await connection.aclose()
+    await asyncio.sleep(1)
+
+    assert [] == [each.message for each in caplog.records if each.name == "asyncio"]
+
+
 async def test_a_connection_error_names_the_address_that_failed() -> None:
     class Careless(MemoryNetwork):
         async def connect(self, address: Address) -> MemoryTransport:

@@ -60,7 +60,8 @@ class AwaitedEntry:
 
     async def wait(self) -> None:
         """Return when the entry is applied; raises `ChangeRefused` and `OutcomeUnknown`."""
-        if error := await asyncio.shield(self._error):
+        await asyncio.wait([self._error])
+        if error := self._error.result():
             raise error
 
     def applied(self, results: Sequence[bytes]) -> None:

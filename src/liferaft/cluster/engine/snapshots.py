@@ -330,7 +330,9 @@ class Snapshots:
             return newest
         if not self._may_take():
             raise ChangeRefused("this node is joining, differs, or has inactive code: try again")
-        return await asyncio.shield(self._begin())
+        taking = self._begin()
+        await asyncio.wait([taking])
+        return taking.result()
 
     def _may_take(self) -> bool:
         # A newly added node first applies entries that precede any configuration in its log. A

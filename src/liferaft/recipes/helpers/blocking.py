@@ -314,7 +314,7 @@ class _Call(Generic[ResultT]):
         # while the thread still works under it.
         while not answered.done():
             try:
-                await asyncio.shield(answered)
+                await asyncio.wait([answered])
             except asyncio.CancelledError as error:
                 cancellation = error
                 if isinstance(value, Grant):

@@ -443,10 +443,11 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         try:
             # The cluster may execute the call even if it is cancelled here. Only its reply has the
             # token with which the job can be given back.
-            answer = await asyncio.shield(taking)
+            await asyncio.wait([taking])
         except asyncio.CancelledError:
             await self._deliver(give_back)
             raise
+        answer = taking.result()
         # The lease counts from `began`, so this job would be lost before its handler starts.
         if self._client.monotonic() >= began + VALID_PART * self._visibility:
             await self._deliver(give_back)

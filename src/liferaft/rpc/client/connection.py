@@ -227,10 +227,12 @@ class ClientConnection(CallDriver):
             return
         if self._bound_waiter is None or self._bound_waiter.done():
             self._bound_waiter = self._loop.create_future()
+        waiter = self._bound_waiter
         try:
             left = ambient.time_left()
             async with asyncio.timeout(self.timeout if left is None else left):
-                await asyncio.shield(self._bound_waiter)
+                await asyncio.wait([waiter])
+            waiter.result()
         except TimeoutError:
             reason = copy_error(calls.failure)
             if type(reason) is ConnectionLost:

@@ -217,10 +217,11 @@ class StreamedCall:
     async def result(self) -> Any:
         """Wait for the encoded reply and return it. Cancelling the wait cancels the call."""
         try:
-            outcome = await asyncio.shield(self.outcome)
+            await asyncio.wait([self.outcome])
         except asyncio.CancelledError:
             self.cancel()
             raise
+        outcome = self.outcome.result()
         if self._failure is not None:
             raise self._failure
         return outcome
@@ -743,7 +744,8 @@ class DeferredStream(AsyncIterator[Any]):
 
     async def ended(self) -> None:
         """See `StartedStream`."""
-        await asyncio.shield(self._call)
+        await asyncio.wait([self._call])
+        self._call.result()
 
     def cancel(self) -> None:
         """See `StartedStream`."""
@@ -752,7 +754,9 @@ class DeferredStream(AsyncIterator[Any]):
     async def __anext__(self) -> Any:
         """Return the next item, or raise the exception of the call."""
         check_running_loop(self._call.get_loop(), "the stream")
-        items = await asyncio.shield(self._items)
+        if not self._items.done():  # `wait` would cost each item two iterations of the loop.
+            await asyncio.wait([self._items])
+        items = self._items.result()
         if items is not None:
             try:
                 return await anext(items)

@@ -392,7 +392,8 @@ class _SimulatedTransport:
         self.close()
 
     async def wait_closed(self) -> None:
-        await asyncio.shield(self._closed)
+        if not self._closed.done():
+            await asyncio.wait([self._closed])
 
     def handle_peer_close(self) -> None:
         """Handle the peer's close, after all earlier frames have been read."""
