@@ -3,7 +3,8 @@
 Each target runs in a separate process with atheris, which starts from the examples and the corpus
 and follows the branches of liferaft's code. Exit status 1 means that an input broke a parser. The
 input is then saved in a file, and `--target NAME --input FILE` runs it again. With `--keep`, inputs
-that reached new code are added to the corpus, the smallest ones first.
+that reached new code are added to the corpus, the smallest ones first. The corpus of a target is
+the file `corpus/NAME.hex`, with one input on each line.
 """
 
 import argparse
@@ -21,8 +22,8 @@ from tests.fuzz.targets import TARGETS
 
 CORPUS = Path(__file__).parent / "corpus"
 FINDINGS = Path(".fuzz")
-KEPT_FILES_MAX = 60
-KEPT_FILE_BYTES_MAX = 1024
+KEPT_INPUTS_MAX = 60
+KEPT_INPUT_BYTES_MAX = 1024
 """Limits each target's corpus, because it is committed and runs with every test run."""
 
 
@@ -71,8 +72,20 @@ def fuzz(target: Target, seconds: int, *, keep: bool) -> bool:
 
 
 def known_inputs(target_name: str) -> list[bytes]:
-    """Return the corpus of a target, in the order of its names."""
-    return [path.read_bytes() for path in sorted((CORPUS / target_name).glob("*"))]
+    """Return the corpus of a target. A new target has no file yet."""
+    file = CORPUS / f"{target_name}.hex"
+    if not file.exists():
+        return []
+    return [bytes.fromhex(line) for line in file.read_text(encoding="ascii").splitlines()]
+
+
+def add_inputs(target_name: str, inputs: Iterable[bytes]) -> None:
+    """Append the unknown inputs to the corpus of a target, until it is full."""
+    known = known_inputs(target_name)
+    fresh = [data for data in inputs if data not in known]
+    room = max(0, KEPT_INPUTS_MAX - len(known))
+    with (CORPUS / f"{target_name}.hex").open("a", encoding="ascii") as file:
+        file.writelines(f"{data.hex()}\n" for data in fresh[:room])
 
 
 def _run_child(target: Target, log: Path, *options: str) -> int:
@@ -110,13 +123,9 @@ def _keep(target: Target, found: Path, seeds: Path) -> None:
         fitting = [
             data
             for data in sorted((path.read_bytes() for path in merged.iterdir()), key=len)
-            if len(data) <= KEPT_FILE_BYTES_MAX
+            if len(data) <= KEPT_INPUT_BYTES_MAX
         ]
-    corpus = CORPUS / target.name
-    corpus.mkdir(parents=True, exist_ok=True)
-    known = known_inputs(target.name)
-    fresh = [data for data in fitting if data not in known]
-    _write_all(corpus, fresh[: max(0, KEPT_FILES_MAX - len(known))])
+    add_inputs(target.name, fitting)
 
 
 def _write_all(directory: Path, inputs: Iterable[bytes]) -> None:

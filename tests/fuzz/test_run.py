@@ -30,6 +30,18 @@ def test_one_input_is_run_again(tmp_path: Path) -> None:
     assert 0 == run.main(["--target", "peers", "--input", str(tmp_path / "input")])
 
 
+def test_new_inputs_are_added_to_the_corpus_until_it_is_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(run, "CORPUS", tmp_path)
+    monkeypatch.setattr(run, "KEPT_INPUTS_MAX", 3)
+
+    run.add_inputs("new", [b"\n\xff", b""])
+    run.add_inputs("new", [b"", b"third", b"fourth"])
+
+    assert [b"\n\xff", b"", b"third"] == run.known_inputs("new")
+
+
 def test_only_declared_errors_are_accepted() -> None:
     def fail(data: bytes) -> None:
         raise KeyError(data) if data else Broken("nothing")
