@@ -61,7 +61,7 @@ soak: SECONDS ?= 600
 soak: $(VENV)/.test $(VENV)/.fuzz ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
 	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART))
 
-release-check: $(VENV)/.release ## Build dist/, and try the wheel with each extra, each Python, and the lowest dependencies
+release-check: $(VENV)/.release ## Build dist/; with each Python, try each extra of the wheel and run `make test`
 	@$(BIN)/python -m tools.release $(ARGS)
 
 setup: $(GROUPS:%=$(VENV)/.%) ## Install liferaft with all extras and development tools

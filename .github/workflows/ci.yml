@@ -66,7 +66,8 @@ jobs:
             3.13
             3.14
             3.15
-      - run: make release-check
+      # The jobs above run `make test` with each Python.
+      - run: make release-check ARGS='--part wheel'
 
   other-systems:
     name: ${{ matrix.system }}
@@ -99,4 +100,4 @@ jobs:
         run: |
           python -m pytest -q -m processes tests/releases
           make demo
-          make release-check ARGS='--python python3 --versions newest'
+          make release-check ARGS='--part wheel --python python3 --versions newest'

@@ -6,7 +6,9 @@ import subprocess
 import sys
 import time
 import tomllib
-from typing import Final
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Literal
 
 from cyclopts import App, Parameter
 
@@ -14,7 +16,14 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from tools.command_line import run_app
 from tools.release.archives import ROOT, build, problems_of_source, problems_of_wheel
-from tools.release.environments import NO_EXTRA, Environment, Versions, find_python, try_out
+from tools.release.environments import (
+    NO_EXTRA,
+    Environment,
+    Versions,
+    find_python,
+    run_tests,
+    try_out,
+)
 
 APP: Final = App(
     name="python -m tools.release", default_parameter=Parameter(negative=()), version_flags=()
@@ -32,22 +41,25 @@ EXTRAS: Final = (NO_EXTRA, *_PROJECT["optional-dependencies"])
 @APP.default
 def check(
     *,
+    part: tuple[Literal["wheel", "tests"], ...] = ("wheel", "tests"),
     python: tuple[str, ...] = PYTHONS,
     extra: tuple[str, ...] = EXTRAS,
     versions: tuple[Versions, ...] = ("newest", "lowest"),
 ) -> int:
-    """Build the source distribution and the wheel into dist/, check them, and try the wheel out.
+    """Build the source distribution and the wheel into dist/, check them, and try them out.
 
     Each combination of the options gets an empty environment. Each option can be repeated.
 
     Parameters
     ----------
+    part
+        Use the wheel with each extra, or run `make test` in the source distribution.
     python
         Name or path of an interpreter.
     extra
-        The only extra to install, or none.
+        The only extra to install with the wheel, or none.
     versions
-        Install the newest dependencies, or the lowest ones that pyproject.toml allows.
+        Give the wheel the newest dependencies, or the lowest ones that pyproject.toml allows.
     """
     if unknown := sorted(set(extra) - set(EXTRAS)):
         raise ConfigurationError(f"there is no extra {unknown[0]}: use {', '.join(EXTRAS)}")
@@ -61,10 +73,19 @@ def check(
         *problems_of_source(source, ROOT),
         *problems_of_wheel(wheel, ROOT / "src" / "liferaft"),
     ]
-    for each in itertools.starmap(Environment, itertools.product(interpreters, extra, versions)):
-        title = f"Python {interpreters[each.python]}, extra {each.extra}, {each.versions} versions"
+    trials: list[tuple[str, Callable[[], str | None]]] = []
+    if "wheel" in part:
+        combinations = itertools.product(interpreters, extra, versions)
+        for each in itertools.starmap(Environment, combinations):
+            version = interpreters[each.python]
+            title = f"Python {version}, extra {each.extra}, {each.versions} versions"
+            trials.append((title, partial(try_out, wheel, each)))
+    if "tests" in part:
+        for executable, version in interpreters.items():
+            trials.append((f"Python {version}, make test", partial(run_tests, source, executable)))
+    for title, trial in trials:
         began = time.monotonic()
-        output = try_out(wheel, each)
+        output = trial()
         result = "ok" if output is None else f"FAILED\n{output}"
         print(f"{title} ({time.monotonic() - began:.0f} s): {result}", flush=True)
         if output is not None:

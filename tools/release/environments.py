@@ -1,4 +1,4 @@
-"""Installs the wheel into an empty environment outside of the repository, and runs `uses` there."""
+"""Tries the archives outside of the repository: `uses` with the wheel, and `make test`."""
 
 import contextlib
 import os
@@ -16,6 +16,7 @@ Versions: TypeAlias = Literal["newest", "lowest"]
 
 NO_EXTRA: Final = "none"
 USE_TIMEOUT: Final = 300.0
+TESTS_TIMEOUT: Final = 3600.0
 
 
 class Environment(NamedTuple):
@@ -60,17 +61,32 @@ def try_out(wheel: Path, environment: Environment) -> str | None:
             [*UV[:-1], "pip", "freeze", "--python", str(python)],
             [str(python), "uses.py", extra],
         ):
-            if not _succeeds(command, log):
+            if not _succeeds(command, log, USE_TIMEOUT):
                 return log.read_text(encoding="utf-8", errors="replace")
     return None
 
 
-def _succeeds(command: list[str], log: Path) -> bool:
+def run_tests(source: Path, python: Path) -> str | None:
+    """Unpack the source distribution and run `make test`. Return the output if that fails."""
+    with tempfile.TemporaryDirectory(prefix="liferaft-release-") as name:
+        log = Path(name) / "log"
+        project = source.name.removesuffix(".tar.gz")
+        for command in (
+            ["tar", "-xzf", str(source)],
+            ["make", "-C", project, "test", f"PYTHON={python}", "ARGS=--fail-on-skip"],
+        ):
+            if not _succeeds(command, log, TESTS_TIMEOUT):
+                return log.read_text(encoding="utf-8", errors="replace")
+    return None
+
+
+def _succeeds(command: list[str], log: Path, timeout: float) -> bool:
     """Run a command in the directory of `log`, and end all processes that it leaves behind."""
+    # MAKEFLAGS would pass the variables of `make release-check`, such as VENV, to `make test`.
     variables = {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith(("PYTHON", "LIFERAFT_"))
+        if not name.startswith(("PYTHON", "LIFERAFT_", "MAKE"))
     }
     with (
         log.open("a", encoding="utf-8") as output,
@@ -85,7 +101,7 @@ def _succeeds(command: list[str], log: Path) -> bool:
         ) as process,
     ):
         try:
-            return process.wait(USE_TIMEOUT) == 0
+            return process.wait(timeout) == 0
         except subprocess.TimeoutExpired as error:
             print(error, file=output)
             return False

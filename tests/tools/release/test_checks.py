@@ -1,6 +1,8 @@
 """The release check finds missing, stray and changed files, and has a use for each extra."""
 
+import platform
 import subprocess
+import sys
 import tarfile
 import zipfile
 from pathlib import Path
@@ -20,6 +22,28 @@ def test_each_extra_has_a_use() -> None:
 def test_a_missing_interpreter_fails_the_check(capsys: pytest.CaptureFixture[str]) -> None:
     assert 2 == run_app(APP, ["--python", "python3.0"])
     assert "python3.0 does not run" in capsys.readouterr().err
+
+
+@pytest.mark.slow  # It needs tar.
+@pytest.mark.processes
+@pytest.mark.parametrize("status", [0, 1])
+def test_make_test_runs_in_the_source_distribution_and_decides_the_result(
+    status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    seen = tmp_path / "seen"
+    makefile = tmp_path / "Makefile"
+    makefile.write_text(f"VENV := own\ntest:\n\techo $(PYTHON) $(VENV) >{seen}; exit {status}\n")
+    source = tmp_path / "shop-1.tar.gz"
+    with tarfile.open(source, "w:gz") as archive:
+        archive.add(makefile, "shop-1/Makefile")
+    monkeypatch.setattr("tools.release.__main__.build", lambda _: (source, tmp_path / "no.whl"))
+    monkeypatch.setattr("tools.release.__main__.problems_of_source", lambda *_: [])
+    monkeypatch.setattr("tools.release.__main__.problems_of_wheel", lambda *_: [])
+    monkeypatch.setenv("MAKEFLAGS", "-- VENV=outer")
+
+    assert status == run_app(APP, ["--part", "tests", "--python", sys.executable])
+    assert f"{sys.executable} own\n" == seen.read_text()
+    assert f"Python {platform.python_version()}, make test" in capsys.readouterr().out
 
 
 def test_the_wheel_is_compared_with_the_package(tmp_path: Path) -> None:
