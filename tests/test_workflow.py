@@ -1,5 +1,6 @@
-"""The workflow for GitHub is valid, and names only tests that exist."""
+"""CI begins as a user does. Its workflow for GitHub is valid, and names only tests that exist."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -10,6 +11,21 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 WORKFLOW = ROOT / ".github" / "workflows" / "ci.yml"
+
+
+@pytest.mark.processes
+def test_ci_begins_with_the_demo_and_the_tests_on_the_default_python(tmp_path: Path) -> None:
+    make = tmp_path / "make"
+    make.write_text('#!/bin/sh\necho "$* ${PYTHON-default} $ARGS"\n[ "$1" = demo ]\n')
+    make.chmod(0o755)
+    variables = {"PATH": f"{tmp_path}:{os.defpath}", "PYTHON": "another"}
+
+    done = subprocess.run(
+        [ROOT / ".ci" / "run"], env=variables, capture_output=True, text=True, check=False
+    )
+
+    assert "demo default --fail-on-skip\ntest default --fail-on-skip\n" == done.stdout
+    assert 1 == done.returncode
 
 
 @pytest.mark.slow
