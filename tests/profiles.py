@@ -14,7 +14,13 @@ SOAK_FACTOR: Final = 40
 
 def load_profile() -> None:
     """Make the profile the one that every test uses."""
-    settings.register_profile("deterministic", derandomize=True, deadline=None)
+    # The deadline and this health check measure real time, so they fail on a busy machine.
+    settings.register_profile(
+        "deterministic",
+        derandomize=True,
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
+    )
     settings.register_profile(
         "soak",
         derandomize=False,

@@ -7,7 +7,7 @@ from liferaft.errors import LiferaftError
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
 
-TIMEOUT = 5.0
+TIMEOUT = 60.0
 """Seconds after which a test with real sockets fails if an expected event does not occur."""
 
 

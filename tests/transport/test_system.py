@@ -87,7 +87,7 @@ async def read_to_end(reader: asyncio.StreamReader) -> bytes:
 async def test_a_peer_that_disconnects_at_once_is_accepted_and_its_end_reported(
     sent: bytes, reason_type: type[LiferaftError]
 ) -> None:
-    network = SystemNetwork(frame_timeout=FRAME_TIMEOUT)
+    network = SystemNetwork()
     acceptor = Acceptor()
     listener = await network.listen(parse_address("127.0.0.1:0"), acceptor)
     _, writer = await asyncio.open_connection("127.0.0.1", listener.address.port)

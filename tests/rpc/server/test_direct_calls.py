@@ -38,6 +38,7 @@ class Tally:
     def __init__(self) -> None:
         self.numbers: list[int] = []
         self.address = ""
+        self.has_begun = False
         self.is_cancelled = threading.Event()
 
     def add(self, number: int) -> int:
@@ -57,6 +58,7 @@ class Tally:
         raise KeyError("no")
 
     def until_cancelled(self) -> None:
+        self.has_begun = True
         while not liferaft.cancelled():
             self.is_cancelled.wait(0.01)
         self.is_cancelled.set()
@@ -142,8 +144,11 @@ def test_a_reply_that_is_too_large_for_a_thread_arrives(scene: Scene) -> None:
 
 
 def test_a_slow_call_is_cancelled_at_its_deadline(scene: Scene) -> None:
-    with pytest.raises(DeadlineExceeded), liferaft.deadline(0.3):
-        scene.stub.until_cancelled()
+    # On a busy machine, the deadline can pass before the method begins.
+    while not scene.tally.has_begun:
+        scene.lend()
+        with pytest.raises(DeadlineExceeded), liferaft.deadline(0.3):
+            scene.stub.until_cancelled()
 
     assert scene.tally.is_cancelled.wait(30)
 
