@@ -12,7 +12,7 @@ when it is needed, so a program that gives its addresses starts faster.
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, closing
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 from typing_extensions import TypeForm
 
@@ -38,6 +38,8 @@ if TYPE_CHECKING:
     from liferaft.client.client import Client
 
 InterfaceT = TypeVar("InterfaceT")
+
+_TIMEOUT: Final = 10.0
 
 _UNUSED_CLUSTER: Final = 'cluster= has no effect with an address: give one of them, or "name:NAME"'
 
@@ -180,12 +182,11 @@ def _client_of(cluster: "str | Client") -> "Client":
 
 
 def _configured(
-    cluster: "str | Client", tls: Tls | None, token: str, is_insecure: bool
+    client: "Client", tls: Tls | None, token: str, is_insecure: bool
 ) -> tuple[str, Tls | None, str, bool]:
     """Return the address of the cluster, and its credentials unless others are given."""
     from liferaft.client.client import credentials_of  # noqa: PLC0415 - see the module's docstring
 
-    client = _client_of(cluster)
     own_tls, own_token, allows_plaintext = credentials_of(client)
     return client.address, tls or own_tls, token or own_token, is_insecure or allows_plaintext
 
@@ -208,7 +209,7 @@ def connect(
     *,
     name: str = "",
     cluster: "str | Client" = "",
-    timeout: float | None = 10.0,
+    timeout: float | Literal["auto"] | None = "auto",
     balance: Balance = "failover",
     reads: Reads = "linearizable",
     interceptors: Sequence[Interceptor] = (),
@@ -237,7 +238,8 @@ def connect(
         cluster: the addresses of a cluster, or a `Client`. By default it is the configured one, or
             else that of `liferaft up` or `liferaft serve`.
         timeout: seconds for connecting, and for each call outside of a `deadline`. None means no
-            limit. Looking up a name may take as long again.
+            limit. "auto" is 10 with an `address`, and otherwise the `timeout` of `cluster`. Looking
+            up a name may take as long again.
         balance: with several addresses, "failover" uses one server until it fails. For stateless
             services, "round-robin" uses the servers in turn for each call, and "least-pending" uses
             the one with the fewest unanswered calls of this stub.
@@ -252,10 +254,15 @@ def connect(
         is_insecure: allow sending the token to another machine without `tls`.
         network: another transport, for tests.
     """
+    default_timeout = _TIMEOUT
     if address is None:
-        address, tls, token, is_insecure = _configured(cluster, tls, token, is_insecure)
+        client = _client_of(cluster)
+        address, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
+        default_timeout = client.timeout
     elif cluster and not address.startswith(NAME_PREFIX):
         raise ConfigurationError(_UNUSED_CLUSTER)
+    if timeout == "auto":
+        timeout = default_timeout
     creator = CallerStubCreator(
         interface,
         name=name,
@@ -282,7 +289,7 @@ async def aconnect(
     *,
     name: str = "",
     cluster: "str | Client" = "",
-    timeout: float | None = 10.0,  # noqa: ASYNC109 - it applies to each call of the stub
+    timeout: float | Literal["auto"] | None = "auto",  # noqa: ASYNC109 - it applies to each call of the stub
     balance: Balance = "failover",
     reads: Reads = "linearizable",
     interceptors: Sequence[Interceptor] = (),
@@ -298,10 +305,15 @@ async def aconnect(
     declares a method with `def`, type checkers accept it only through `acall`. The stub belongs to
     this event loop: on a different event loop its methods raise `ConfigurationError`.
     """
+    default_timeout = _TIMEOUT
     if address is None:
-        address, tls, token, is_insecure = _configured(cluster, tls, token, is_insecure)
+        client = _client_of(cluster)
+        address, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
+        default_timeout = client.timeout
     elif cluster and not address.startswith(NAME_PREFIX):
         raise ConfigurationError(_UNUSED_CLUSTER)
+    if timeout == "auto":
+        timeout = default_timeout
     creator = CallerStubCreator(
         interface,
         name=name,
@@ -325,7 +337,7 @@ def describe(
     address: str,
     *,
     name: str = "",
-    timeout: float | None = 10.0,
+    timeout: float | None = _TIMEOUT,
     tls: Tls | None = None,
     token: str = "",
     is_insecure: bool = False,
@@ -355,7 +367,7 @@ async def adescribe(
     address: str,
     *,
     name: str = "",
-    timeout: float | None = 10.0,  # noqa: ASYNC109 - as in aconnect
+    timeout: float | None = _TIMEOUT,  # noqa: ASYNC109 - as in aconnect
     tls: Tls | None = None,
     token: str = "",
     is_insecure: bool = False,

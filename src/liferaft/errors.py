@@ -16,7 +16,8 @@ library has a class with the same meaning, the exception derives from that class
     |-- ConnectionLost (ConnectionError) the connection ended; the stub reconnects and resends
     |   `-- Unreachable                  no server could be reached; nothing executed
     |       `-- TlsFailed                the TLS handshake failed; calls raise Unreachable
-    |-- DeadlineExceeded (TimeoutError)  no reply in time; the call may have been executed
+    |-- DeadlineExceeded (TimeoutError)  no reply in time
+    |   `-- CommandTimedOut (OutcomeUnknown)    a late command, which may have changed the state
     |-- OutcomeUnknown                   the result is lost; the call may have been executed
     |   `-- SessionExpired               the server deleted the session with its stored replies
     |-- Refused                          the server rejected the call; nothing executed
@@ -118,8 +119,8 @@ class TlsFailed(Unreachable):
 class DeadlineExceeded(LiferaftError, TimeoutError):
     """The reply did not arrive before the deadline.
 
-    The server may have executed the call, may still be executing it, or may never execute it. The
-    server executes the call at most once.
+    A late query raises this class itself, and is safe to repeat. A late command that may have run
+    raises the subclass `CommandTimedOut`.
     """
 
 
@@ -132,6 +133,8 @@ class OutcomeUnknown(LiferaftError):
 
     Detected by the client:
 
+    - A command had no reply by its deadline. The client raises the subclass `CommandTimedOut`
+      (`rpc.protocol.outgoing`, `actors.stubs`).
     - The server restarted after the call was sent (`rpc.protocol.outgoing`).
     - The server stopped without answering the call (`rpc.protocol.outgoing`).
     - The call cannot be sent again, for example because its references have expired
@@ -164,9 +167,17 @@ class OutcomeUnknown(LiferaftError):
 
     For an actor, whose method can also have run more than once without being committed:
 
-    - A submitted call or message had no answer by its deadline, or the client lost its lease
-      (`actors.session`).
+    - The client lost its lease after it had submitted a call or message (`actors.session`).
     - The actor was deleted during the call, or its workers died (`actors.store`).
+    """
+
+
+class CommandTimedOut(DeadlineExceeded, OutcomeUnknown):
+    """A command had no reply by its deadline. It may have run, may still run, or may never run.
+
+    A command is any method without `@liferaft.query`, of a served object, a replicated object or an
+    actor. Both `except DeadlineExceeded` and `except OutcomeUnknown` catch this error. Repeat the
+    call only if executing it twice does no harm.
     """
 
 

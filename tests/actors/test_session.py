@@ -27,7 +27,7 @@ async def test_at_the_deadline_only_a_begun_call_continues(cluster: SimulatedClu
         calls = probes["a"].slow("begun", 4), acall(probes["a"].note, "behind")
         errors = await asyncio.gather(*calls, return_exceptions=True)
 
-    assert [liferaft.OutcomeUnknown, liferaft.NotStarted] == list(map(type, errors))
+    assert [liferaft.CommandTimedOut, liferaft.NotStarted] == list(map(type, errors))
     assert ["begun", "later"] == await acall(probes["a"].note, "later")
 
 

@@ -293,7 +293,7 @@ def test_a_call_whose_worker_died_is_not_reported_as_never_begun(bench: Bench) -
     Hand(bench).die()
     bench.submit(MailRequest(call.number, "withdraw", call.actor))
 
-    assert ["unknown"] == [kind for kind, _ in bench.answers()]
+    assert ["timed_out"] == [kind for kind, _ in bench.answers()]
 
 
 def test_a_full_mailbox_refuses_only_its_own_mail(

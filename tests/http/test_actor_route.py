@@ -20,7 +20,7 @@ async def test_the_status_tells_whether_a_late_call_may_have_run(cluster: Simula
 
     assert (503, True) == (refused.status_code, "Retry-After" in refused.headers)
     assert "no worker runs Probe" in refused.json()["detail"]
-    assert (502, False) == (begun.status_code, "Retry-After" in begun.headers)
+    assert (504, False) == (begun.status_code, "Retry-After" in begun.headers)
 
 
 def test_a_class_is_refused_in_place_of_its_actors() -> None:

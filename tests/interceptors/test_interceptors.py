@@ -314,6 +314,19 @@ async def test_an_unknown_outcome_is_raised_even_if_the_last_attempt_was_refused
     assert isinstance(raised.value.__cause__, Overloaded)
 
 
+async def test_a_late_command_is_not_repeated_even_if_it_is_idempotent() -> None:
+    attempts = []
+
+    async def time_out(invocation: Invocation, proceed: Proceed) -> int:
+        attempts.append(invocation)
+        raise liferaft.CommandTimedOut("late")
+
+    async with working(at_client=[retry(3), time_out]) as (stub, _, _):
+        with pytest.raises(liferaft.CommandTimedOut):
+            await stub.look()
+    assert 1 == len(attempts)
+
+
 async def test_a_call_with_streams_is_not_repeated() -> None:
     attempts = 0
 

@@ -18,7 +18,10 @@ CALLS = ("transfer", "note", "append", "nested read", "delete", "send", "send_on
 def test_each_feature_and_fault_of_actors_occurs() -> None:
     missing = {
         *(f"actor calls: {kind}" for kind in CALLS),
-        *(f"actor calls with {error}" for error in ("NotStarted", "Unreachable", "OutcomeUnknown")),
+        *(
+            f"actor calls with {error}"
+            for error in ("NotStarted", "Unreachable", "CommandTimedOut")
+        ),
         *(f"{kind} worker" for kind in ("killed", "paused", "stopped", "cut-off", "poisoned")),
         "actor calls that were undone",
         "cancelled timers",

@@ -36,6 +36,7 @@ AnswerKind = Literal[
     "duplicate",
     # For the others, the body is the text of an error.
     "not_started",
+    "timed_out",
     "unknown",
     "deleted",
     "overloaded",

@@ -24,6 +24,7 @@ from liferaft.actors.store.actor_store import check_request
 from liferaft.actors.threads import threads_for
 from liferaft.client.client import Client
 from liferaft.errors import (
+    CommandTimedOut,
     DeadlineExceeded,
     InvalidState,
     LiferaftError,
@@ -56,6 +57,7 @@ _NO_METHODS: Final = Interface("object", object, {})
 
 _ERRORS: Final[dict[str, Callable[[str], LiferaftError]]] = {
     "not_started": NotStarted,
+    "timed_out": CommandTimedOut,
     "unknown": OutcomeUnknown,
     "deleted": Refused,
     "overloaded": lambda text: Overloaded(text, retry_after=1.0),
@@ -448,12 +450,12 @@ class _ActorConnection(Connection):
     def _timeout_of(self, mail: MailRequest, method: str) -> LiferaftError:
         subject = self._subject(method)
         if mail.kind == "message":
-            return OutcomeUnknown(
+            return CommandTimedOut(
                 f"{subject}: the cluster did not answer in time, and may have stored the message."
                 " liferaft.send_once can be repeated safely"
             )
         if mail.kind == "call":
-            return OutcomeUnknown(
+            return CommandTimedOut(
                 f"{subject} has not answered by its deadline. If it has begun, it runs to its end"
                 " and is committed. Allow more time with liferaft.deadline, or use liferaft.send"
             )

@@ -8,7 +8,13 @@ with streams is never repeated.
 from random import Random
 from typing import Any
 
-from liferaft.errors import ConfigurationError, OutcomeUnknown, Refused, Unreachable
+from liferaft.errors import (
+    CommandTimedOut,
+    ConfigurationError,
+    OutcomeUnknown,
+    Refused,
+    Unreachable,
+)
 from liferaft.rpc.client.retry_policy import PERMANENT, RetryPolicy
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 
@@ -62,6 +68,8 @@ def retry(
 def _may_repeat(error: Exception, invocation: Invocation) -> bool:
     if invocation.has_streams:
         return False  # The first attempt has consumed a part of the stream.
+    if isinstance(error, CommandTimedOut):
+        return False  # The call has used up its time, as a late query has.
     if isinstance(error, OutcomeUnknown):
         return invocation.is_idempotent
     return not isinstance(error, PERMANENT)

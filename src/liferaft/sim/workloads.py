@@ -125,8 +125,8 @@ class WorkloadClient:
 
 _MARKS: Final[tuple[tuple[type[LiferaftError], str], ...]] = (
     (SessionExpired, "a session expires"),
-    (OutcomeUnknown, "a call's outcome is unknown"),
     (DeadlineExceeded, "a call times out"),
+    (OutcomeUnknown, "a call's outcome is unknown"),
     (ConnectionLost, "no server is reached in time"),
     (Refused, "a call is refused"),
 )

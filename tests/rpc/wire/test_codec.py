@@ -198,10 +198,20 @@ def test_an_exception_arrives_even_if_its_message_cannot_be_formatted_or_encoded
 TRAVELLING = (errors.Refused, errors.InvalidArgument, DeadlineExceeded, OutcomeUnknown)
 
 
+@pytest.mark.parametrize("raised", [errors.DeadlineExceeded, errors.CommandTimedOut])
+def test_the_called_method_decides_the_class_of_a_missed_deadline(raised: type[Exception]) -> None:
+    failure = decode_frame(encode_failure(1, raised("late")))
+
+    assert isinstance(failure, wire.Failure)
+    assert "DeadlineExceeded" == failure.type_name
+    assert errors.DeadlineExceeded is type(decode_failure(failure))
+    assert errors.CommandTimedOut is type(decode_failure(failure, is_command=True))
+
+
 def test_a_client_accepts_only_error_classes_that_describe_the_call() -> None:
     """A server must not make a client believe that its own stub is closed or its log damaged."""
     for name, cls in vars(errors).items():
-        if isinstance(cls, type):
+        if isinstance(cls, type) and cls is not errors.CommandTimedOut:
             failure = wire.Failure(1, "liferaft", name, "x", "", RAW)
             expected = cls if issubclass(cls, TRAVELLING) else RemoteError
 

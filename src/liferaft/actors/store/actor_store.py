@@ -421,7 +421,9 @@ class ActorStore:
     def _answer_late(self, mail: Mail) -> None:
         if mail.crashes and mail.kind == "call":
             text = "its worker was lost, and the deadline passed before the next attempt"
-            self._answer(mail, "unknown", f"{text}. {_MAY_HAVE_RUN}; {self._cause(mail)}".encode())
+            self._answer(
+                mail, "timed_out", f"{text}. {_MAY_HAVE_RUN}; {self._cause(mail)}".encode()
+            )
         else:
             text = f"it could not begin in time. Nothing was executed: {self._cause(mail)}"
             self._answer(mail, "not_started", text.encode())

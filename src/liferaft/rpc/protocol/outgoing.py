@@ -28,6 +28,7 @@ import msgspec
 
 from liferaft.errors import (
     ClusterReplaced,
+    CommandTimedOut,
     ConnectionLost,
     DeadlineExceeded,
     InvalidArgument,
@@ -450,9 +451,10 @@ class OutgoingCalls(Generic[WaiterT]):
                     f"{call.method.name}: the query waited, but had no answer within the deadline;"
                     " use liferaft.deadline to wait longer"
                 )
-            error = DeadlineExceeded(
-                text if self.state.is_bound else f"{text}. Cause: {self.failure}"
-            )
+            # Only a query waits, even if this client's interface does not mark it as one.
+            is_query = call.method.is_query or call.has_waited
+            error_class = DeadlineExceeded if is_query else CommandTimedOut
+            error = error_class(text if self.state.is_bound else f"{text}. Cause: {self.failure}")
         else:
             error = unsent_error(self.failure)
         self.effects.append(Answered(call, error))

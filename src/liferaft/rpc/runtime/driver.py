@@ -245,7 +245,7 @@ class CallDriver(Connection):
         """Return the result of a call, or raise its exception. Any thread may call this."""
         method = request.method
         if isinstance(outcome, wire.Failure):
-            raise decode_failure(outcome, method.declared)
+            raise decode_failure(outcome, method.declared, is_command=not method.is_query)
         if isinstance(outcome, BaseException):
             raise outcome
         data = outcome.result

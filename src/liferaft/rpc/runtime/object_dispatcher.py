@@ -118,7 +118,9 @@ class _Execution(Job, eq=False, kw_only=True):
                     self.request.peer,
                     exc_info=outcome,
                 )
-            outcome = encode_raised(self.number, outcome, self.signature.declared)
+            # With `@raises(TimeoutError)`, the deadline would pass for an exception of the method.
+            declared = () if outcome is self.interruption else self.signature.declared
+            outcome = encode_raised(self.number, outcome, declared)
         self.dispatcher.executed(self, outcome)
 
     def _is_expected(self, error: BaseException) -> bool:

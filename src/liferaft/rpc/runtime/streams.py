@@ -256,7 +256,7 @@ class StreamedCall:
         if isinstance(outcome, wire.Reply):
             return True
         if isinstance(outcome, wire.Failure):
-            raise decode_failure(outcome, self.method.declared)
+            raise decode_failure(outcome, self.method.declared, is_command=not self.method.is_query)
         raise outcome
 
     async def _write(self, place: int, items: AsyncIterator[Any]) -> None:

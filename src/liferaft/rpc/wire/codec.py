@@ -63,8 +63,12 @@ ErrorT = TypeVar("ErrorT", bound=LiferaftError)
 _ERROR_CLASSES: Final[Mapping[str, type[LiferaftError]]] = {
     name: value
     for name, value in sorted(vars(errors).items())
-    if isinstance(value, type) and issubclass(value, LiferaftError) and value is not RemoteError
+    if isinstance(value, type)
+    and issubclass(value, LiferaftError)
+    and value not in (RemoteError, errors.CommandTimedOut)
 }
+"""The errors that frames name. `CommandTimedOut` is sent as `DeadlineExceeded`: it may come from a
+nested call, so the client chooses between the two by the method that it has called."""
 
 
 def decode_frame(data: bytes) -> Frame:
@@ -263,10 +267,14 @@ def mark_as_call_error(error: ErrorT) -> ErrorT:
     return error
 
 
-def decode_failure(failure: Failure, declared: Sequence[ExceptionCodec] = ()) -> BaseException:
+def decode_failure(
+    failure: Failure, declared: Sequence[ExceptionCodec] = (), *, is_command: bool = False
+) -> BaseException:
     """Return the exception to raise in the client."""
     if failure.kind in ("liferaft", "raised", EXPIRED):
         error = error_by_name(failure.type_name, failure.message)
+        if is_command and type(error) is errors.DeadlineExceeded:
+            error = errors.CommandTimedOut(failure.message)
         if isinstance(error, errors.Overloaded):
             error.retry_after = _decode_retry_after(failure.fields)
         if isinstance(error, _CALL_ERRORS):
