@@ -11,7 +11,8 @@ import pytest
 
 from tools.chaos.loop_disk import LoopDisk, ToolFailed
 
-pytestmark = pytest.mark.usefixtures("loop_devices")
+# These tests need root and mkfs.ext4.
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("loop_devices")]
 
 
 @pytest.fixture
