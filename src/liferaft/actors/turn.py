@@ -36,7 +36,14 @@ from liferaft.actors.mail import (
     subject_of,
 )
 from liferaft.client.client import Client
-from liferaft.errors import InterfaceMismatch, InvalidArgument, InvalidState, NotYet, UsageError
+from liferaft.errors import (
+    DeadlineExceeded,
+    InterfaceMismatch,
+    InvalidArgument,
+    InvalidState,
+    NotYet,
+    UsageError,
+)
 from liferaft.recipes.helpers.base import describe
 from liferaft.recipes.helpers.outcome import as_failure
 from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
@@ -355,6 +362,9 @@ class RunningTurn:
         report = MailReport(self.number, mail.call_id, outcome, "raised")
         if mail.kind in ("message", "timer"):
             return replace(report, error=summary, traceback=traceback)
+        if mail.kind == "query" and isinstance(error, DeadlineExceeded):
+            # The client gets the same error whether it or the worker notices the deadline first.
+            return replace(report, body=encode_failure(0, DeadlineExceeded(summary)))
         failure = failure_of(0, error, (), has_traceback=False)
         message = failure.message[:TRACEBACK_CHARACTERS_MAX]
         return replace(report, body=encode(replace(failure, message=message, traceback=traceback)))

@@ -21,7 +21,7 @@ from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.dispatch import EVERYTHING
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.interface import Interface, raises
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode
 from liferaft.rpc.wire.frames import Call, Failure, Reply
@@ -233,6 +233,18 @@ async def test_the_bytes_of_running_calls_are_limited_but_one_call_is_always_adm
 
     assert [RemoteError, Overloaded, int] == [type(answer) for answer in (alone, beside, small)]
     assert dispatcher._execution_bytes < 100
+
+
+async def test_the_deadline_is_not_sent_as_a_declared_timeout_of_the_method() -> None:
+    class Fetcher:
+        @raises(TimeoutError)
+        async def hang(self) -> None:
+            await asyncio.Event().wait()
+
+    dispatcher = await dispatcher_of(Fetcher(), Fetcher)
+    answer = await ask(dispatcher, 1, "hang", deadline=asyncio.get_running_loop().time() + 1)
+
+    assert DeadlineExceeded is type(answer)
 
 
 async def test_cancelling_ends_an_async_method_even_before_its_first_step() -> None:
