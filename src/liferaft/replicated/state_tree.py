@@ -13,6 +13,7 @@ from liferaft.cluster.admin.interface import ADMIN_ROLE
 from liferaft.cluster.engine.driver import Driver
 from liferaft.errors import InvalidArgument, NoSuchObject
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.state.parts import state_attributes
 from liferaft.rpc.schema.interface import idempotent, role
 from liferaft.rpc.wire.records import field_names
 
@@ -84,7 +85,7 @@ def _children(value: object) -> tuple[Iterable[tuple[object, object]], int]:
         return ((name, getattr(value, name)) for name in names), len(names)
     if isinstance(value, Collection):
         return enumerate(value), len(value)
-    attributes = getattr(value, "__dict__", {})
+    attributes = state_attributes(value) if hasattr(value, "__dict__") else {}
     return attributes.items(), len(attributes)
 
 

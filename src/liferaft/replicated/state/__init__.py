@@ -5,6 +5,7 @@ The state is the attributes of the object, unless its class defines `snapshot` a
 Modules:
 
 - `encoding`: `PlainState` and `CustomState` encode and restore these two kinds of state
+- `parts`: lets a large class, such as the store of actors, keep its attributes in several objects
 - `attribute_types`: finds the declared type of each attribute, which decoding needs
 - `encoding_check`: checks that encoding and decoding do not change a value
 - `field_check`: refuses records with removed fields, or with defaults that differ between nodes

@@ -26,6 +26,7 @@ from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
+from liferaft.replicated.state.parts import state_attributes
 from liferaft.replicated.timers import TimerCall
 from liferaft.rpc.context.reads import READ_MODE_MARK
 from liferaft.rpc.wire.buffers import CallFrame
@@ -278,7 +279,9 @@ def _state_of(objects: Mapping[str, Any]) -> dict[str, object]:
     state: dict[str, object] = {}
     for name, instance in objects.items():
         parts = (
-            {"snapshot()": instance.snapshot()} if has_custom_state(instance) else vars(instance)
+            {"snapshot()": instance.snapshot()}
+            if has_custom_state(instance)
+            else state_attributes(instance)
         )
         state |= {f"{name}.{part}": parts[part] for part in sorted(parts)}
     return state
