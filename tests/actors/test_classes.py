@@ -163,7 +163,7 @@ async def test_a_client_cannot_call_a_private_method(cluster: SimulatedCluster) 
     connection = probes["a"]._liferaft.connection  # type: ignore[attr-defined]
     request = MailRequest(0, "call", "Probe/a", "_ring", b"\x92\x80\x80")
 
-    assert b"has no method _ring" in (await connection.ask(request, connection.end())).body
+    assert b"has no method _ring" in (await connection.ask(request, connection.end())).answer.body
 
 
 class WithLock(Probe):

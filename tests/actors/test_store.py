@@ -9,13 +9,35 @@ from typing import Any
 import pytest
 
 from liferaft import NotYet
-from liferaft.actors.mail import MailEffects, MailReport, MailRequest, SentMail, Turn
+from liferaft.actors.mail import (
+    Answer,
+    Done,
+    Failed,
+    Interrupted,
+    Late,
+    MailEffects,
+    MailError,
+    MailRequest,
+    Raised,
+    Report,
+    Request,
+    Result,
+    Returned,
+    Revised,
+    SentMail,
+    Slots,
+    Stored,
+    Stuck,
+    Turn,
+    Unfit,
+    Wait,
+    Withdrawal,
+)
 from liferaft.actors.status import ActorClassStatus, ActorCode
-from liferaft.actors.store import ActorStore
-from liferaft.actors.store import actor_store as module
+from liferaft.actors.store import ActorStore, admission, clients
 from liferaft.recipes import BadInput, LimitReached, Lost
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.sim.checks.quotas import check_quotas
+from liferaft.sim.checks.actors import check_store, unfinished_work
 from liferaft.testing import ManualClock
 
 numbers = itertools.count(1)
@@ -31,17 +53,17 @@ class Bench:
         self.client, self.received = self.store.add_client(), 0
         self.workers: list[Hand] = []
 
-    def submit(self, *requests: MailRequest) -> list[str]:
+    def submit(self, *requests: Request) -> list[object]:
         refusals = self.store.submit(self.client, next(numbers), self.received, list(requests))
-        return [each.kind for each in refusals]
+        return kinds([each.answer for each in refusals])
 
-    def answers(self) -> list[tuple[str, bytes]]:
+    def answers(self) -> list[Answer]:
         try:
             found = self.store.answers(self.client, self.received)
         except NotYet:
             return []
         self.received += len(found)
-        return [(each.kind, each.body) for each in found]
+        return [each.answer for each in found]
 
     def advance(self, seconds: float) -> None:
         while seconds > 0:
@@ -81,8 +103,8 @@ class Hand:
         (found,) = self.turns()
         return found
 
-    def commit(self, *reports: MailReport) -> list[int]:
-        return self.bench.store.commit(self.id, (self.slots, self.slots), list(reports))
+    def commit(self, *reports: Report) -> list[int]:
+        return self.bench.store.commit(self.id, Slots(self.slots, self.slots), list(reports))
 
     def run(self, key: str = "a", **fields: Any) -> None:
         """Let one message change the actor."""
@@ -98,8 +120,21 @@ def mail(key: str = "a", kind: Any = "call", method: str = "m", **fields: Any) -
     return MailRequest(next(numbers), kind, f"A/{key}", method, **fields)
 
 
-def report(turn: Turn, outcome: Any = "done", place: int = 0, **fields: Any) -> MailReport:
-    return MailReport(turn.number, turn.mails[place].call_id, outcome, **fields)
+def wait(key: str = "a") -> Wait:
+    return Wait(next(numbers), f"A/{key}", None)
+
+
+def report(turn: Turn, outcome: Any = Done, place: int = 0, **fields: Any) -> Report:
+    """Return a report with those of the fields that its class has."""
+    answer = Result(b"") if outcome is Done else Raised(b"")
+    fields = {"turn": turn.number, "call_id": turn.mails[place].call_id, "answer": answer} | fields
+    made: Report = outcome(**{n: fields[n] for n in outcome.__struct_fields__ if n in fields})
+    return made
+
+
+def kinds(answers: list[Answer]) -> list[object]:
+    """Return the answers, with the kind of each error in its place."""
+    return [each.kind if isinstance(each, MailError) else each for each in answers]
 
 
 def sent(key: str = "a", delay: float = 0) -> SentMail:
@@ -120,7 +155,7 @@ def bench() -> Bench:
 
 
 def test_a_repeated_batch_adds_no_mail(bench: Bench) -> None:
-    worker, requests = Hand(bench), [mail()]
+    worker, requests = Hand(bench), list[Request]([mail()])
     bench.store.submit(bench.client, 1, 0, requests)
     worker.commit(report(worker.turn()))
     bench.store.submit(bench.client, 1, 0, requests)
@@ -131,11 +166,11 @@ def test_a_repeated_batch_adds_no_mail(bench: Bench) -> None:
 def test_a_repeated_commit_does_not_answer_the_next_call(bench: Bench) -> None:
     bench.submit(mail(), mail())
     worker = Hand(bench)
-    first = report(worker.turn(), body=b"first")
+    first = report(worker.turn(), answer=Result(b"first"))
     worker.commit(first)
     worker.commit(first)
 
-    assert [("result", b"first")] == bench.answers()
+    assert [Result(b"first")] == bench.answers()
 
 
 def test_a_worker_cannot_commit_a_turn_that_has_moved(bench: Bench) -> None:
@@ -167,7 +202,7 @@ def test_a_restore_ends_the_workers_and_clients_of_the_backup(bench: Bench) -> N
 
 
 def test_a_revision_from_after_the_backup_is_not_given_out_again() -> None:
-    def revision_of(bench: Bench, state: bytes) -> int:
+    def revision_of(bench: Bench, state: bytes) -> int | None:
         bench.client = bench.store.add_client()
         worker = Hand(bench)
         worker.run(state=state)
@@ -194,8 +229,8 @@ def test_a_mail_that_has_killed_five_workers_is_a_dead_letter(bench: Bench) -> N
         assert [] == bench.store.dead_letters("A")
         Hand(bench).die()
 
-    assert ["poison"] == [each.method for each in bench.store.dead_letters("A")]
-    assert ["unknown"] == [kind for kind, _ in bench.answers()]
+    assert ["poison"] == [each.mail.method for each in bench.store.dead_letters("A")]
+    assert ["unknown"] == kinds(bench.answers())
     assert ["innocent"] == methods(Hand(bench).turn())
 
 
@@ -220,7 +255,7 @@ def test_a_poison_timer_costs_the_calls_of_its_actor_nothing(bench: Bench) -> No
         assert ["later"] == methods(worker.turn())
         worker.die()
 
-    assert ["later"] == [each.method for each in bench.store.dead_letters("A")]
+    assert ["later"] == [each.mail.method for each in bench.store.dead_letters("A")]
     assert ["innocent"] == methods(Hand(bench).turn())
 
 
@@ -252,7 +287,7 @@ def test_a_call_does_not_wait_behind_many_alarms(bench: Bench) -> None:
     for key in map(str, range(600)):
         worker.run(key, effects=timer(1, key))
     bench.advance(2)
-    assert len(bench.instance._mailboxes) < 260
+    assert len(bench.instance._mailboxes.by_key) < 260
     bench.submit(mail(method="call"))
 
     order: list[str] = []
@@ -272,34 +307,34 @@ def test_an_old_worker_gets_no_actor_that_a_new_one_has_written(bench: Bench) ->
     bench.submit(call, mail("b"))
 
     assert "A/b" == old.turn().actor
-    bench.submit(MailRequest(call.number, "withdraw", call.actor))
-    assert b"no worker runs A in version 2" in bench.answers()[0][1]
+    bench.submit(Withdrawal(call.number, call.actor))
+    assert "no worker runs A in version 2" in str(bench.answers())
 
 
 def test_an_unfit_mail_fails_when_the_other_code_has_left(bench: Bench) -> None:
     old, new = Hand(bench), Hand(bench, slots=0, code="two")
     bench.submit(mail())
-    old.commit(report(old.turn(), "unfit"))
+    old.commit(report(old.turn(), Unfit))
     assert ([], []) == (old.turns(), bench.answers())
 
     new.die()
-    old.commit(report(old.turn(), "unfit", answer="state"))
+    old.commit(report(old.turn(), Unfit, answer=MailError("state", "")))
 
-    assert [("state", b"")] == bench.answers()
+    assert ["state"] == kinds(bench.answers())
 
 
 def test_a_call_whose_worker_died_is_not_reported_as_never_begun(bench: Bench) -> None:
     bench.submit(call := mail())
     Hand(bench).die()
-    bench.submit(MailRequest(call.number, "withdraw", call.actor))
+    bench.submit(Withdrawal(call.number, call.actor))
 
-    assert ["timed_out"] == [kind for kind, _ in bench.answers()]
+    assert ["timed_out"] == kinds(bench.answers())
 
 
 def test_a_full_mailbox_refuses_only_its_own_mail(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "MAILBOX_MAX", 2)
+    monkeypatch.setattr(admission, "MAILBOX_MAX", 2)
 
     assert ["overloaded"] == bench.submit(mail(), mail(), mail(), mail("b"), mail(kind="query"))
     assert 4 == bench.figures.mails
@@ -318,7 +353,7 @@ def test_a_full_quota_admits_queries_deletions_and_commits(bench: Bench) -> None
 
 
 def test_queries_have_a_limit_of_their_own(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "QUERY_BYTES_MAX", 1)
+    monkeypatch.setattr(admission, "QUERY_BYTES_MAX", 1)
 
     assert ["overloaded"] == bench.submit(mail(kind="query"), mail(kind="query"))
 
@@ -331,8 +366,8 @@ def test_turns_and_their_pages_are_limited_in_bytes(bench: Bench) -> None:
 
 def test_a_silent_client_is_forgotten_with_its_answers_and_waits(bench: Bench) -> None:
     worker = Hand(bench)
-    bench.submit(mail(), mail("b", "wait"))
-    worker.commit(report(worker.turn(), body=b"never fetched"))
+    bench.submit(mail(), wait("b"))
+    worker.commit(report(worker.turn(), answer=Result(b"never fetched")))
     bench.clock.advance(31)
 
     assert 0 == bench.store.quota().used_bytes
@@ -343,29 +378,29 @@ def test_a_silent_client_is_forgotten_with_its_answers_and_waits(bench: Bench) -
 def test_the_turn_of_a_stuck_method_moves_only_after_the_lease(bench: Bench) -> None:
     stuck, other = Hand(bench), Hand(bench)
     bench.submit(mail(method="hang"), mail(method="next"))
-    stuck.commit(report(stuck.turn(), "stuck", answer="raised"))
+    stuck.commit(report(stuck.turn(), Stuck))
     bench.advance(8)
     assert ([], []) == (other.turns(), bench.answers())
 
     stuck.die()
 
-    assert (["next"], [("raised", b"")]) == (methods(other.turn()), bench.answers())
+    assert (["next"], [Raised(b"")]) == (methods(other.turn()), bench.answers())
 
 
 def test_a_failed_message_is_overtaken_repeated_and_then_given_up(bench: Bench) -> None:
     worker = Hand(bench)
     bench.submit(mail(kind="message", method="bad"))
-    worker.commit(report(first := worker.turn(), "failed"))
+    worker.commit(report(first := worker.turn(), Failed))
     worker.run()
     ids = [first.mails[0].call_id]
     for _ in range(200):
         bench.advance(4)
         for turn in worker.turns():
             ids.append(turn.mails[0].call_id)
-            worker.commit(report(turn, "failed", error="boom"))
+            worker.commit(report(turn, Failed, error="boom"))
 
     (letter,) = bench.store.dead_letters("A")
-    assert ([letter.call_id] * 10, "boom") == (ids, letter.error)
+    assert ([letter.mail.call_id] * 10, "boom") == (ids, letter.mail.error)
     assert 1 == bench.store.remove_dead("A", 0, None, True)[0]
     assert ["bad"] == methods(worker.turn())
 
@@ -378,18 +413,18 @@ def test_a_deletion_refuses_the_running_method_and_waits_for_its_end(bench: Benc
     bench.submit(mail())
 
     assert bench.store.delete("A/a")
-    assert ["unknown", "deleted"] == [kind for kind, _ in bench.answers()]
+    assert ["unknown", "deleted"] == kinds(bench.answers())
     bench.submit(mail(method="new"))
     assert ([turn.number], []) == (worker.commit(), worker.turns())
     worker.commit(report(turn, state=b"revived"))
     turn = worker.turn()
-    assert (b"", (), ["new"]) == (turn.state, turn.timers, methods(turn))
+    assert (None, (), ["new"]) == (turn.state, turn.timers, methods(turn))
 
 
 def test_no_failed_message_revives_a_deleted_actor(bench: Bench) -> None:
     worker = Hand(bench)
     for _ in range(600):
-        worker.run(outcome="failed")
+        worker.run(outcome=Failed)
     bench.advance(0.999)
     bench.store.delete("A/a")
     bench.clock.advance(3)
@@ -398,14 +433,14 @@ def test_no_failed_message_revives_a_deleted_actor(bench: Bench) -> None:
 
 
 def test_an_idempotency_key_outlives_its_actor_for_a_day(bench: Bench) -> None:
-    def send(key: str) -> list[str]:
+    def send(key: str) -> list[object]:
         bench.client = bench.store.add_client()
         return bench.submit(mail(key, "message", idempotency_key="event"))
 
     assert ([], []) == (send("a"), send("b"))
     bench.store.delete("A/a")
     bench.clock.advance(86_399)
-    assert ["duplicate"] == send("a")
+    assert [Stored(is_new=False)] == send("a")
     bench.clock.advance(2)
     assert [] == send("a")
 
@@ -415,7 +450,7 @@ def test_a_query_reads_no_state_under_the_revision_of_a_missing_actor(bench: Ben
     bench.submit(mail(kind="query"))
     writer.run()
 
-    assert b"" == reader.turn().state
+    assert reader.turn().state is None
 
 
 def test_timers_of_newer_actors_do_not_hold_back_the_others(bench: Bench) -> None:
@@ -436,14 +471,14 @@ def test_a_poison_query_gets_an_error_that_ends_its_watch(bench: Bench) -> None:
     for _ in range(5):
         Hand(bench).die()
 
-    assert ["limit"] == [kind for kind, _ in bench.answers()]
+    assert ["limit"] == kinds(bench.answers())
 
 
 def test_a_wait_that_is_replaced_is_answered(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "WAITS_MAX", 1)
+    monkeypatch.setattr(clients, "WAITS_MAX", 1)
 
-    assert ["limit"] == bench.submit(mail("a", "wait"), mail("a", "wait"), mail("b", "wait"))
-    assert [("done", b"")] == bench.answers()
+    assert ["limit"] == bench.submit(wait("a"), wait("a"), wait("b"))
+    assert [Revised()] == bench.answers()
 
 
 def test_a_worker_of_the_backup_gets_no_new_turn(bench: Bench) -> None:
@@ -460,16 +495,16 @@ def test_a_deletion_does_not_report_a_crashed_call_as_never_begun(bench: Bench) 
     Hand(bench).die()
     bench.store.delete("A/a")
 
-    assert (["unknown"], 0) == ([kind for kind, _ in bench.answers()], bench.figures.mails)
+    assert (["unknown"], 0) == (kinds(bench.answers()), bench.figures.mails)
 
 
 def test_a_crashed_call_that_fits_no_other_worker_may_have_run(bench: Bench) -> None:
     bench.submit(mail())
     Hand(bench, code="new").die()
     old = Hand(bench)
-    old.commit(report(old.turn(), "unfit", answer="state"))
+    old.commit(report(old.turn(), Unfit, answer=MailError("state", "")))
 
-    assert ["unknown"] == [kind for kind, _ in bench.answers()]
+    assert ["unknown"] == kinds(bench.answers())
 
 
 def test_turns_go_to_the_least_busy_worker(bench: Bench) -> None:
@@ -492,7 +527,7 @@ def test_the_status_names_a_method_that_does_not_return(bench: Bench) -> None:
 
 @pytest.mark.parametrize(
     "bad",
-    [mail(""), mail("k" * 257), mail(seconds=float("nan")), mail(arguments=bytes(2**20 + 1))],
+    [mail(""), mail("k" * 257), mail(time_left=float("nan")), mail(arguments=bytes(2**20 + 1))],
 )
 def test_a_bad_request_changes_nothing(bench: Bench, bad: MailRequest) -> None:
     with pytest.raises(BadInput):
@@ -514,16 +549,17 @@ def test_unused_classes_make_room_for_new_ones(bench: Bench) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) -> None:
-    draw, held, requests = Random(seed), list[tuple[Hand, Turn]](), [mail()]
-    outcomes = "done done done failed unfit interrupted stuck returned late".split()  # noqa: SIM905
+    draw, held, requests = Random(seed), list[tuple[Hand, Turn]](), list[Request]([wait()])
+    outcomes = [Done, Done, Done, Failed, Unfit, Interrupted, Stuck, Returned, Late]
     for _ in range(1000):
         key, action = draw.choice("abc"), draw.random()
         held += [(each, turn) for each in bench.workers for turn in each.turns() if turn.mails]
         if action < 0.25:
-            requests.append(mail(key, draw.choice(["call", "query", "message", "wait"])))
+            kind = draw.choice(["call", "query", "message", "wait"])
+            requests.append(wait(key) if kind == "wait" else mail(key, kind))
             bench.submit(requests[-1])
         elif action < 0.3:
-            bench.submit(MailRequest(requests[-1].number, "withdraw", requests[-1].actor))
+            bench.submit(Withdrawal(requests[-1].number, requests[-1].actor))
         elif action < 0.32:
             bench.store.delete(f"A/{key}")
         elif action < 0.36 and len(bench.workers) < 3:
@@ -541,7 +577,7 @@ def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) ->
                 place = draw.randrange(len(turn.mails))
                 worker.commit(report(turn, draw.choice(outcomes), place, **fields))
         bench.store.status()
-    check_quotas("n1", {"store": bench.instance})
+        check_store("n1", bench.instance)
     ReplicatedMachine({"store": bench.instance})  # It writes a snapshot, and reads it back.
 
     bench.workers.clear()
@@ -554,24 +590,27 @@ def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) ->
             )
 
     store, figures = bench.instance, bench.figures
-    assert ({}, {}, {}, []) == (store._mailboxes, store._lines, store._turns, store._alarms)
+    assert {} == unfinished_work(store)
     assert (0, 0) == (figures.mails, figures.retrying)
-    answered = Counter(each.number for each in store._clients[bench.client].answers)
-    assert {1} == {answered[each.number] for each in requests[1:] if each.kind in ("call", "query")}
+    answered = Counter(each.number for each in store._clients.by_id[bench.client].unread)
+    mails = [each for each in requests if isinstance(each, MailRequest)]
+    assert {1} == {answered[each.number] for each in mails if each.kind != "message"}
 
 
 def test_a_change_wakes_many_clients_in_slices() -> None:
     bench = Bench()
     clients = [bench.store.add_client() for _ in range(50)]
     for client in clients:
-        bench.store.submit(client, 1, 0, [mail(kind="wait")])
+        bench.store.submit(client, 1, 0, [wait()])
 
     Hand(bench).run()
     with pytest.raises(NotYet):
         bench.store.answers(clients[-1], 0)
     bench.advance(0.1)
 
-    assert ["done"] * 50 == [each.kind for one in clients for each in bench.store.answers(one, 0)]
+    assert [Revised()] * 50 == [
+        each.answer for one in clients for each in bench.store.answers(one, 0)
+    ]
 
 
 def test_a_waiting_query_follows_the_migration_of_its_actor(bench: Bench) -> None:

@@ -93,7 +93,7 @@ async def test_keys_and_states_are_read_without_a_worker(cluster: SimulatedClust
             await do(lambda probe: liferaft.after(60, probe._ring), key)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.store.actor_store.KEYS_PER_PAGE", 2)
+        patch.setattr("liferaft.actors.store.rows.KEYS_PER_PAGE", 2)
         assert ["b/1", "b/2", "b/3"] == [each async for each in probes.akeys("b/")]
         assert ["b/3", "c"] == [each async for each in probes.akeys(after="b/2")]
     state = await probes.astate("a")
@@ -106,7 +106,7 @@ async def test_dead_letters_of_actors_are_retried_and_dropped(cluster: Simulated
     number = scripted(lambda probe: probe.note(effects[0]))
     cluster.worker([Probe])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.store.actor_store.ATTEMPTS_MAX", 1)
+        patch.setattr("liferaft.actors.store.failed.ATTEMPTS_MAX", 1)
         for key in "abc":
             await asend(probes[key].do, number)
         await asyncio.sleep(1)

@@ -227,7 +227,7 @@ async def test_a_flood_of_messages_ends_beyond_the_quota(cluster: SimulatedClust
     await acall(store.set_quota, 50_000)
     cluster.worker([Probe])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.store.actor_store.EXCESS_BYTES_MAX", 50_000)
+        patch.setattr("liferaft.actors.store.placement.EXCESS_BYTES_MAX", 50_000)
         await do(flood)
         await asyncio.sleep(5)
 

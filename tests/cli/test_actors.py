@@ -26,9 +26,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 Command = Callable[..., str]
 
 IMPATIENT = """
-from liferaft.actors.store import ActorStore
-from liferaft.actors.store import actor_store as actors
-actors.ATTEMPTS_MAX = 1
+from liferaft.actors.store import ActorStore, failed
+failed.ATTEMPTS_MAX = 1
 """
 
 

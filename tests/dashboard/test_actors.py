@@ -27,8 +27,8 @@ SECRET = f"secret {MARKUP}"
 
 # With all attempts, a dead letter would take ten minutes.
 WITH_ONE_ATTEMPT = """
-import runpy, liferaft.actors.store.actor_store
-liferaft.actors.store.actor_store.ATTEMPTS_MAX = 1
+import runpy, liferaft.actors.store.failed
+liferaft.actors.store.failed.ATTEMPTS_MAX = 1
 runpy.run_module("liferaft", run_name="__main__")
 """
 

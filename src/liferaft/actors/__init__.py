@@ -1,10 +1,11 @@
 """Actors: one instance of a plain class per key, whose methods run in worker processes.
 
-The cluster stores only bytes, in the recipe `ActorStore` (`recipes.actors`). This package has the
-two kinds of its clients. A call takes this path:
+The cluster stores only bytes, in the replicated class `ActorStore`. Callers and workers are its
+clients, and `mail` has the values that they exchange with it. A call takes this path:
 
     stubs     `Actors(Cart)["ann"].add(...)` and `send` encode the arguments
-    session   submits the mails of a process in batches, and waits for their answers
+    session   submits the `requests` of an event loop in batches, and waits for their answers
+    store     keeps the mail, chooses its worker, counts its attempts, and commits its effects
     worker    `Worker` takes turns, keeps its lease, and commits the reports in batches
     turn      loads the actor, runs its methods, and undoes those that fail
 

@@ -101,7 +101,8 @@ def encode_arguments(method: MethodSignature, values: tuple[Any, ...], given: in
 
     The first `given` values never count as defaults, even if they equal them.
     """
-    codec, arguments = method.arguments, _Arguments({}, {})
+    codec = method.arguments
+    arguments = _Arguments({}, {})
     encoded = _decode_array(codec.encode(values))
     for name, value, data in zip(codec.names, values, encoded, strict=True):
         has_default = name in codec.defaults and len(arguments.given) >= given
@@ -137,7 +138,7 @@ def plain_arguments(data: bytes) -> dict[str, Any]:
     return {name: _plain(each) for name, each in (arguments.given | arguments.defaults).items()}
 
 
-def plain_attributes(state: bytes) -> dict[str, Any]:
+def plain_attributes(state: bytes | None) -> dict[str, Any]:
     """Decode a state without its class, for people to read."""
     attributes = _decode_state(state).attributes if state else {}
     return {name: _plain(_decode_array(body)[0]) for name, body in attributes.items() if body}
@@ -213,11 +214,12 @@ class ActorClass:
             )
         return self._timer_methods[name]
 
-    def load(self, instance: Any, state: bytes) -> Loaded:
+    def load(self, instance: Any, state: bytes | None) -> Loaded:
         """Put a stored state into a new instance; raises `InvalidState`."""
         stored = _decode_state(state) if state else _State()
         attributes = {} if self._is_custom else vars(instance)
-        initial_names, unknown = tuple(attributes), {}
+        initial_names = tuple(attributes)
+        unknown = {}
         if state and (CUSTOM_STATE in stored.attributes) != self._is_custom:
             raise InvalidState("snapshot() was added to the class or removed from it")
         for name, body in stored.attributes.items():
@@ -237,12 +239,14 @@ class ActorClass:
 
     def dump(self, actor: Loaded) -> bytes:
         """Encode the state; raises `InvalidState` unless it would be equal after `load`."""
-        instance, check = actor.instance, EncodingCheck(may_share=self._is_custom)
+        instance = actor.instance
+        check = EncodingCheck(may_share=self._is_custom)
         values = {CUSTOM_STATE: instance.snapshot()} if self._is_custom else vars(instance)
         # `__init__` runs at each load, and would bring a deleted attribute back.
         attributes = dict.fromkeys(actor.initial_names, b"") | actor.unknown.attributes
         for name, value in values.items():
-            where, codec = f"{self.name}.{name}", self._state.codecs.get(name)
+            where = f"{self.name}.{name}"
+            codec = self._state.codecs.get(name)
             if codec is None:
                 raise InvalidState(
                     f"{where} has no type: set and annotate it in __init__. {_GLOBALS_ADVICE}"

@@ -1,4 +1,4 @@
-"""`Session`: the calls, messages and watches of one event loop to the actors of one cluster.
+"""`MailSession`: the calls, messages and watches of one event loop to the actors of one cluster.
 
 A session has one `submit` in flight with all its new requests, and one waiting query for all
 answers. So ten thousand watches cost the leader one waiting query, also after an election.
@@ -16,10 +16,17 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.actors.mail import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, MailAnswer, MailRequest
+from liferaft.actors.mail import (
+    MailError,
+    MailRequest,
+    Request,
+    Response,
+    Stored,
+    Wait,
+)
+from liferaft.actors.requests import OpenRequest, OpenRequests
 from liferaft.actors.store import ActorStore
 from liferaft.client.client import Client, identity_of
 from liferaft.errors import (
@@ -50,7 +57,7 @@ MARGIN_MAX: Final = 0.5
 """A call must begin this part of its time, but at most this many seconds, before its deadline. The
 rest is needed to tell its caller that it has not begun."""
 
-_sessions: Final[dict[tuple[int, asyncio.AbstractEventLoop, Hashable], "Session"]] = {}
+_sessions: Final[dict[tuple[int, asyncio.AbstractEventLoop, Hashable], "MailSession"]] = {}
 """The key has the id of the process, because a forked child must be a new client."""
 
 default_clients: Final[list[Client]] = []
@@ -64,11 +71,11 @@ def client_of(cluster: str | Client) -> Client:
     return default_clients[-1] if default_clients and not cluster else Client(cluster)
 
 
-def session_for(client: Client) -> "Session":
+def session_for(client: Client) -> "MailSession":
     """Return the session of the running event loop, and begin it if necessary."""
     key = os.getpid(), asyncio.get_running_loop(), identity_of(client)
     if (session := _sessions.get(key)) is None:
-        session = _sessions[key] = Session(client, partial(_sessions.pop, key))
+        session = _sessions[key] = MailSession(client, partial(_sessions.pop, key))
     return session
 
 
@@ -103,18 +110,7 @@ async def run_together(*loops: Coroutine[Any, Any, None]) -> None:
             raise outcome
 
 
-class _Pending(Struct, eq=False):
-    """A request without an answer. `shared` is the key under which equal ones can join it."""
-
-    request: MailRequest
-    begin_by: float
-    shared: MailRequest | None
-    waiters: dict[asyncio.Future[MailAnswer], None] = {}
-    # Whether the store may have the request.
-    is_sent: bool = False
-
-
-class Session(AsyncHelper[ActorStore]):
+class MailSession(AsyncHelper[ActorStore]):
     """A client of the store. `on_end` is called when it accepts no more requests."""
 
     def __init__(self, client: Client, on_end: Callable[[], object]) -> None:
@@ -122,13 +118,10 @@ class Session(AsyncHelper[ActorStore]):
         self._on_end: Callable[[], object] | None = on_end
         self._own_loop = asyncio.get_running_loop()
         self._clock = self._own_loop.time
-        self._pending: dict[int, _Pending] = {}
-        self._shared: dict[MailRequest, _Pending] = {}
-        self._outbox: dict[int, MailRequest] = {}
+        self._requests = OpenRequests()
         self._unreported: ClusterReplaced | None = None
-        self._needs_submit = asyncio.Event()
-        self._has_pending = asyncio.Event()
-        self._last_number = self._received = self._users = 0
+        self._received = 0
+        self._users = 0
         self._last_use = self._clock()
         self._main = client.start(self._run())
         # Each blocking call holds the background loop only for its own duration.
@@ -142,7 +135,7 @@ class Session(AsyncHelper[ActorStore]):
         with self._in_use():
             return await call(await self._connected())
 
-    async def ask(self, request: MailRequest, end: float) -> MailAnswer:
+    async def ask(self, request: MailRequest | Wait, end: float) -> Response:
         """Give a request its number, send it, and wait for its answer until the loop time `end`.
 
         Raises `Unreachable` if the request was not sent, and `TimeoutError` if it may have been.
@@ -155,11 +148,14 @@ class Session(AsyncHelper[ActorStore]):
                 await self._connected(None if end == math.inf else max(end - self._clock(), 1e-3))
         seconds = end - self._clock()
         if seconds <= 0:
-            return MailAnswer(0, "not_started", b"the deadline has passed. Nothing was sent")
-        has_margin = request.kind != "wait"
-        begin_by = end - min(MARGIN_PART * seconds, MARGIN_MAX) * has_margin
-        pending, loop = self._add(request, begin_by), self._own_loop
-        waiter: asyncio.Future[MailAnswer] = loop.create_future()
+            return Response(
+                0, MailError("not_started", "the deadline has passed. Nothing was sent")
+            )
+        has_margin = isinstance(request, MailRequest)
+        begin_by = end - min(MARGIN_PART * seconds, MARGIN_MAX) if has_margin else end
+        pending = self._requests.add(request, begin_by)
+        loop = self._own_loop
+        waiter: asyncio.Future[Response] = loop.create_future()
         pending.waiters[waiter] = None
         timer: asyncio.TimerHandle | None
 
@@ -167,20 +163,21 @@ class Session(AsyncHelper[ActorStore]):
             nonlocal timer
             timer = loop.call_at(end, self._time_out, pending, waiter)
             if has_margin and pending.begin_by <= begin_by:
-                self._withdraw(pending)
+                self._requests.withdraw(pending)
 
         timer = loop.call_at(begin_by, withdraw) if seconds < SECONDS_MAX else None
         self._users += 1  # as `_in_use` does, which would cost a tenth of a call
         try:
             return await waiter
         finally:
-            self._users, self._last_use = self._users - 1, self._clock()
+            self._users -= 1
+            self._last_use = self._clock()
             if timer is not None:
                 timer.cancel()
             del pending.waiters[waiter]
-            if not pending.waiters and pending.request.number in self._pending:
-                self._withdraw(pending)
-                self._remove(pending)
+            if not pending.waiters and pending.request.number in self._requests.by_number:
+                self._requests.withdraw(pending)
+                self._requests.remove(pending)
 
     async def end_if_idle(self) -> None:
         """End the session now, unless it is in use."""
@@ -203,67 +200,19 @@ class Session(AsyncHelper[ActorStore]):
             self._on_end = None
             on_end()
 
-    # Requests.
-
-    def _add(self, request: MailRequest, begin_by: float) -> _Pending:
-        shared = request if request.kind in ("query", "wait") else None
-        equal = None if shared is None else self._shared.get(shared)
-        # A query that was sent may have read the state before this one began.
-        if equal is not None and (request.kind == "wait" or not equal.is_sent):
-            equal.begin_by = max(equal.begin_by, begin_by)
-            if not equal.is_sent:
-                self._queue(equal.request)  # Its first caller may have withdrawn it.
-            return equal
-        self._last_number += 1
-        pending = _Pending(replace(request, number=self._last_number), begin_by, shared)
-        self._pending[self._last_number] = pending
-        if shared is not None:
-            self._shared[shared] = pending
-        self._queue(pending.request)
-        self._has_pending.set()
-        return pending
-
-    def _queue(self, request: MailRequest) -> None:
-        self._outbox[request.number] = request
-        self._needs_submit.set()
-
-    def _withdraw(self, pending: _Pending) -> None:
-        request = pending.request
-        if request.number in self._pending:
-            if not pending.is_sent:
-                self._outbox.pop(request.number, None)
-            elif request.kind != "message":
-                self._queue(MailRequest(request.number, "withdraw", request.actor))
-
-    def _remove(self, pending: _Pending) -> None:
-        self._pending.pop(pending.request.number, None)
-        if pending.shared is not None and self._shared.get(pending.shared) is pending:
-            del self._shared[pending.shared]
-
-    def _time_out(self, pending: _Pending, waiter: asyncio.Future[MailAnswer]) -> None:
+    def _time_out(self, pending: OpenRequest, waiter: asyncio.Future[Response]) -> None:
         if waiter.done():
             return
-        if pending.is_sent or pending.request.kind == "wait":
+        if pending.is_sent or isinstance(pending.request, Wait):
             waiter.set_exception(TimeoutError())
         else:
             if len(pending.waiters) == 1:
-                self._withdraw(pending)  # now, because a batch may leave before the caller wakes
+                self._requests.withdraw(
+                    pending
+                )  # now, because a batch may leave before the caller wakes
             address = self._client.address
             text = f"the cluster at {address} did not answer in time. Nothing was executed"
             waiter.set_exception(Unreachable(text))
-
-    def _resolve(self, number: int, outcome: MailAnswer | Exception) -> None:
-        if pending := self._pending.get(number):
-            self._remove(pending)
-            for waiter in pending.waiters:
-                if waiter.done():
-                    continue
-                if isinstance(outcome, Exception):
-                    waiter.set_exception(outcome)
-                else:
-                    waiter.set_result(outcome)
-
-    # The exchange with the store.
 
     async def _run(self) -> None:
         failure: Exception = StubClosed("the event loop of this call is ending")
@@ -273,105 +222,83 @@ class Session(AsyncHelper[ActorStore]):
             failure = error
         finally:
             self._stop_accepting()
-            self._forget_client(failure)
-            for number in list(self._pending):
-                self._resolve(number, failure)
+            self._requests.lose_answers(failure)
+            self._requests.fail_all(failure)
             await self.close()
 
     async def _wait_until_idle(self) -> None:
         while self._users or self._clock() < self._last_use + IDLE_SECONDS:
             await asyncio.sleep(RENEWAL_INTERVAL)
-            self._needs_submit.set()  # This renews the lease.
+            self._requests.needs_submit.set()  # This renews the lease.
         self._stop_accepting()
 
     async def _exchange(self) -> None:
         while True:
-            while not self._outbox:
-                self._needs_submit.clear()
-                await self._needs_submit.wait()
+            while not self._requests.outbox:
+                self._requests.needs_submit.clear()
+                await self._requests.needs_submit.wait()
             store = await self._connected()
             try:
                 client_id = await RETRIES.arepeat(partial(acall, store.add_client))
                 self._received = 0
                 await run_together(self._submit(store, client_id), self._receive(store, client_id))
             except Lost as error:
-                self._forget_client(error)
+                self._requests.lose_answers(error)
             except ClusterReplaced as error:
                 # Acknowledged calls may be missing, so at least one caller must learn of this.
-                self._unreported = None if self._pending else error
-                self._outbox.clear()
-                for number in list(self._pending):
-                    self._resolve(number, error)
-
-    def _forget_client(self, error: Exception) -> None:
-        """Give up the commands that the store may have, and queue the other requests again."""
-        self._outbox.clear()
-        for number, pending in list(self._pending.items()):
-            if pending.is_sent and pending.shared is None:
-                text = f"the answer was lost ({error}). The method may have run, or may still run"
-                self._resolve(number, MailAnswer(number, "unknown", text.encode()))
-            else:
-                pending.is_sent = False
-                self._queue(pending.request)
+                self._unreported = None if self._requests.by_number else error
+                self._requests.fail_all(error)
 
     async def _receive(self, store: ActorStore, client_id: int) -> None:
         while True:
             # Without this pause, a single caller's poll would need a socket write of its own.
-            while not self._pending:
-                self._has_pending.clear()
-                await self._has_pending.wait()
+            while not self._requests.by_number:
+                self._requests.has_added.clear()
+                await self._requests.has_added.wait()
             try:
                 answers = await poll(store.answers, client_id, self._received)
             except Lost:
                 break
             self._received += len(answers)
             for answer in answers:
-                self._resolve(answer.number, answer)
+                self._requests.resolve(answer)
         # Leave the error to `_submit`, which may learn that its batch was not accepted.
-        self._needs_submit.set()
+        self._requests.needs_submit.set()
         await asyncio.Future[None]()
 
     async def _submit(self, store: ActorStore, client_id: int) -> None:
         for batch in itertools.count(1):
-            requests, refusals = await self._send(store, client_id, batch, self._next_requests())
-            for answer in refusals:
-                self._resolve(answer.number, answer)
+            requests, responses = await self._send(store, client_id, batch)
+            for response in responses:
+                self._requests.resolve(response)
             for request in requests:
-                if request.kind == "message":
-                    self._resolve(request.number, MailAnswer(request.number, "done"))
-            if not self._outbox:
-                await self._needs_submit.wait()
-
-    def _next_requests(self) -> list[MailRequest]:
-        self._needs_submit.clear()
-        requests, size_bytes = [], 0
-        for number in list(itertools.islice(self._outbox, BATCH_ITEMS_MAX)):
-            requests.append(self._outbox.pop(number))
-            size_bytes += len(requests[-1].arguments)
-            if size_bytes >= BATCH_BYTES_MAX:
-                break
-        return requests
+                if isinstance(request, MailRequest) and request.kind == "message":
+                    self._requests.resolve(Response(request.number, Stored(is_new=True)))
+            if not self._requests.outbox:
+                await self._requests.needs_submit.wait()
 
     async def _send(
-        self, store: ActorStore, client_id: int, batch: int, requests: list[MailRequest]
-    ) -> tuple[list[MailRequest], list[MailAnswer]]:
-        """Repeat a batch until it is answered. Return what is left of it, and the refusals."""
-        withdrawals = [each for each in requests if each.kind == "withdraw"]
-        new = [self._pending[each.number] for each in requests if each.kind != "withdraw"]
+        self, store: ActorStore, client_id: int, batch: int
+    ) -> tuple[list[Request], list[Response]]:
+        """Repeat the next batch until it is answered. Return what is left of it, and the result."""
+        withdrawals, new = self._requests.take_batch()
         may_be_accepted = False
         while True:
+            now = self._clock()
             # A request whose caller has left must not begin after a long outage.
-            now, new = self._clock(), [each for each in new if each.waiters]
-            timed = []
+            new = [each for each in new if each.waiters]
+            sent: list[Request] = [*withdrawals]
             for pending in new:
                 pending.is_sent = True
-                seconds = min(max(0.0, pending.begin_by - now), SECONDS_MAX)
-                timed.append(replace(pending.request, seconds=float(seconds)))
+                request = pending.request
+                if isinstance(request, MailRequest):
+                    seconds = min(max(0.0, pending.begin_by - now), SECONDS_MAX)
+                    request = replace(request, time_left=float(seconds))
+                sent.append(request)
             # The stub resends the same bytes, so the deadlines in them age until it gives up.
             first = min((each.begin_by - now for each in new), default=math.inf)
             try:
                 with deadline(min(max(first, MARGIN_MAX), POLL_SECONDS)):
-                    sent = withdrawals + timed
                     return sent, await acall(store.submit, client_id, batch, self._received, sent)
             except LiferaftError as error:
                 may_be_accepted |= not isinstance(error, Lost | Refused | Unreachable)
@@ -380,14 +307,6 @@ class Session(AsyncHelper[ActorStore]):
                 if not isinstance(error, RETRIES.errors):
                     raise
                 if not may_be_accepted:
-                    self._put_back(new)
+                    self._requests.put_back(new, self._clock())
                     new = []
                 await RETRIES.asleep(error)
-
-    def _put_back(self, unsent: list[_Pending]) -> None:
-        """Return requests to the front of the outbox, where their callers can withdraw them."""
-        for pending in unsent:
-            self._outbox.pop(pending.request.number, None)  # its withdrawal
-        now = self._clock()
-        wanted = [each.request for each in unsent if each.waiters and each.begin_by > now]
-        self._outbox = {each.number: each for each in wanted} | self._outbox

@@ -16,11 +16,25 @@ from typing_extensions import TypeForm, override
 
 from liferaft.actors import classes
 from liferaft.actors.context import current_attempt
-from liferaft.actors.mail import Mail, MailAnswer, MailRequest, key_of, subject_of
+from liferaft.actors.mail import (
+    Answer,
+    DeadMail,
+    ErrorKind,
+    MailError,
+    MailRequest,
+    NoResultYet,
+    Raised,
+    Response,
+    Result,
+    Stored,
+    Wait,
+    check_request,
+    key_of,
+    subject_of,
+)
 from liferaft.actors.session import client_of, close_if_idle, default_clients, session_for
 from liferaft.actors.status import ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
-from liferaft.actors.store.actor_store import check_request
 from liferaft.actors.threads import threads_for
 from liferaft.client.client import Client
 from liferaft.errors import (
@@ -55,7 +69,7 @@ Params = ParamSpec("Params")
 
 _NO_METHODS: Final = Interface("object", object, {})
 
-_ERRORS: Final[dict[str, Callable[[str], LiferaftError]]] = {
+_ERRORS: Final[dict[ErrorKind, Callable[[str], LiferaftError]]] = {
     "not_started": NotStarted,
     "timed_out": CommandTimedOut,
     "unknown": OutcomeUnknown,
@@ -140,7 +154,7 @@ class Actors(Generic[ActorT]):
     async def anamed(name: str, *, cluster: str | Client = "") -> "Actors[Any]":
         """See `named`."""
         encoded = await _Runner(cluster).use(lambda store: acall(store.description, name))
-        if not encoded:
+        if encoded is None:
             raise NoSuchObject(
                 f"no worker runs {name}, and none has described it. Nothing was executed. Check the"
                 f" name with `liferaft actors status`, or run `liferaft worker MODULE:{name}`"
@@ -269,7 +283,9 @@ class Actors(Generic[ActorT]):
 
     async def _remove_dead(self, letter_id: int | None, *, is_retried: bool) -> int:
         async def remove(store: ActorStore) -> int:
-            total, first, last = 0, letter_id or 0, letter_id
+            total = 0
+            first = 0 if letter_id is None else letter_id
+            last = letter_id
             while True:
                 count, last = await acall(store.remove_dead, self.name, first, last, is_retried)
                 if not count:
@@ -280,9 +296,17 @@ class Actors(Generic[ActorT]):
         return await self._runner.use(remove)
 
 
-def _dead_letter(mail: Mail) -> DeadLetter:
-    call = key_of(mail.actor), mail.method, classes.plain_arguments(mail.arguments), mail.call_id
-    return DeadLetter(mail.id, *call, mail.ready_wall, mail.error, mail.traceback)
+def _dead_letter(dead: DeadMail) -> DeadLetter:
+    return DeadLetter(
+        id=dead.id,
+        key=key_of(dead.mail.actor),
+        method=dead.mail.method,
+        arguments=classes.plain_arguments(dead.mail.arguments),
+        call_id=dead.mail.call_id,
+        failed_wall=dead.failed_wall,
+        error=dead.mail.error,
+        traceback=dead.traceback,
+    )
 
 
 def _checked_text(subject: str, text: object) -> str:
@@ -363,6 +387,14 @@ class _ActorCore(StubCore):
         pass
 
 
+class _Watched(msgspec.Struct, frozen=True):
+    """The last result of a watch: its query, its digest, and the revision of its state."""
+
+    query: MailRequest
+    digest: str
+    revision: int | None
+
+
 class _ActorConnection(Connection):
     """The calls of one actor."""
 
@@ -373,9 +405,10 @@ class _ActorConnection(Connection):
     input_error, limit_error = BadInput, LimitReached
 
     def __init__(self, interface: Interface, actor: str, runner: _Runner) -> None:
-        self.interface, self.actor, self.runner = interface, actor, runner
-        # The last result of a watch: its query, its digest, and the revision of its state.
-        self._watched: tuple[MailRequest, str, int] | None = None
+        self.interface = interface
+        self.actor = actor
+        self.runner = runner
+        self._watched: _Watched | None = None
 
     @property
     @override
@@ -384,7 +417,8 @@ class _ActorConnection(Connection):
 
     @override
     async def call(self, request: CallRequest) -> Any:
-        method, name = request.method, request.method.name.removesuffix(WATCH_MARK)
+        method = request.method
+        name = method.name.removesuffix(WATCH_MARK)
         is_watch = name != method.name
         if is_watch and not method.is_query:
             raise UsageError(f"cannot watch {self._subject(name)}: it is not a @liferaft.query")
@@ -399,17 +433,17 @@ class _ActorConnection(Connection):
         # A watch of a node asks again after a while. Here each change wakes it, so it need not.
         end = self.end(math.inf if is_watch else request.time_left)
         if not method.is_query:
-            answer = await self.ask(mail, end)
+            answer = (await self.ask(mail, end)).answer
         else:
             with attempt.owner.waiting() if attempt and attempt.owner else nullcontext():
                 if is_watch:
                     seen = (request.metadata or {}).get(SEEN_KEY)
                     answer = await self._next_result(mail, seen, end)
                 else:
-                    while (answer := await self.ask(mail, end)).kind == "not_yet":
-                        await self._wait_for_change(mail, answer.revision, end)
-        if answer.kind == "raised":
+                    answer = await self._first_result(mail, end)
+        if isinstance(answer, Raised):
             raise decode_failure(msgspec.msgpack.decode(answer.body, type=Failure), method.declared)
+        assert isinstance(answer, Result)
         if request.on_reply is not None:
             request.on_reply(msgspec.Raw(answer.body))
         try:
@@ -424,7 +458,7 @@ class _ActorConnection(Connection):
         self, idempotency_key: str, method: Callable[..., object], /, *args: Any, **kwargs: Any
     ) -> bool:
         """Store a message; the idempotency key may be empty."""
-        return await _Message(method, args, kwargs).store(idempotency_key)
+        return await _Message(method, args, kwargs).store(idempotency_key or None)
 
     def end(self, seconds: float | None = None) -> float:
         """Return the loop time of the deadline: the earlier of `seconds` and the ambient one."""
@@ -434,21 +468,21 @@ class _ActorConnection(Connection):
             seconds = self.runner.client.timeout
         return asyncio.get_running_loop().time() + seconds
 
-    async def ask(self, mail: MailRequest, end: float, method: str = "") -> MailAnswer:
-        """Return the answer to a request, or raise the error that it stands for."""
+    async def ask(self, mail: MailRequest, end: float, wait: Wait | None = None) -> Response:
+        """Send a mail, or a `wait` on its behalf. A `MailError` becomes an exception."""
         try:
-            answer = await session_for(self.runner.client).ask(mail, end)
+            response = await session_for(self.runner.client).ask(wait or mail, end)
         except TimeoutError as error:
             if isinstance(error, LiferaftError):
                 raise
-            raise mark_as_call_error(self._timeout_of(mail, method or mail.method)) from None
-        if make := _ERRORS.get(answer.kind):
-            text = f"{self._subject(method or mail.method)}: {answer.body.decode()}"
-            raise mark_as_call_error(make(text))
-        return answer
+            raise mark_as_call_error(self._timeout_of(mail)) from None
+        if isinstance(answer := response.answer, MailError):
+            text = f"{self._subject(mail.method)}: {answer.text}"
+            raise mark_as_call_error(_ERRORS[answer.kind](text))
+        return response
 
-    def _timeout_of(self, mail: MailRequest, method: str) -> LiferaftError:
-        subject = self._subject(method)
+    def _timeout_of(self, mail: MailRequest) -> LiferaftError:
+        subject = self._subject(mail.method)
         if mail.kind == "message":
             return CommandTimedOut(
                 f"{subject}: the cluster did not answer in time, and may have stored the message."
@@ -464,18 +498,31 @@ class _ActorConnection(Connection):
             " show` prints the actor's state, timers and failures"
         )
 
-    async def _next_result(self, mail: MailRequest, seen: str | None, end: float) -> MailAnswer:
-        if self._watched is not None and self._watched[:2] == (mail, seen):
-            await self._wait_for_change(mail, self._watched[2], end)
-        while (answer := await self.ask(mail, end)).kind != "raised":
-            if answer.kind == "result" and (digest := result_digest(answer.body)) != seen:
-                self._watched = mail, digest, answer.revision
-                break
-            await self._wait_for_change(mail, answer.revision, end)
-        return answer
+    async def _first_result(self, query: MailRequest, end: float) -> Answer:
+        """Repeat a query after each change of the actor, while it raises `NotYet`."""
+        while True:
+            response = await self.ask(query, end)
+            if not isinstance(response.answer, NoResultYet):
+                return response.answer
+            await self._wait_for_change(query, response.revision, end)
 
-    async def _wait_for_change(self, mail: MailRequest, revision: int, end: float) -> None:
-        await self.ask(MailRequest(0, "wait", self.actor, revision=revision), end, mail.method)
+    async def _next_result(self, query: MailRequest, seen: str | None, end: float) -> Answer:
+        """Repeat a watched query until the digest of its result differs from `seen`."""
+        last = self._watched
+        if last is not None and last.query == query and last.digest == seen:
+            await self._wait_for_change(query, last.revision, end)
+        while True:
+            response = await self.ask(query, end)
+            answer = response.answer
+            if isinstance(answer, Raised):
+                return answer
+            if isinstance(answer, Result) and (digest := result_digest(answer.body)) != seen:
+                self._watched = _Watched(query, digest, response.revision)
+                return answer
+            await self._wait_for_change(query, response.revision, end)
+
+    async def _wait_for_change(self, query: MailRequest, revision: int | None, end: float) -> None:
+        await self.ask(query, end, Wait(0, self.actor, revision))
 
     def _subject(self, method: str) -> str:
         return subject_of(self.actor, method)
@@ -523,7 +570,8 @@ class _Message:
         if attempt is None:
             return False
         if attempt.owner is not None:
-            own, other = attempt.owner.client.address, self.runner.client.address
+            own = attempt.owner.client.address
+            other = self.runner.client.address
             if set(own.split(",")).isdisjoint(other.split(",")):
                 raise UsageError(
                     f"an actor at {own} cannot send a message to the cluster at {other}. Nothing"
@@ -532,9 +580,11 @@ class _Message:
         attempt.send(self._mail.actor, self._mail.method, self._mail.arguments)
         return True
 
-    async def store(self, idempotency_key: str = "") -> bool:
+    async def store(self, idempotency_key: str | None = None) -> bool:
         mail = msgspec.structs.replace(self._mail, idempotency_key=idempotency_key)
-        return (await self._connection.ask(mail, self._connection.end())).kind == "done"
+        response = await self._connection.ask(mail, self._connection.end())
+        assert isinstance(response.answer, Stored)
+        return response.answer.is_new
 
     async def store_once(self, idempotency_key: str) -> bool:
         _refuse_in_actor("use send_once", "Use liferaft.send, which sends exactly once")

@@ -27,12 +27,24 @@ from liferaft.actors.mail import (
     MESSAGES_MAX,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
-    AnswerKind,
+    Done,
+    ErrorKind,
+    Failed,
+    Interrupted,
+    Late,
     MailEffects,
-    MailReport,
+    MailError,
+    MethodAnswer,
+    NoResultYet,
+    Raised,
+    Report,
+    Result,
     SentMail,
+    Stuck,
     Turn,
     TurnMail,
+    Unfit,
+    answer_bytes,
     subject_of,
 )
 from liferaft.client.client import Client
@@ -62,9 +74,11 @@ _UNDONE: Final = "The method has run, but the actor is unchanged, and no message
 
 
 class _Rejected(Exception):
-    """The worker, and not the method, lets a mail fail. `kind` selects the caller's error."""
+    """The worker, and not the method, lets a mail fail. The caller gets an error of this `kind`."""
 
-    def __init__(self, outcome: Literal["failed", "unfit"], kind: AnswerKind, text: str) -> None:
+    def __init__(
+        self, outcome: type[Failed | Unfit], kind: ErrorKind | Literal["mismatch"], text: str
+    ) -> None:
         super().__init__(text)
         self.outcome: Final = outcome
         self.kind: Final = kind
@@ -75,7 +89,7 @@ class Host(Struct, frozen=True):
 
     client: Client
     generator: Random
-    on_report: Callable[["RunningTurn", MailReport], None]
+    on_report: Callable[["RunningTurn", Report], None]
     on_waiting: Callable[["RunningTurn", int], None]
 
 
@@ -102,9 +116,9 @@ class RunningTurn:
             self.late_at = min(self.late_at, self._deadline_of(mail))
         self.timers: dict[str, TurnMail | SentMail] = {}
         self._first_timer_due = math.inf
-        if turn.timers:
+        if turn.timer_delay is not None:
             self.timers = {t.call_id: t for t in turn.timers if t.call_id not in self._unbegun}
-            self._first_timer_due = received + (turn.timers[0].seconds or 0.0)
+            self._first_timer_due = received + turn.timer_delay
         self._state, self._version = turn.state, turn.version
         self._thread_id = 0
         self._may_send = turn.may_send
@@ -147,14 +161,14 @@ class RunningTurn:
         except InterfaceMismatch:
             return False  # `run` reports it.
 
-    def drop_late(self, now: float) -> list[MailReport]:
+    def drop_late(self, now: float) -> list[Late]:
         """Remove the calls that can no longer begin, and return their reports."""
         self.late_at, late = math.inf, []
         for mail in self._unbegun.copy().values():
             if self._deadline_of(mail) > now:
                 self.late_at = min(self.late_at, self._deadline_of(mail))
             elif self._unbegun.pop(mail.call_id, None):
-                late.append(MailReport(self.number, mail.call_id, "late"))
+                late.append(Late(self.number, mail.call_id))
         return late
 
     @contextmanager
@@ -175,9 +189,9 @@ class RunningTurn:
                 try:
                     result = call()
                 except Exception as error:  # noqa: BLE001 - raised again unless it is declared
-                    self._finish(mail, attempt, method, *self._raised(mail, method, error))
+                    self._finish(mail, attempt, method, self._raised(mail, method, error))
                 else:
-                    self._finish(mail, attempt, method, *self._returned(mail, method, result))
+                    self._finish(mail, attempt, method, self._returned(mail, method, result))
             except BaseException as error:  # noqa: BLE001 - it ends the mail, never the worker
                 self._undo(mail, attempt, error)
 
@@ -189,19 +203,19 @@ class RunningTurn:
                 try:
                     result = await call()
                 except Exception as error:  # noqa: BLE001 - raised again unless it is declared
-                    self._finish(mail, attempt, method, *self._raised(mail, method, error))
+                    self._finish(mail, attempt, method, self._raised(mail, method, error))
                 else:
-                    self._finish(mail, attempt, method, *self._returned(mail, method, result))
+                    self._finish(mail, attempt, method, self._returned(mail, method, result))
             except BaseException as error:
                 if actor_context.get() is not attempt:
                     raise  # The loop has ended, and the garbage collector closes the coroutine.
                 self._undo(mail, attempt, error)
 
     def _deadline_of(self, mail: TurnMail) -> float:
-        """Return the time by which a mail must begin. For a timer, `seconds` is no such limit."""
-        if mail.seconds is None or mail.kind == "timer":
+        """Return the time by which a mail must begin."""
+        if mail.time_left is None:
             return math.inf
-        return self._received + mail.seconds
+        return self._received + mail.time_left
 
     def _begin(self, mail: TurnMail) -> Attempt | None:
         if self.is_stopping:
@@ -211,9 +225,9 @@ class RunningTurn:
             return None
         seconds = self._deadline_of(mail) - self.client.monotonic()
         if seconds <= 0:
-            self._on_report(self, MailReport(self.number, mail.call_id, "late"))
+            self._on_report(self, Late(self.number, mail.call_id))
             return None
-        if self.is_query and mail.seconds is not None:
+        if self.is_query and mail.time_left is not None:
             deadline.set_time_left(seconds)  # A command has none, because it runs to its end.
         attempt = Attempt(self, mail.call_id)
         actor_context.set(attempt)
@@ -226,7 +240,7 @@ class RunningTurn:
             arguments = decode_arguments(method, mail.arguments)
         except InvalidArgument as error:
             text = f"{error}. Nothing was executed: start a worker whose class fits this call"
-            raise _Rejected("unfit", "raised", text) from error
+            raise _Rejected(Unfit, "mismatch", text) from error
         self._loaded = self._loaded or self._load(attempt)
         attempt.instance = instance = self._loaded.instance
         attempt.phase = "a query" if method.is_query else "a command"
@@ -248,23 +262,19 @@ class RunningTurn:
                 _refuse_coroutine(upgrade(version), f"{UPGRADE_METHOD} must be a plain `def`")
         return loaded
 
-    def _returned(
-        self, mail: TurnMail, method: MethodSignature, result: object
-    ) -> tuple[AnswerKind, bytes]:
+    def _returned(self, mail: TurnMail, method: MethodSignature, result: object) -> MethodAnswer:
         _refuse_coroutine(result, f"{method.name} has returned a coroutine: await it")
         if mail.kind in ("message", "timer"):
-            return "result", b""
+            return Result(b"")
         try:
-            return "result", encode(method.result.pack(result))
+            return Result(encode(method.result.pack(result)))
         except ENCODING_ERRORS as error:
             raise method.result.error(error) from error
 
-    def _raised(
-        self, mail: TurnMail, method: MethodSignature, error: Exception
-    ) -> tuple[AnswerKind, bytes]:
+    def _raised(self, mail: TurnMail, method: MethodSignature, error: Exception) -> MethodAnswer:
         if isinstance(error, NotYet):
             if method.is_query:
-                return "not_yet", b""
+                return NoResultYet()
             raise UsageError(
                 f"the command {method.name} raised NotYet: wait in a method with @liferaft.query"
             ) from error
@@ -272,32 +282,27 @@ class RunningTurn:
             raise error
         if mail.kind in ("message", "timer"):
             log.warning("the %s %s raised %s", mail.kind, self.subject(mail), describe(error))
-            return "raised", b""
-        return "raised", encode_raised(0, error, method.declared, has_traceback=False)
+            return Raised(b"")
+        return Raised(encode_raised(0, error, method.declared, has_traceback=False))
 
     def _finish(
-        self,
-        mail: TurnMail,
-        attempt: Attempt,
-        method: MethodSignature,
-        kind: AnswerKind,
-        body: bytes,
+        self, mail: TurnMail, attempt: Attempt, method: MethodSignature, answer: MethodAnswer
     ) -> None:
         attempt.phase = "ended"
         if self.interruption is not None:
             raise self.interruption  # The method may have returned in the middle of its work.
-        _check_limit("the bytes of the reply", len(body), VALUE_BYTES_MAX)
-        state, effects = b"", None
+        _check_limit("the bytes of the reply", answer_bytes(answer), VALUE_BYTES_MAX)
+        state = None
+        effects = None
         if method.is_query:
             self._loaded = None  # The next command must not store what a query has changed.
         else:
             effects = attempt.effects
             state = self._keep(effects)
-        report = MailReport(self.number, mail.call_id, "done", kind, body, state, effects)
-        self._on_report(self, report)
+        self._on_report(self, Done(self.number, mail.call_id, answer, state, effects))
 
-    def _keep(self, effects: MailEffects | None) -> bytes:
-        """Accept the changes of a command. Return the new state, or `b""` if it is unchanged."""
+    def _keep(self, effects: MailEffects | None) -> bytes | None:
+        """Accept the changes of a command. Return the new state, or None if it is unchanged."""
         timers = self.timers
         if effects is not None:
             count = len(effects.messages) + len(effects.timers)
@@ -306,10 +311,10 @@ class RunningTurn:
             _check_limit("the bytes of the messages", size_bytes, VALUE_BYTES_MAX)
             if effects.messages and not self._may_send:
                 text = f"ActorStore is far beyond its quota. {_UNDONE}"
-                raise _Rejected("failed", "limit", f"{text}. See `liferaft quota ActorStore`")
+                raise _Rejected(Failed, "limit", f"{text}. See `liferaft quota ActorStore`")
             if effects.is_deleted:
                 self.is_stopping = True
-                return b""
+                return None
             timers = timers | {each.call_id: each for each in effects.timers}
             for call_id in effects.cancelled:
                 del timers[call_id]
@@ -319,7 +324,7 @@ class RunningTurn:
             state = self.code.dump(self._loaded)
         except InvalidState as error:
             text = f"the state cannot be stored. {_UNDONE}. {error}"
-            raise _Rejected("failed", "state", text) from error
+            raise _Rejected(Failed, "state", text) from error
         timer_bytes = sum(len(each.arguments) for each in timers.values()) if timers else 0
         _check_limit("the bytes of the state", len(state) + timer_bytes, VALUE_BYTES_MAX)
         if effects is not None and effects.timers:
@@ -327,47 +332,48 @@ class RunningTurn:
             self._first_timer_due = min(self._first_timer_due, due)
         is_changed = state != self._state or self._version != self.code.version
         self._state, self._version, self.timers = state, self.code.version, timers
-        return state if is_changed else b""
+        return state if is_changed else None
 
     def _undo(self, mail: TurnMail, attempt: Attempt, error: BaseException) -> None:
         attempt.phase, self._loaded = "ended", None
         self._on_report(self, self._report_of(mail, error))
 
-    def _report_of(self, mail: TurnMail, error: BaseException) -> MailReport:
+    def _report_of(self, mail: TurnMail, error: BaseException) -> Report:
         if isinstance(self.interruption, Exception):
             if error is not self.interruption:
                 self.interruption.__cause__ = error  # It shows where the method was waiting.
-            return self.failure(mail, self.interruption, "failed")
+            return self.failure(mail, self.interruption, Failed)
         if self.interruption is not None:
-            return MailReport(self.number, mail.call_id, "interrupted")
+            return Interrupted(self.number, mail.call_id)
         if not isinstance(error, _Rejected):
-            return self.failure(mail, as_failure(error), "failed")
+            return self.failure(mail, as_failure(error), Failed)
         text = str(error)[:TRACEBACK_CHARACTERS_MAX].encode(errors="replace").decode()
-        if error.outcome == "unfit":
+        if error.outcome is Unfit:
             self.is_stopping = True
             log.warning("handing back %s: %s", self.subject(mail), text)
         else:
             log.error("%s failed: %s", self.subject(mail), text)
-        is_frame = error.kind == "raised"
-        body = encode_failure(0, InterfaceMismatch(text)) if is_frame else text.encode()
-        return MailReport(self.number, mail.call_id, error.outcome, error.kind, body, error=text)
+        answer: Raised | MailError
+        if error.kind == "mismatch":
+            answer = Raised(encode_failure(0, InterfaceMismatch(text)))
+        else:
+            answer = MailError(error.kind, text)
+        return error.outcome(self.number, mail.call_id, answer, text)
 
-    def failure(
-        self, mail: TurnMail, error: Exception, outcome: Literal["failed", "stuck"]
-    ) -> MailReport:
+    def failure(self, mail: TurnMail, error: Exception, outcome: type[Failed | Stuck]) -> Report:
         """Log an exception that undoes a mail, and return its report."""
         log.error("the %s %s failed, and is undone", mail.kind, self.subject(mail), exc_info=error)
-        summary = describe(error)
         traceback = self.client.format_traceback(error)[-TRACEBACK_CHARACTERS_MAX:]
-        report = MailReport(self.number, mail.call_id, outcome, "raised")
         if mail.kind in ("message", "timer"):
-            return replace(report, error=summary, traceback=traceback)
+            return outcome(self.number, mail.call_id, Raised(b""), describe(error), traceback)
         if mail.kind == "query" and isinstance(error, DeadlineExceeded):
             # The client gets the same error whether it or the worker notices the deadline first.
-            return replace(report, body=encode_failure(0, DeadlineExceeded(summary)))
+            body = encode_failure(0, DeadlineExceeded(describe(error)))
+            return outcome(self.number, mail.call_id, Raised(body))
         failure = failure_of(0, error, (), has_traceback=False)
         message = failure.message[:TRACEBACK_CHARACTERS_MAX]
-        return replace(report, body=encode(replace(failure, message=message, traceback=traceback)))
+        body = encode(replace(failure, message=message, traceback=traceback))
+        return outcome(self.number, mail.call_id, Raised(body))
 
 
 def _unreadable(reason: str) -> _Rejected:
@@ -375,13 +381,13 @@ def _unreadable(reason: str) -> _Rejected:
         f"the stored state does not fit the worker's class ({reason}). Nothing was executed, and"
         " the state is kept. Start a worker whose class can read it, or delete the actor"
     )
-    return _Rejected("unfit", "state", text)
+    return _Rejected(Unfit, "state", text)
 
 
 def _check_limit(subject: str, count: int, most: int) -> None:
     if count > most:
         text = f"{subject} are {count:,}, and the limit is {most:,}. {_UNDONE}"
-        raise _Rejected("failed", "limit", f"{text}. Spread the data over more actors or calls")
+        raise _Rejected(Failed, "limit", f"{text}. Spread the data over more actors or calls")
 
 
 def _refuse_coroutine(result: object, advice: str) -> None:

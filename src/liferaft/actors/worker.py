@@ -28,9 +28,15 @@ from liferaft.actors.context import Attempt
 from liferaft.actors.mail import (
     BATCH_BYTES_MAX,
     BATCH_ITEMS_MAX,
-    MailReport,
+    Done,
+    Report,
+    Returned,
+    Slots,
+    Stuck,
     Turn,
     TurnMail,
+    Undone,
+    answer_bytes,
     class_of,
 )
 from liferaft.actors.session import RETRIES, client_of, poll, run_together
@@ -246,8 +252,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         self._waiting = Counter[RunningTurn]()
         # The turns that were running at the stop; None before it.
         self._last_turns: list[RunningTurn] | None = None
-        self._outbox: deque[tuple[RunningTurn, MailReport]] = deque()
-        self._offered = 0, 0
+        self._outbox: deque[tuple[RunningTurn, Report]] = deque()
+        self._offered = Slots(0, 0)
         self._is_stop_requested = asyncio.Event()
         self._has_turn_ended = asyncio.Event()
         self._may_poll = asyncio.Event()
@@ -433,53 +439,62 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             if len(self._outbox) == count:
                 return
 
-    def _next_reports(self) -> list[MailReport]:
-        reports: list[MailReport] = []
-        last_states: dict[int, int] = {}
+    def _next_reports(self) -> list[Report]:
+        reports: list[Report] = []
+        # The last report with a state of each turn, and its place in `reports`.
+        last_states: dict[int, tuple[int, Done]] = {}
         items = size_bytes = 0
         while self._outbox and size_bytes < BATCH_BYTES_MAX:
             turn, report = self._outbox[0]
-            sent = report.effects.messages + report.effects.timers if report.effects else ()
+            effects = report.effects if isinstance(report, Done) else None
+            sent = effects.messages + effects.timers if effects else ()
             # The store's work for a report grows with its messages, and with the actor's timers.
-            # Moving an alarm costs about as much as two plain reports.
-            items += 1 + len(sent) + len(turn.timers) // 8 + 2 * bool(turn.timers or report.error)
+            items += 1 + len(sent) + len(turn.timers) // 8
+            if turn.timers or (isinstance(report, Undone) and report.error):
+                items += 2  # Moving an alarm costs about as much as two plain reports.
             if reports and items > BATCH_ITEMS_MAX:
                 break
             self._outbox.popleft()
-            size_bytes += len(report.state) + len(report.body) + len(report.traceback)
             for each in sent:
                 size_bytes += len(each.arguments)
-            if report.state:
-                # A commit is atomic, so it needs only the last state of each actor.
-                if (place := last_states.get(report.turn)) is not None:
-                    size_bytes -= len(reports[place].state)
-                    reports[place] = replace(reports[place], state=b"")
-                last_states[report.turn] = len(reports)
+            if isinstance(report, Undone):
+                size_bytes += answer_bytes(report.answer) + len(report.traceback)
+            elif isinstance(report, Done):
+                size_bytes += answer_bytes(report.answer)
+                if report.state is not None:
+                    size_bytes += len(report.state)
+                    # A commit is atomic, so it needs only the last state of each actor.
+                    if report.turn in last_states:
+                        place, earlier = last_states[report.turn]
+                        size_bytes -= len(earlier.state or b"")
+                        reports[place] = replace(earlier, state=None)
+                    last_states[report.turn] = len(reports), report
             reports.append(report)
         return reports
 
-    def _slots(self) -> tuple[int, int]:
+    def _slots(self) -> Slots:
         """Return how many turns the worker can hold for commands, and for queries."""
         queries = sum(turn.is_query for turn in self._waiting)
         for_commands = self._concurrency + min(len(self._waiting) - queries, CONCURRENCY_MAX)
         for_queries = self._concurrency + min(queries, CONCURRENCY_MAX)
         if self._last_turns is None:
-            return for_commands, for_queries
+            return Slots(for_commands, for_queries)
         # A method that has to finish may wait for a query that no other worker can run.
-        return 0, for_queries if any(turn in self._waiting for turn in self._last_turns) else 0
+        is_needed = any(turn in self._waiting for turn in self._last_turns)
+        return Slots(0, for_queries if is_needed else 0)
 
     def _note_waiting(self, turn: RunningTurn, change: int) -> None:
         self._waiting[turn] += change
         if not self._waiting[turn]:
             del self._waiting[turn]
-        elif len(self._turns) >= min(self._offered):
+        elif len(self._turns) >= min(self._offered.commands, self._offered.queries):
             self._needs_commit.set()
 
-    def _note_report(self, turn: RunningTurn, report: MailReport) -> None:
+    def _note_report(self, turn: RunningTurn, report: Report) -> None:
         if turn in self._turns:  # Otherwise it belongs to a lease that has ended.
             self._add_report(turn, report)
 
-    def _add_report(self, turn: RunningTurn, report: MailReport) -> None:
+    def _add_report(self, turn: RunningTurn, report: Report) -> None:
         self._outbox.append((turn, report))
         self._is_committed.clear()
         self._needs_commit.set()
@@ -488,8 +503,8 @@ class _WorkerSession(AsyncHelper[ActorStore]):
 
     def _begin(self, given: Turn, received: float) -> None:
         turn = RunningTurn(given, self._classes[class_of(given.actor)], self._host, received)
-        if self._last_turns is not None and not self._slots()[turn.is_query]:
-            self._add_report(turn, MailReport(turn.number, "", "returned"))
+        if self._last_turns is not None and not (turn.is_query and self._slots().queries):
+            self._add_report(turn, Returned(turn.number))
             return
         if turn.late_at < self._drop_at:
             self._plan_drop(turn.late_at)
@@ -541,7 +556,7 @@ class _WorkerSession(AsyncHelper[ActorStore]):
             if not lost:
                 del self._lost[turn.actor]
         if turn.needs_return:
-            self._note_report(turn, MailReport(turn.number, "", "returned"))
+            self._note_report(turn, Returned(turn.number))
         self._turns.pop(turn, None)
         self._has_turn_ended.set()
 
@@ -631,5 +646,5 @@ class _WorkerSession(AsyncHelper[ActorStore]):
         """Report a stuck method. Its turn moves when the lease ends, after the process has."""
         if error is not None:
             error.add_note(turn.stack())
-            self._note_report(turn, turn.failure(mail, error, "stuck"))
+            self._note_report(turn, turn.failure(mail, error, Stuck))
         await self._is_committed.wait()

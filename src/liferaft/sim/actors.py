@@ -21,7 +21,7 @@ from typing import Any, Final, Literal
 from typing_extensions import override
 
 from liferaft.actors import store
-from liferaft.actors.store.actor_store import CRASHES_MAX
+from liferaft.actors.store.failed import CRASHES_MAX
 from liferaft.actors.stubs import Actors, asend, asend_once
 from liferaft.check.history import UNKNOWN, Operation
 from liferaft.errors import (

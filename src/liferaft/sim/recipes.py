@@ -37,7 +37,7 @@ from liferaft.recipes.queue import JobQueue
 from liferaft.recipes.schedule import ANSWER_WAIT, RUNS_KEPT, Run, Schedule
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim.actors import ActorCalls
-from liferaft.sim.checks.actors import check_counters
+from liferaft.sim.checks.actors import check_store
 from liferaft.sim.checks.quotas import check_quotas
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
@@ -566,7 +566,7 @@ class RecipeWorkload:
         for node_id, objects in world.instances.items():
             check_quotas(node_id, objects)
             if store := objects.get("ActorStore"):
-                check_counters(node_id, store)
+                check_store(node_id, store)
 
     async def check_end(self, judge: WorkloadClient, world: World) -> None:
         """Stop the machines, and let each scenario check its results."""

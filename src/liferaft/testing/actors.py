@@ -5,37 +5,38 @@ calls the store directly, on a `ManualClock` and under a lock.
 """
 
 import asyncio
-import math
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, Self, TypeVar
 
-from msgspec.structs import replace
 from typing_extensions import override
 
 from liferaft.actors.mail import (
-    AnswerKind,
-    Mail,
-    MailKind,
-    MailReport,
-    SentMail,
+    Done,
+    MailError,
+    MailRequest,
+    Report,
+    Request,
+    Response,
+    Slots,
+    Turn,
+    Undone,
     class_of,
     subject_of,
 )
 from liferaft.actors.session import default_clients
+from liferaft.actors.status import ActorCode
 from liferaft.actors.store import ActorStore
-from liferaft.actors.store.actor_store import _Turn
 from liferaft.actors.threads import Threads, threads_for
 from liferaft.actors.worker import Worker
 from liferaft.client.client import Client
 from liferaft.errors import NotYet, UsageError
 from liferaft.recipes.errors import check_seconds
 from liferaft.replicated.log_time import MICROSECONDS
-from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.timers import TIMER_SECONDS_MAX
 from liferaft.rpc.runtime.threads import complete
 from liferaft.rpc.schema.interface import Interface
@@ -132,7 +133,7 @@ class LocalActors:
             while not store.is_busy():
                 if (problem := self._new_failures()) or client.monotonic() >= end:
                     return problem
-                client.move_clock(min(store.next_due(), end))
+                client.move_clock(end)
             if store.completed - before <= mails_max:
                 raise NotYet
             self._is_endless = True
@@ -171,66 +172,82 @@ class LocalActorsFactory:
 
 
 class _LocalStore(ActorStore):
-    """A store that tells when it has work, and records the outcomes that no caller sees."""
-
     # Leases are renewed in real time, so each jump of the clock would end them.
     WORKER_LEASE = CLIENT_LEASE = TIMER_SECONDS_MAX
 
-    def __init__(self) -> None:
-        super().__init__()
+
+class _ObservedStore:
+    """Passes calls to a store, and records the outcomes that no caller sees."""
+
+    def __init__(self, store: ActorStore) -> None:
+        self._store = store
         self.failures: list[tuple[str, str]] = []
         self.completed = 0
         self.last_completed = ""
+        self._has_slots = False
+        self._classes: Collection[str] = ()
+        # The names of the messages and timers that the worker has got, by call id.
+        self._subjects: dict[str, str] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, name)
 
     def check_worker(self) -> None:
-        if not any(each.slots[0] for each in self._workers.values()):
+        if not self._has_slots:
             raise NotYet
 
     def is_busy(self) -> bool:
-        return bool(self._turns)
+        return any(each.turns for each in self._store.status().workers)
 
-    def next_due(self) -> float:
-        return math.inf if self._sweep_at is None else self._sweep_at
+    def add_worker(
+        self, name: str, classes: dict[str, ActorCode], descriptions: dict[str, bytes]
+    ) -> int:
+        self._classes = classes.keys()
+        return self._store.add_worker(name, classes, descriptions)
 
-    def sweep(self) -> None:
-        while self.next_due() <= monotonic():
-            self._sweep()
+    def submit(
+        self, client_id: int, batch: int, received: int, requests: list[Request]
+    ) -> list[Response]:
+        """Refuse a call without a worker at once, because no worker will come."""
+        accepted = []
+        refusals = []
+        for request in requests:
+            name = class_of(request.actor)
+            is_awaited = isinstance(request, MailRequest) and request.kind != "message"
+            if is_awaited and name not in self._classes:
+                advice = "Pass the class to `local_actors` or `LocalActors`"
+                text = f"no worker runs {name}. Nothing was executed. {advice}"
+                refusals.append(Response(request.number, MailError("not_started", text)))
+            else:
+                accepted.append(request)
+        return refusals + self._store.submit(client_id, batch, received, accepted)
 
-    @override
-    def _sweep_by(self, due: float) -> None:
-        # `sweep` replaces the store's timer, which may be a microsecond late.
-        self._sweep_at = min(due, self.next_due())
+    def turns(self, worker_id: int, last: int) -> list[Turn]:
+        turns = self._store.turns(worker_id, last)
+        for turn in turns:
+            for mail in turn.mails:
+                if mail.kind in ("message", "timer"):
+                    self._subjects[mail.call_id] = subject_of(turn.actor, mail.method)
+        return turns
 
-    @override
-    def _new_mail(self, sent: SentMail, kind: MailKind) -> Mail:
-        # 0.1 + 0.2 is more than 0.3, but `advance(0.2)` must run a timer of 0.2 seconds.
-        mail = super()._new_mail(sent, kind)
-        return replace(mail, due=round(mail.due, 6))
+    def commit(self, worker_id: int, slots: Slots, reports: list[Report]) -> list[int]:
+        self._has_slots = True
+        # The store ignores the reports for actors that were deleted meanwhile.
+        void = self._store.commit(worker_id, slots, [])
+        for report in reports:
+            if isinstance(report, Done | Undone) and report.turn not in void:
+                self._record(report)
+        return self._store.commit(worker_id, slots, reports)
 
-    @override
-    def _refusal_of(self, mail: Mail, key_bytes: int) -> tuple[AnswerKind, str] | None:
-        name = class_of(mail.actor)
-        if mail.client and not self._class(name).workers:
-            advice = "Pass the class to `local_actors` or `LocalActors`"
-            return "not_started", f"no worker runs {name}. Nothing was executed. {advice}"
-        return super()._refusal_of(mail, key_bytes)
-
-    @override
-    def _complete(self, turn: _Turn, report: MailReport) -> None:
-        if not (mail := self._mail(turn, report.call_id)).client:
+    def _record(self, report: Done | Undone) -> None:
+        subject = self._subjects.pop(report.call_id, None)
+        if subject is None:
+            return
+        if isinstance(report, Done):
             self.completed += 1
-            self.last_completed = _subject(mail)
-        super()._complete(turn, report)
-
-    @override
-    def _fail(self, turn: _Turn, report: MailReport) -> None:
-        if not (mail := self._mail(turn, report.call_id)).client:
-            self.failures.append((f"{_subject(mail)}: {report.error}", report.traceback))
-        super()._fail(turn, report)
-
-
-def _subject(mail: Mail) -> str:
-    return subject_of(mail.actor, mail.method)
+            self.last_completed = subject
+        else:
+            self.failures.append((f"{subject}: {report.error}", report.traceback))
 
 
 class _LocalClient(Client):
@@ -239,11 +256,10 @@ class _LocalClient(Client):
     def __init__(self, start_wall: float) -> None:
         # The base class would read the configuration, which describes another cluster.
         self.address, self.timeout = "local_actors", ClientSettings.timeout
-        self.store: Final = _LocalStore()
-        # The store reads a due time of 0 as none, so log time begins at one second.
-        self._start_wall, self._microseconds = start_wall, MICROSECONDS
-        self._clock = ManualClock(self.store, start_wall=start_wall - 1)
-        self._clock.advance(1)
+        self._start_wall = start_wall
+        self._microseconds = 0
+        self._clock = ManualClock(_LocalStore(), start_wall=start_wall)
+        self.store: Final = _ObservedStore(self._clock.stub)
         self._lock = threading.Lock()
         self._waiters: list[Future[None]] = []
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -264,7 +280,7 @@ class _LocalClient(Client):
 
     @override
     def now(self) -> float:
-        return self._start_wall + (self.monotonic() - 1)
+        return self._start_wall + self.monotonic()
 
     @override
     def start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
@@ -291,17 +307,17 @@ class _LocalClient(Client):
                 self._waiters.append(change := Future[None]())
             await asyncio.wrap_future(change)
 
-    def move_clock(self, due: float) -> None:
-        """Move to the first microsecond that is not before `due`. The caller holds the lock."""
-        before, self._microseconds = self._microseconds, round(due * MICROSECONDS)
-        if self.monotonic() < due:
-            self._microseconds += 1
-        self._clock.advance((self._microseconds - before) / MICROSECONDS)
+    def move_clock(self, end: float) -> None:
+        """Move to the store's next timer, but at most to `end`. The caller holds the lock."""
+        seconds = min(end - self.monotonic(), self._clock.next_timer_delay)
+        microseconds = round(seconds * MICROSECONDS)
+        self._microseconds += microseconds
+        self._clock.advance(microseconds / MICROSECONDS)
         self._note_change()
 
     async def _call(self, name: str, is_query: bool, *arguments: object) -> object:
         def call() -> object:
-            result = getattr(self._clock.stub, name)(*arguments)
+            result = getattr(self.store, name)(*arguments)
             if not is_query:
                 self._note_change()
             return result
@@ -309,7 +325,9 @@ class _LocalClient(Client):
         return await self.wait_for(call)
 
     def _note_change(self) -> None:
-        self._clock.stub.sweep()
+        # The store leaves a part of its work to timers without a delay.
+        while self._clock.next_timer_delay == 0:
+            self._clock.advance(0)
         while self._waiters:
             complete(lambda: None, self._waiters.pop())
 

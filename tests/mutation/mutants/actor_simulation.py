@@ -12,12 +12,12 @@ MUTANTS = (
     ),
     Mutant(
         "ignore_the_cancellation_of_an_actor_timer",
-        Edit("ActorStore._timers_after", "each.call_id not in cancelled", "True"),
+        Edit("Reports._timers_after", "each.mail.call_id not in cancelled", "True"),
         simulation=_OPTIONS,
     ),
     Mutant(
         "wake_no_watch_of_an_actor",
-        Edit("ActorStore._write", "old.revision != new.revision", "False"),
+        Edit("Rows.write", "old.revision != new.revision", "False"),
         simulation=_OPTIONS,
     ),
 )

@@ -1,37 +1,94 @@
-"""Checks the bookkeeping of an `ActorStore`."""
+"""Checks the invariants that the parts of an `ActorStore` state in their docstrings."""
 
 from collections import Counter
+from collections.abc import Iterator, Mapping
 from itertools import chain
+from typing import Any
 
-from liferaft.actors.mail import class_of, mail_bytes
+from liferaft.actors.mail import DeadMail, class_of
+from liferaft.actors.store.alarms import RetryAlarm, TimerAlarm
+from liferaft.actors.store.failed import Retry
+from liferaft.actors.store.ledger import mail_bytes
+from liferaft.actors.store.mailboxes import MailboxKey
+from liferaft.replicated.state.parts import parts_of, state_attributes
 from liferaft.sim.checks.violation import PropertyViolated
 
-_COUNTERS = ("actors", "mails", "retrying", "dead_letters", "query_bytes")
+_COUNTERS = ("workers", "actors", "mails", "retrying", "dead_letters", "query_bytes")
 
 
-def check_counters(node_id: str, store: object) -> None:
-    """Raise `PropertyViolated` unless the counters of classes and workers equal a recount."""
-    state = vars(store)
-    counted, recount = Counter[tuple[object, object]](), Counter[tuple[object, object]]()
-    for name, each in state["_classes"].items():
-        counted.update({(name, counter): getattr(each, counter) for counter in _COUNTERS})
-    for worker in state["_workers"].values():
-        counted.update({(worker.id, kind): count for kind, count in enumerate(worker.busy)})
-    recount.update((turn.worker, int(turn.is_query)) for turn in state["_turns"].values())
-    recount.update((class_of(row.key), "actors") for row in chain(*state["_rows"]))
-    for timer in chain(*(row.timers for row in chain(*state["_rows"]))):
-        recount[class_of(timer.actor), "retrying"] += bool(timer.failures)
-    for mail in chain(*state["_failed"]):
-        recount[class_of(mail.actor), "retrying" if mail.due else "dead_letters"] += 1
-    for mail in chain(*(each.mails.values() for each in state["_mailboxes"].values())):
-        recount[class_of(mail.actor), "mails"] += 1
-        recount[class_of(mail.actor), "query_bytes"] += mail_bytes(mail) * (mail.kind == "query")
-    counted.subtract(recount)
-    if wrong := {key: excess for key, excess in counted.items() if excess}:
-        raise PropertyViolated("counters of actors", f"those of {node_id} are off by {wrong}")
+def check_store(node_id: str, store: object) -> None:
+    """Raise `PropertyViolated` if a count or an index differs from the items that it describes."""
+    for subject, kept, expected in _comparisons(store):
+        if kept != expected:
+            detail = f"{subject} of {node_id} are {kept} instead of {expected}"
+            raise PropertyViolated("bookkeeping of actors", detail)
 
 
 def unfinished_work(store: object) -> dict[str, object]:
     """Return the parts of the state that must become empty when the clients have stopped."""
-    names = "_mailboxes", "_lines", "_turns", "_alarms", "_deleted"
-    return {name: part for name in names if (part := vars(store)[name])}
+    state = state_attributes(store)
+    names = (
+        "_mailboxes.by_key",
+        "_mailboxes.lines",
+        "_placement.assignments",
+        "_alarms._table",
+        "_failed._deleted",
+        "_clients._revised",
+    )
+    return {name: state[name] for name in names if state[name]}
+
+
+def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
+    state = state_attributes(store)
+    sizes = (each.item_sizes() for each in parts_of(store).values() if hasattr(each, "item_sizes"))
+    yield "the used bytes", state["_ledger.quota"].used_bytes, sum(chain(*sizes))
+    classes = state["_ledger.classes"]
+    counts = {(name, each): getattr(classes[name], each) for name in classes for each in _COUNTERS}
+    yield "the counts", Counter(counts), _recount(state)
+
+    mailboxes = state["_mailboxes.by_key"]
+    turns = state["_placement.assignments"].values()
+    workers = state["_placement.workers"].values()
+    places = [(key, line, None) for line, keys in state["_mailboxes.lines"].items() for key in keys]
+    places += [(each.mailbox, None, each.number) for each in turns]
+    named = {(each.key, each.line, each.turn) for each in mailboxes.values()}
+    yield "the places of the mailboxes", named, set(places)
+    held = {(worker.id, number) for worker in workers for number in worker.turns}
+    yield "the turns of the workers", held, {(each.worker, each.number) for each in turns}
+    queries = Counter(each.worker for each in turns if each.is_query)
+    yield "the running queries", Counter({each.id: each.queries for each in workers}), queries
+
+    waiting = {(actor, each) for actor, ids in state["_clients._waiting"].items() for each in ids}
+    waits = {(actor, each.id) for each in state["_clients.by_id"].values() for actor in each.waits}
+    yield "the waiting clients", waiting, waits
+    failed = list(chain(*state["_failed._table"]))
+    letters = {(each.actor, each.id) for each in chain(*state["_failed._letters"])}
+    yield "the dead letters", letters, {each.key for each in failed if isinstance(each, DeadMail)}
+
+    alarms = set(chain(*state["_alarms._table"]))
+    needed: set[RetryAlarm | TimerAlarm] = {
+        RetryAlarm(each.due, *each.key) for each in failed if isinstance(each, Retry)
+    }
+    for row in chain(*state["_rows._table"]):
+        if row.timers:
+            alarm = TimerAlarm(row.timers[0].due, row.key)
+            if alarm in alarms or MailboxKey(row.key) not in mailboxes:
+                needed.add(alarm)
+    yield "the alarms", alarms, needed
+
+
+def _recount(state: Mapping[str, Any]) -> Counter[tuple[str, str]]:
+    counts = Counter[tuple[str, str]]()
+    for worker in state["_placement.workers"].values():
+        counts.update((name, "workers") for name in worker.classes)
+    for row in chain(*state["_rows._table"]):
+        counts[class_of(row.key), "actors"] += 1
+        counts[class_of(row.key), "retrying"] += len(row.failed_timers())
+    for failed in chain(*state["_failed._table"]):
+        counter = "retrying" if isinstance(failed, Retry) else "dead_letters"
+        counts[class_of(failed.mail.actor), counter] += 1
+    for mail in chain(*(each.mails.values() for each in state["_mailboxes.by_key"].values())):
+        counts[class_of(mail.actor), "mails"] += 1
+        if mail.kind == "query":
+            counts[class_of(mail.actor), "query_bytes"] += mail_bytes(mail)
+    return counts

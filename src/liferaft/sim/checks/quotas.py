@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any
 
-from liferaft.actors.store import ActorStore
 from liferaft.recipes import coordination, counter, kv, queue
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.counter import Counter
@@ -28,8 +27,6 @@ def _item_sizes(instance: object, state: Mapping[str, Any]) -> Iterator[int]:
         case JobQueue():
             yield from map(queue.job_bytes, chain(*state["_jobs"]))
             yield from (queue.bytes_of_key(key.queue, key.name) for key in chain(*state["_keys"]))
-        case ActorStore():
-            yield from instance._item_sizes()  # noqa: SLF001 - clients must not call it
         case KeyValue():
             yield from map(kv.entry_bytes, chain(*state["_entries"]))
         case Counter():

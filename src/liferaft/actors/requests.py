@@ -1,0 +1,141 @@
+"""`OpenRequests`: the requests of one session that have no answer yet, and their callers."""
+
+import asyncio
+from itertools import islice
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from liferaft.actors.mail import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    MailError,
+    MailRequest,
+    Request,
+    Response,
+    Wait,
+    Withdrawal,
+)
+
+
+class OpenRequest(Struct, eq=False):
+    """A request that must begin by the loop time `begin_by`.
+
+    Equal requests that only read can join this one. `shared` is then its copy without a number.
+    """
+
+    request: MailRequest | Wait
+    begin_by: float
+    shared: MailRequest | Wait | None
+    waiters: dict[asyncio.Future[Response], None] = {}
+    # Whether the store may have the request.
+    is_sent: bool = False
+
+
+class OpenRequests:
+    """Numbers requests, keeps them in order until they are sent, and passes on their answers.
+
+    Invariant: a command that the store may have never returns to `outbox`, so it cannot run twice.
+    """
+
+    def __init__(self) -> None:
+        self.by_number: dict[int, OpenRequest] = {}
+        self.outbox: dict[int, Request] = {}
+        self.needs_submit = asyncio.Event()
+        self.has_added = asyncio.Event()
+        self._shared: dict[MailRequest | Wait, OpenRequest] = {}
+        self._last_number = 0
+
+    def add(self, request: MailRequest | Wait, begin_by: float) -> OpenRequest:
+        """Give a request its number and queue it, or join an equal one."""
+        shared = request if isinstance(request, Wait) or request.kind == "query" else None
+        equal = None if shared is None else self._shared.get(shared)
+        # A query that was sent may have read the state before this one began.
+        if equal is not None and (isinstance(shared, Wait) or not equal.is_sent):
+            equal.begin_by = max(equal.begin_by, begin_by)
+            if not equal.is_sent:
+                self._queue(equal.request)  # Its first caller may have withdrawn it.
+            return equal
+        self._last_number += 1
+        pending = OpenRequest(replace(request, number=self._last_number), begin_by, shared)
+        self.by_number[self._last_number] = pending
+        if shared is not None:
+            self._shared[shared] = pending
+        self._queue(pending.request)
+        self.has_added.set()
+        return pending
+
+    def withdraw(self, pending: OpenRequest) -> None:
+        """Keep a request from beginning, if that is still possible. A sent message stays."""
+        request = pending.request
+        if request.number not in self.by_number:
+            return
+        if not pending.is_sent:
+            self.outbox.pop(request.number, None)
+        elif isinstance(request, Wait) or request.kind != "message":
+            self._queue(Withdrawal(request.number, request.actor))
+
+    def remove(self, pending: OpenRequest) -> None:
+        """Forget a request, and so ignore its answer."""
+        self.by_number.pop(pending.request.number, None)
+        if pending.shared is not None and self._shared.get(pending.shared) is pending:
+            del self._shared[pending.shared]
+
+    def resolve(self, response: Response) -> None:
+        """Pass a response to the callers that still wait for it."""
+        if pending := self.by_number.get(response.number):
+            self.remove(pending)
+            for waiter in pending.waiters:
+                if not waiter.done():
+                    waiter.set_result(response)
+
+    def fail_all(self, error: Exception) -> None:
+        """Let each caller raise an error."""
+        self.outbox.clear()
+        for pending in list(self.by_number.values()):
+            self.remove(pending)
+            for waiter in pending.waiters:
+                if not waiter.done():
+                    waiter.set_exception(error)
+
+    def lose_answers(self, error: Exception) -> None:
+        """Give up the commands that the store may have, and queue the other requests again."""
+        self.outbox.clear()
+        for number, pending in list(self.by_number.items()):
+            if pending.is_sent and pending.shared is None:
+                text = f"the answer was lost ({error}). The method may have run, or may still run"
+                self.resolve(Response(number, MailError("unknown", text)))
+            else:
+                pending.is_sent = False
+                self._queue(pending.request)
+
+    def take_batch(self) -> tuple[list[Withdrawal], list[OpenRequest]]:
+        """Remove the next batch from the outbox, and return its withdrawals and new requests."""
+        self.needs_submit.clear()
+        withdrawals = []
+        new = []
+        size_bytes = 0
+        for number in list(islice(self.outbox, BATCH_ITEMS_MAX)):
+            request = self.outbox.pop(number)
+            if isinstance(request, Withdrawal):
+                withdrawals.append(request)
+                continue
+            new.append(self.by_number[number])
+            if isinstance(request, MailRequest):
+                size_bytes += len(request.arguments)
+            if size_bytes >= BATCH_BYTES_MAX:
+                break
+        return withdrawals, new
+
+    def put_back(self, unsent: list[OpenRequest], now: float) -> None:
+        """Return requests to the front of the outbox, where their callers can withdraw them."""
+        for pending in unsent:
+            self.outbox.pop(pending.request.number, None)  # its withdrawal
+        wanted: list[Request] = [
+            each.request for each in unsent if each.waiters and each.begin_by > now
+        ]
+        self.outbox = {each.number: each for each in wanted} | self.outbox
+
+    def _queue(self, request: Request) -> None:
+        self.outbox[request.number] = request
+        self.needs_submit.set()

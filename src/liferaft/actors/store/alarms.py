@@ -1,0 +1,83 @@
+"""`Alarms`: the times at which timers and repetitions are due, by class."""
+
+import math
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from msgspec import Struct
+
+from liferaft.actors.store.sweep import Sweep
+from liferaft.recipes import table
+from liferaft.replicated.object_api import monotonic
+from liferaft.replicated.state.parts import StatePart
+
+ALARMS_WAITING_MAX: Final = 256
+"""The due timers of one class that wait for a worker. A mailbox needs more memory than an alarm, so
+further alarms are held until the workers have caught up."""
+
+
+class TimerAlarm(Struct, frozen=True, gc=False, array_like=True, tag=1):
+    """The first timer of an actor."""
+
+    due: float
+    actor: str
+
+    @property
+    def key(self) -> tuple[str, float, str]:
+        """The key in the table, which begins with the class."""
+        return self.actor.partition("/")[0], self.due, self.actor
+
+
+class RetryAlarm(Struct, frozen=True, gc=False, array_like=True, tag=2):
+    """The end of the back-off of a failed message."""
+
+    due: float
+    actor: str
+    retry_id: int
+
+    @property
+    def key(self) -> tuple[str, float, str, int]:
+        """The key in the table, which begins with the class."""
+        return self.actor.partition("/")[0], self.due, self.actor, self.retry_id
+
+
+class Alarms(StatePart):
+    """Invariant: a sweep is planned for the first alarm of each class that is not held."""
+
+    def __init__(self, sweep: Sweep) -> None:
+        self._sweep = sweep
+        self._table: table.Table[TimerAlarm | RetryAlarm] = []
+        self._held_classes: dict[str, None] = {}
+
+    def add(self, alarm: TimerAlarm | RetryAlarm) -> None:
+        """Add an alarm."""
+        table.store(self._table, alarm)
+        self._sweep.plan(alarm.due)
+
+    def cancel(self, alarm: TimerAlarm | RetryAlarm) -> None:
+        """Remove an alarm, unless it was taken already."""
+        table.remove(self._table, alarm.key)
+
+    def release(self, class_name: str) -> None:
+        """Look at the held alarms of a class again, because fewer timers may be waiting."""
+        if class_name in self._held_classes:
+            self._sweep.plan_now()
+
+    def take_due(
+        self, class_name: str, count: int, waiting_timers: Callable[[str], int]
+    ) -> Iterator[TimerAlarm | RetryAlarm]:
+        """Remove and yield up to `count` due alarms of a class, and plan the sweep for the next."""
+        self._held_classes.pop(class_name, None)
+        for taken in range(ALARMS_WAITING_MAX - waiting_timers(class_name)):
+            alarm = next(table.rows(self._table, (class_name,), (class_name, math.inf)), None)
+            if alarm is None:
+                return
+            if alarm.due > monotonic() or taken == count:
+                self._sweep.plan(alarm.due)
+                return
+            self.cancel(alarm)
+            yield alarm
+        if waiting_timers(class_name) < ALARMS_WAITING_MAX:
+            self._sweep.plan_now()
+        else:
+            self._held_classes[class_name] = None

@@ -1,0 +1,180 @@
+"""`Clients`: the clients of the store, with their unread answers and their waits for a change."""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct
+
+from liferaft.actors.mail import (
+    Answer,
+    Mail,
+    MailError,
+    Response,
+    Revised,
+    Wait,
+    Withdrawal,
+    answer_bytes,
+)
+from liferaft.actors.store.leases import Lease, new_lease
+from liferaft.actors.store.ledger import Ledger
+from liferaft.actors.store.sweep import SLICE, Sweep
+from liferaft.recipes.errors import Lost
+from liferaft.recipes.quota import text_bytes
+from liferaft.replicated.object_api import changed
+from liferaft.replicated.state.parts import StatePart
+
+CLIENTS_MAX: Final = 10_000
+WAITS_MAX: Final = 100_000
+"""The actors for whose change one client waits."""
+
+_WAIT_BYTES: Final = 450
+_RESPONSE_BYTES: Final = 200
+"""The memory of each kind of item besides its texts."""
+
+
+class StoredClient(Struct):
+    """A client. `batch_responses` is the result of its last `submit`, whose number is `batch`.
+
+    `received` counts the responses before `unread`. `waits` has the number of a `Wait` by actor.
+    """
+
+    id: int
+    lease: Lease
+    batch: int = 0
+    batch_responses: list[Response] = []
+    received: int = 0
+    unread: list[Response] = []
+    waits: dict[str, int] = {}
+
+
+class Clients(StatePart):
+    """Keeps each response until its client has confirmed it, or has lost its lease.
+
+    Invariant: `_waiting` lists a client for an actor exactly if the client's `waits` has the actor.
+    """
+
+    def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
+        self._ledger = ledger
+        self._sweep = sweep
+        self.by_id: dict[int, StoredClient] = {}
+        self._waiting: dict[str, dict[int, None]] = {}
+        # The changed actors whose waits are not all answered yet.
+        self._revised: dict[str, None] = {}
+
+    def add(self, client_id: int) -> None:
+        """Add a client with a new lease."""
+        self.by_id[client_id] = StoredClient(client_id, new_lease())
+
+    def present(self, client_id: int) -> StoredClient:
+        """Return a client; raises `Lost` if its lease has ended."""
+        client = self.by_id.get(client_id)
+        if client is None or client.lease.has_ended:
+            raise Lost("the lease has ended")
+        return client
+
+    def expire(self, client_id: int) -> bool:
+        """End a client's lease, and remove a slice of its data. Return whether it is gone."""
+        client = self.by_id[client_id]
+        client.lease.has_ended = True
+        changed(client_id)
+        for actor in list(islice(client.waits, 8 * SLICE)):
+            self._remove_wait(client_id, actor)
+        self._forget_responses(client, min(len(client.unread), 8 * SLICE))
+        if client.waits or client.unread:
+            return False
+        del self.by_id[client_id]
+        return True
+
+    def confirm(self, client: StoredClient, received: int) -> None:
+        """Forget the first `received` responses of a client."""
+        self._forget_responses(client, received - client.received)
+
+    def note_batch(self, client: StoredClient, batch: int, responses: list[Response]) -> None:
+        """Keep the result of a `submit` for its repetitions."""
+        client.batch = batch
+        client.batch_responses = responses
+
+    def respond(self, mail: Mail, answer: Answer, revision: int | None = None) -> None:
+        """Answer a mail, if a client waits for it."""
+        if sender := mail.sender:
+            self._add_response(sender.client, Response(sender.number, answer, revision))
+
+    def add_wait(self, client: StoredClient, wait: Wait) -> MailError | None:
+        """Let a client wait for the next change of an actor, or return why it cannot."""
+        if wait.actor in client.waits:
+            # The sweep has not yet reached the wait for an earlier revision.
+            self._add_response(client.id, Response(client.waits[wait.actor], Revised()))
+        elif len(client.waits) >= WAITS_MAX:
+            return MailError("limit", f"one client can wait for at most {WAITS_MAX:,} actors")
+        else:
+            self._ledger.quota.used_bytes += _wait_bytes(wait.actor)
+            self._waiting.setdefault(wait.actor, {})[client.id] = None
+        client.waits[wait.actor] = wait.number
+        return None
+
+    def withdraw_wait(self, client: StoredClient, withdrawal: Withdrawal) -> None:
+        """Remove the wait with the withdrawal's number, if there is one."""
+        if client.waits.get(withdrawal.actor) == withdrawal.number:
+            self._remove_wait(client.id, withdrawal.actor)
+
+    def wake(self, actor: str) -> None:
+        """Answer the waits for an actor that has changed: a few now, and the others in a sweep."""
+        if actor in self._waiting:
+            self._answer_waits(actor, SLICE // 16)  # One commit can change hundreds of actors.
+
+    def sweep(self) -> None:
+        """Answer a slice of the waits that `wake` has left."""
+        count = 16 * SLICE
+        while self._revised and count > 0:
+            actor = next(iter(self._revised))
+            del self._revised[actor]
+            # This may also answer a newer wait, whose client then only repeats its query.
+            count -= 1 + self._answer_waits(actor, count)
+        if self._revised:
+            self._sweep.plan_now()
+
+    def item_sizes(self) -> Iterator[int]:
+        """Yield the sizes that this part counts for the quota."""
+        for client in self.by_id.values():
+            yield from map(response_bytes, client.unread)
+            yield from map(_wait_bytes, client.waits)
+
+    def _add_response(self, client_id: int, response: Response) -> None:
+        if client := self.by_id.get(client_id):
+            client.unread.append(response)
+            self._ledger.quota.used_bytes += response_bytes(response)
+            changed(client_id)
+
+    def _forget_responses(self, client: StoredClient, count: int) -> None:
+        self._ledger.quota.used_bytes -= sum(map(response_bytes, client.unread[:count]))
+        del client.unread[:count]
+        client.received += count
+
+    def _answer_waits(self, actor: str, count: int) -> int:
+        """Answer up to `count` waits for an actor, and return their number."""
+        client_ids = list(islice(self._waiting.get(actor, ()), count))
+        for client_id in client_ids:
+            number = self._remove_wait(client_id, actor)
+            self._add_response(client_id, Response(number, Revised()))
+        if actor in self._waiting:
+            self._revised[actor] = None
+            self._sweep.plan_now()
+        return len(client_ids)
+
+    def _remove_wait(self, client_id: int, actor: str) -> int:
+        """Return the number of the removed request."""
+        self._ledger.quota.used_bytes -= _wait_bytes(actor)
+        del self._waiting[actor][client_id]
+        if not self._waiting[actor]:
+            del self._waiting[actor]
+        return self.by_id[client_id].waits.pop(actor)
+
+
+def response_bytes(response: Response) -> int:
+    """Return the memory that a response counts for the quota."""
+    return _RESPONSE_BYTES + answer_bytes(response.answer)
+
+
+def _wait_bytes(actor: str) -> int:
+    return _WAIT_BYTES + 2 * text_bytes(actor)

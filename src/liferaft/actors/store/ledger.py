@@ -1,0 +1,85 @@
+"""`Ledger`: the totals to which all parts of the store contribute."""
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec import Struct
+
+from liferaft.actors.mail import Mail
+from liferaft.recipes.quota import MIB, Quota, text_bytes
+from liferaft.replicated.object_api import generation
+from liferaft.replicated.state.parts import StatePart
+
+QUOTA_BYTES: Final = 256 * MIB
+CLASSES_MAX: Final = 80
+"""With this many, all gauges fit into the limit of a replicated object."""
+
+_MAIL_BYTES: Final = 900
+"""The memory of a mail besides its texts, with a mailbox of its own."""
+
+
+class ClassFigures(Struct):
+    """The counts of one class, as in `ActorClassStatus`, and its newest worker's description.
+
+    `workers` includes those that are being removed, because they may still have turns.
+    """
+
+    description: bytes | None = None
+    workers: int = 0
+    actors: int = 0
+    mails: int = 0
+    query_bytes: int = 0
+    retrying: int = 0
+    retrying_by_actor: dict[str, int] = {}
+    dead_letters: int = 0
+    completed: int = 0
+    failures: int = 0
+    crashes: int = 0
+    raised: int = 0
+
+    @property
+    def is_used(self) -> bool:
+        """Whether any part of the store has an item of this class."""
+        return any((self.workers, self.actors, self.mails, self.retrying, self.dead_letters))
+
+    def count_retrying(self, actor: str, change: int) -> None:
+        """Change the number of an actor's messages and timers that wait for a repetition."""
+        self.retrying += change
+        if count := self.retrying_by_actor.pop(actor, 0) + change:
+            self.retrying_by_actor[actor] = count
+
+
+class Ledger(StatePart):
+    """The quota, the figures of each class, and the source of ids.
+
+    Invariant: the used bytes and the counts equal a recount of the items in the other parts.
+    `sim.checks.actors` checks that.
+    """
+
+    def __init__(self) -> None:
+        self.quota: Quota = Quota(QUOTA_BYTES)
+        self.classes: dict[str, ClassFigures] = {}
+        self.last_id: int = 0
+
+    def next_id(self) -> int:
+        """Return a new id or revision. A restored state must not reuse those after its backup."""
+        self.last_id = max(self.last_id + 1, generation())
+        return self.last_id
+
+    def figures(self, class_name: str) -> ClassFigures:
+        """Return the figures of a class, and add the class if it is new."""
+        return self.classes.get(class_name) or self.classes.setdefault(class_name, ClassFigures())
+
+    def make_room_for(self, names: Collection[str]) -> bool:
+        """Return whether these classes fit, if necessary in the place of unused ones."""
+        if len({*self.classes, *names}) > CLASSES_MAX:
+            self.classes = {name: each for name, each in self.classes.items() if each.is_used}
+        new = set(names) - self.classes.keys()
+        return not new or len(self.classes) + len(new) <= CLASSES_MAX
+
+
+def mail_bytes(mail: Mail) -> int:
+    """Return the memory that a mail counts for the quota."""
+    # After a snapshot, its mailbox and its place in the line have their own copies of the name.
+    text = 3 * mail.actor + mail.method + mail.error
+    return _MAIL_BYTES + len(mail.arguments) + (len(text) if text.isascii() else text_bytes(text))

@@ -1,0 +1,156 @@
+"""`Overview`: the status and the metrics of the store, for operators."""
+
+from collections.abc import Iterator
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+from liferaft.actors.mail import Mail, StoredActor, class_of, key_of
+from liferaft.actors.status import (
+    ActorClassStatus,
+    ActorsStatus,
+    FailingMail,
+    RunningMethod,
+    WorkerStatus,
+)
+from liferaft.actors.store.failed import FailedMail, Retry
+from liferaft.actors.store.ledger import ClassFigures, Ledger
+from liferaft.actors.store.mailboxes import Mailboxes
+from liferaft.actors.store.placement import Placement
+from liferaft.actors.store.rows import Rows
+from liferaft.replicated.object_api import Gauge, now
+from liferaft.replicated.state.parts import StatePart
+
+RUNNING_MAX: Final = 100
+"""The running methods that the status lists."""
+FAILING_MAX: Final = 20
+"""The failing actors that the status lists, and the failures that one actor shows."""
+
+
+class Overview(StatePart):
+    """Reads the other parts, and changes nothing. Its work does not grow with the actors."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        rows: Rows,
+        mailboxes: Mailboxes,
+        failed: FailedMail,
+        placement: Placement,
+    ) -> None:
+        self._ledger = ledger
+        self._rows = rows
+        self._mailboxes = mailboxes
+        self._failed = failed
+        self._placement = placement
+
+    def of_actor(self, actor: str) -> StoredActor | None:
+        """Return an actor, or None if it has neither a state nor mail."""
+        row = self._rows.read(actor)
+        mailbox = self._mailboxes.of_actor(actor)
+        mails = len(mailbox.mails) if mailbox else 0
+        failing = self._failing(actor)
+        if not (row.exists or mails or failing):
+            return None
+        timers = [each.mail for each in row.timers]
+        return StoredActor(row.state, row.version, timers, mails, failing)
+
+    def of_classes(self, class_name: str | None) -> ActorsStatus:
+        """Return the status of one class, or of all that are in use."""
+        if class_name is None:
+            names = sorted(name for name, each in self._ledger.classes.items() if each.is_used)
+        else:
+            names = [class_name]
+        workers = [
+            WorkerStatus(each.name, each.classes, len(each.turns), each.slots.commands)
+            for each in self._placement.workers.values()
+            if not each.lease.has_ended
+            if class_name is None or class_name in each.classes
+        ]
+        running = [each for each in self._running() if each.class_name in names]
+        actors = (actor for name in names for actor in self._figures(name).retrying_by_actor)
+        # Of each actor, prefer a mail that will be repeated to a dead letter.
+        failing = [
+            max(self._failing(actor), key=lambda mail: mail.next_wall is not None)
+            for actor in islice(actors, FAILING_MAX)
+        ]
+        classes = list(map(self._class_status, names))
+        return ActorsStatus(classes, workers, running[:RUNNING_MAX], failing)
+
+    def class_gauges(self) -> Iterator[Gauge]:
+        """Yield the metrics of each class."""
+        longest = {each.class_name: each.seconds for each in reversed(self._running())}
+        for name in self._ledger.classes:
+            each = self._class_status(name)
+            for metric, description, value in (
+                ("instances", "Actors that have a state.", each.actors),
+                ("workers", "Workers that run a class.", each.workers),
+                ("mails", "Mails that wait or run.", each.mails),
+                ("retrying_mails", "Failed messages and timers.", each.retrying),
+                ("dead_letters", "Mails that were given up.", each.dead_letters),
+                ("waiting_seconds", "Wait of a mail for a worker.", each.waiting_seconds),
+                ("running_seconds", "Duration of a running method.", longest.get(name, 0.0)),
+                ("completed_mails", "Mails that were committed.", each.completed),
+                ("failed_attempts", "Attempts that were undone.", each.failures),
+                ("crashed_turns", "Turns that lost their worker.", each.crashes),
+                ("raised_mails", "Declared exceptions of messages and timers.", each.raised),
+            ):
+                yield Gauge(f"liferaft_actor_{metric}", description, value, {"class": name})
+
+    def _figures(self, name: str) -> ClassFigures:
+        return self._ledger.classes.get(name) or ClassFigures()
+
+    def _class_status(self, name: str) -> ActorClassStatus:
+        figures = self._figures(name)
+        waits = [
+            now() - next(iter(waiting.values()))
+            for line, waiting in self._mailboxes.lines.items()
+            if line.class_name == name
+        ]
+        return ActorClassStatus(
+            name=name,
+            actors=figures.actors,
+            workers=self._placement.count_workers(name),
+            mails=figures.mails,
+            retrying=figures.retrying,
+            dead_letters=figures.dead_letters,
+            waiting_seconds=max([0.0, *waits]),
+            completed=figures.completed,
+            failures=figures.failures,
+            crashes=figures.crashes,
+            raised=figures.raised,
+        )
+
+    def _running(self) -> list[RunningMethod]:
+        """Return the methods of the oldest turns, the longest first."""
+        running = []
+        for turn in islice(self._placement.assignments.values(), 10 * RUNNING_MAX):
+            actor = turn.mailbox.actor
+            if turn.is_void:
+                method = "(cancelled)"
+            else:
+                mailbox = self._mailboxes.by_key[turn.mailbox]
+                method = self._mailboxes.read(mailbox, turn.call_ids[0]).method
+            worker = self._placement.workers[turn.worker].name
+            seconds = max(0.0, now() - turn.began_wall)
+            running.append(RunningMethod(class_of(actor), key_of(actor), method, worker, seconds))
+        return sorted(running, key=attrgetter("seconds"), reverse=True)
+
+    def _failing(self, actor: str) -> list[FailingMail]:
+        """Return the first failed timers, failed messages and dead letters of an actor."""
+        timers = self._rows.read(actor).failed_timers()[:FAILING_MAX]
+        found = [_failing_mail(each, is_repeated=True) for each in timers]
+        others = islice(self._failed.of_actor(actor), FAILING_MAX - len(found))
+        found += [_failing_mail(each.mail, is_repeated=isinstance(each, Retry)) for each in others]
+        return found
+
+
+def _failing_mail(mail: Mail, *, is_repeated: bool) -> FailingMail:
+    return FailingMail(
+        class_of(mail.actor),
+        key_of(mail.actor),
+        mail.method,
+        attempts=mail.failures + mail.crashes,
+        next_wall=mail.ready_wall if is_repeated else None,
+        error=mail.error,
+    )

@@ -1,0 +1,118 @@
+"""`Rows`: the committed state and the timers of each actor."""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct
+
+from liferaft.actors.mail import Mail, class_of, key_of
+from liferaft.actors.store.alarms import Alarms, TimerAlarm
+from liferaft.actors.store.clients import Clients
+from liferaft.actors.store.ledger import Ledger, mail_bytes
+from liferaft.recipes import table
+from liferaft.recipes.quota import text_bytes
+from liferaft.replicated.state.parts import StatePart
+
+KEYS_PER_PAGE: Final = 1000
+
+_ROW_BYTES: Final = 260
+"""The memory of a row besides its key, its state and its timers."""
+
+
+class Timer(Struct, frozen=True, gc=False, array_like=True):
+    """A mail that runs at the log time `due`. Newer timers have greater ids."""
+
+    due: float
+    id: int
+    mail: Mail
+
+
+class Row(Struct, frozen=True, gc=False, array_like=True):
+    """An actor, whose `key` is "Class/key". One that does not exist has only the defaults.
+
+    Each new state gets a new `revision`. A worker needs at least `version` of the class to read it.
+    """
+
+    key: str
+    state: bytes | None = None
+    revision: int | None = None
+    version: int = 0
+    timers: tuple[Timer, ...] = ()
+
+    @property
+    def exists(self) -> bool:
+        """Whether the row has anything to store."""
+        return self.state is not None or bool(self.timers)
+
+    def failed_timers(self) -> list[Mail]:
+        """Return the timers that wait for a repetition."""
+        return [each.mail for each in self.timers if each.mail.failures]
+
+
+def in_order(timers: Iterable[Timer]) -> tuple[Timer, ...]:
+    """Return timers as a row has them: the earliest first."""
+    return tuple(sorted(timers, key=attrgetter("due", "id")))
+
+
+class Rows(StatePart):
+    """The actors that exist, sorted by class and key.
+
+    Invariant: the first timer of each row has an alarm, or it is due and its actor has a mailbox.
+    """
+
+    def __init__(self, ledger: Ledger, alarms: Alarms, clients: Clients) -> None:
+        self._ledger = ledger
+        self._alarms = alarms
+        self._clients = clients
+        self._table: table.Table[Row] = []
+
+    def read(self, actor: str) -> Row:
+        """Return the row of an actor, which need not exist."""
+        return table.find(self._table, actor) or Row(actor)
+
+    def write(self, old: Row, new: Row) -> None:
+        """Replace a row, move its alarm, and wake its clients. Use `Mailboxes.write_row`."""
+        if old.state is not None and new.state is not None and old.timers is new.timers:
+            # Most commands change only the state, and need not visit up to 1,000 timers.
+            table.store(self._table, new)
+            self._ledger.quota.used_bytes += len(new.state) - len(old.state)
+        else:
+            self._replace(old, new)
+        if old.revision != new.revision:
+            self._clients.wake(new.key)
+
+    def page_of_keys(self, class_name: str, prefix: str, after_key: str) -> list[str]:
+        """Return the next keys of a class that begin with `prefix`."""
+        first = f"{class_name}/{prefix}"
+        rows = table.rows(self._table, max(first, f"{class_name}/{after_key}\0"))
+        return [key_of(row.key) for row in islice(rows, KEYS_PER_PAGE) if row.key.startswith(first)]
+
+    def item_sizes(self) -> Iterator[int]:
+        """Yield the sizes that this part counts for the quota."""
+        return map(_row_bytes, table.rows(self._table, ""))
+
+    def _replace(self, old: Row, new: Row) -> None:
+        actor = new.key
+        figures = self._ledger.classes[class_of(actor)]
+        if old.exists:
+            figures.actors -= 1
+            self._ledger.quota.used_bytes -= _row_bytes(old)
+        if new.exists:
+            figures.actors += 1
+            self._ledger.quota.used_bytes += _row_bytes(new)
+            table.store(self._table, new)
+        else:
+            table.remove(self._table, actor)
+        if change := len(new.failed_timers()) - len(old.failed_timers()):
+            figures.count_retrying(actor, change)
+        if old.timers:
+            self._alarms.cancel(TimerAlarm(old.timers[0].due, actor))
+        if new.timers:
+            self._alarms.add(TimerAlarm(new.timers[0].due, actor))
+
+
+def _row_bytes(row: Row) -> int:
+    timer_bytes = sum(map(mail_bytes, map(attrgetter("mail"), row.timers)))
+    return _ROW_BYTES + text_bytes(row.key) + len(row.state or b"") + timer_bytes
