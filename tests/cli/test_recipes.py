@@ -286,7 +286,7 @@ def test_a_job_keeps_its_digits_and_put_tells_whether_it_added_one(
         queue.put("raw", "\udcff", connection=connection)
 
 
-def test_a_dead_letter_is_shown_without_control_characters_and_all_are_deleted(
+def test_a_dead_letter_is_shown_without_control_characters_and_all_are_dropped(
     up: Up, capsys: pytest.CaptureFixture[str]
 ) -> None:
     connection = ConnectionOptions(address=up.address)
@@ -294,15 +294,38 @@ def test_a_dead_letter_is_shown_without_control_characters_and_all_are_deleted(
         job_id = jobs.put("job", attempts=1)
         with pytest.raises(OSError, match="red"), jobs.take():
             raise OSError("\x1b[31mred")
-    queue.show("letters", job_id, connection=connection)
-    with pytest.raises(BadInput, match="either the id of a job, or --dead"):
-        queue.delete("letters", connection=connection)
-    queue.delete("letters", dead=True, connection=connection)
+    queue.dead("letters", job_id, connection=connection)
+    with pytest.raises(BadInput, match="either the id of a dead letter, or --all"):
+        queue.drop("letters", connection=connection)
+    queue.drop("letters", is_all=True, connection=connection)
     printed = capsys.readouterr().out
 
     assert "\n\nTraceback (most recent call last):\n" in printed
-    assert printed.endswith("\nOSError: \\x1b[31mred\ndead letters deleted: 1\n")
+    assert printed.endswith("\nOSError: \\x1b[31mred\ndead letters dropped: 1\n")
     assert 1 == queue.show("letters", job_id, connection=connection)
+
+
+def test_the_commands_for_dead_letters_change_only_the_named_dead_letter(
+    up: Up, capsys: pytest.CaptureFixture[str]
+) -> None:
+    connection = ConnectionOptions(address=up.address)
+    with Jobs("named", cluster=up.address) as jobs:
+        retried, dropped, kept = (jobs.put("job", attempts=1) for _ in range(3))
+        for _ in range(3):
+            with pytest.raises(OSError, match="full"), jobs.take():
+                raise OSError("full")
+
+        assert 0 == queue.retry("named", retried, connection=connection)
+        assert 0 == queue.drop("named", dropped, connection=connection)
+        for command in (queue.dead, queue.retry, queue.drop):
+            assert 1 == command("named", retried, connection=connection)
+        queue.dead("named", connection=connection, json=True)
+        letters = json.loads(capsys.readouterr().out.splitlines()[-1])
+
+        assert [kept] == [each["id"] for each in letters]
+        assert [retried] == [job.id for job in jobs.jobs("ready")]
+    for job_id in (retried, kept):
+        assert 0 == queue.delete("named", job_id, connection=connection)
 
 
 def test_the_command_inherits_open_files(up: Up) -> None:

@@ -202,7 +202,7 @@ def test_deleting_all_dead_letters_leaves_other_jobs_and_other_queues(lab: Lab) 
         kill_ready_jobs(lab, queue)
     alive, _ = lab.stub.put("q", "")
 
-    assert [1, 0] == [lab.stub.delete_dead("q")[0] for _ in range(2)]
+    assert [1, 0] == [lab.stub.drop_dead("q")[0] for _ in range(2)]
     assert [(0, 1), (1, 0), (0, 1)] == [(each.ready, each.dead) for each in lab.stub.queues()]
     assert [True, False] == [lab.stub.job(queue, alive) is not None for queue in ("q", "p")]
 

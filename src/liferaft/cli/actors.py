@@ -16,6 +16,7 @@ from liferaft.actors.stubs import Actors, ActorState, DeadLetter
 from liferaft.api import close
 from liferaft.cli.call import read_arguments
 from liferaft.cli.connection import UNSET, ConnectionOptions
+from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, details, local_time, printable, report, table
 from liferaft.cli.remote import RemoteObject, check_arguments
@@ -27,8 +28,6 @@ STUCK_SECONDS: Final = 60.0
 
 ClassName = Annotated[str, Parameter(name="CLASS", help="Name of the class, such as Cart.")]
 Key = Annotated[str, Parameter(help="Key of the actor.")]
-LetterId = Annotated[int | None, Parameter(name="ID", help="Id of a dead letter.")]
-All = Annotated[bool, Parameter(name="--all", help="All dead letters of the class.")]
 
 actors = App(
     name="actors", help="Inspect and delete actors, send messages, and handle dead letters."
@@ -186,11 +185,10 @@ def retry(
     json: Json = False,
 ) -> int:
     """Give dead letters their attempts again. The exit status is 1 if none has the id."""
-    _check_choice(letter, is_all=is_all)
+    check_choice(letter, is_all=is_all)
     with _stored(name, connection) as stored:
         count = stored.retry_dead(letter)
-    report(json, count, f"dead letters retried: {count:,}")
-    return ExitStatus.OK if count or is_all else ExitStatus.NEGATIVE
+    return report_count(count, "retried", is_all=is_all, json=json)
 
 
 @actors.command
@@ -204,22 +202,16 @@ def drop(
     json: Json = False,
 ) -> int:
     """Delete dead letters. The exit status is 1 if none has the id."""
-    _check_choice(letter, is_all=is_all)
+    check_choice(letter, is_all=is_all)
     with _stored(name, connection) as stored:
         count = stored.drop_dead(letter)
-    report(json, count, f"dead letters dropped: {count:,}")
-    return ExitStatus.OK if count or is_all else ExitStatus.NEGATIVE
+    return report_count(count, "dropped", is_all=is_all, json=json)
 
 
 def _stored(name: str, connection: ConnectionOptions) -> closing[Actors[object]]:
     if not name:
         raise BadInput("the name of the class is empty. Nothing was changed")
     return closing(Actors(object, cluster=connection.client(), name=name))
-
-
-def _check_choice(letter: int | None, *, is_all: bool) -> None:
-    if is_all == (letter is not None):
-        raise BadInput("give either the id of a dead letter, or --all. Nothing was changed")
 
 
 def status_text(found: ActorsStatus) -> str:

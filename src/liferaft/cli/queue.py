@@ -1,4 +1,4 @@
-"""`liferaft queue`: put jobs into queues, work on them, and list them."""
+"""`liferaft queue`: put jobs into queues, work on them, and handle dead letters."""
 
 import os
 import sys
@@ -9,6 +9,7 @@ from cyclopts import App, Parameter
 
 from liferaft.api import close
 from liferaft.cli.connection import UNSET, ConnectionOptions
+from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, details, local_time, report, table
@@ -16,7 +17,9 @@ from liferaft.recipes.errors import BadInput
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
 
-queue = App(name="queue", help="Put jobs into queues, work on them, and list them.")
+QueueName = Annotated[str, Parameter(help="Name of the queue.")]
+
+queue = App(name="queue", help="Put jobs into queues, work on them, and handle dead letters.")
 
 
 @queue.command
@@ -183,8 +186,7 @@ def list_jobs(
     states: tuple[State, ...] = (state,) if state else ("running", "ready", "delayed", "dead")
     with Jobs(name, cluster=connection.client()) as jobs:
         found = [job for each in states for job in jobs.jobs(each)]
-    rows = [(j.id, j.state, j.priority, j.attempt, j.body[:60], j.error[:80]) for j in found]
-    report(json, found, table([("ID", "STATE", "PRIORITY", "ATTEMPTS", "VALUE", "ERROR"), *rows]))
+    report(json, found, _table(found))
     return ExitStatus.OK
 
 
@@ -208,48 +210,10 @@ def show(
 
 
 @queue.command
-def retry(
-    name: str,
-    job: int | None = None,
-    /,
-    *,
-    dead: bool = False,
-    connection: ConnectionOptions = UNSET,
-    json: Json = False,
-) -> int:
-    """Give a dead letter all its attempts again. The exit status is 1 if the job is not one.
-
-    Parameters
-    ----------
-    name
-        Name of the queue.
-    job
-        Id of the job.
-    dead
-        Retry all dead letters of the queue, and print their number.
-    """
-    _check_choice(job, dead=dead)
-    with Jobs(name, cluster=connection.client()) as jobs:
-        if job is None:
-            count = jobs.retry_dead()
-            report(json, count, f"dead letters retried: {count:,}")
-            return ExitStatus.OK
-        is_done = jobs.retry(job)
-    report(json, is_done, f"job {job} is {'ready' if is_done else f'not a dead letter of {name}'}")
-    return ExitStatus.OK if is_done else ExitStatus.NEGATIVE
-
-
-@queue.command
 def delete(
-    name: str,
-    job: int | None = None,
-    /,
-    *,
-    dead: bool = False,
-    connection: ConnectionOptions = UNSET,
-    json: Json = False,
+    name: str, job: int, /, *, connection: ConnectionOptions = UNSET, json: Json = False
 ) -> int:
-    """Delete a job. The exit status is 1 if it did not exist.
+    """Delete a job in any state. The exit status is 1 if it did not exist.
 
     Parameters
     ----------
@@ -257,25 +221,76 @@ def delete(
         Name of the queue.
     job
         Id of the job.
-    dead
-        Delete all dead letters of the queue, and print their number.
     """
-    _check_choice(job, dead=dead)
     with Jobs(name, cluster=connection.client()) as jobs:
-        if job is None:
-            count = jobs.delete_dead()
-            report(json, count, f"dead letters deleted: {count:,}")
-            return ExitStatus.OK
         is_done = jobs.delete(job)
     report(json, is_done, f"job {job} {'was deleted' if is_done else f'is not in {name}'}")
     return ExitStatus.OK if is_done else ExitStatus.NEGATIVE
 
 
-def _check_choice(job: int | None, *, dead: bool) -> None:
-    if dead == (job is not None):
-        raise BadInput(
-            "give either the id of a job, or --dead for all dead letters. Nothing was changed"
-        )
+@queue.command
+def dead(
+    name: QueueName,
+    letter: LetterId = None,
+    /,
+    *,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """List the dead letters of a queue, or print one with its traceback.
+
+    The exit status is 1 if no dead letter has the id.
+    """
+    with Jobs(name, cluster=connection.client()) as jobs:
+        if letter is None:
+            letters = list(jobs.dead_letters())
+            report(json, letters, _table(letters) if letters else f"{name} has no dead letters")
+            return ExitStatus.OK
+        found = jobs.job(letter)
+    if found is None or found.state != "dead":
+        report(json, None, f"{name} has no dead letter {letter}")
+        return ExitStatus.NEGATIVE
+    report(json, found, _described(found))
+    return ExitStatus.OK
+
+
+@queue.command
+def retry(
+    name: QueueName,
+    letter: LetterId = None,
+    /,
+    *,
+    is_all: All = False,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Give dead letters their attempts again. The exit status is 1 if none has the id."""
+    check_choice(letter, is_all=is_all)
+    with Jobs(name, cluster=connection.client()) as jobs:
+        count = jobs.retry_dead(letter)
+    return report_count(count, "retried", is_all=is_all, json=json)
+
+
+@queue.command
+def drop(
+    name: QueueName,
+    letter: LetterId = None,
+    /,
+    *,
+    is_all: All = False,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Delete dead letters. The exit status is 1 if none has the id."""
+    check_choice(letter, is_all=is_all)
+    with Jobs(name, cluster=connection.client()) as jobs:
+        count = jobs.drop_dead(letter)
+    return report_count(count, "dropped", is_all=is_all, json=json)
+
+
+def _table(jobs: list[Job]) -> str:
+    rows = [(j.id, j.state, j.priority, j.attempt, j.body[:60], j.error[:80]) for j in jobs]
+    return table([("ID", "STATE", "PRIORITY", "ATTEMPTS", "VALUE", "ERROR"), *rows])
 
 
 def _text(task: Task[msgspec.Raw]) -> str:

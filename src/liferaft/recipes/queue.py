@@ -336,6 +336,11 @@ class JobQueue:
         self._enter(replace(job, attempt=0, traceback=""), "ready")
         return True
 
+    def drop(self, queue: str, job_id: int) -> bool:
+        """Delete a dead letter; return whether the job was a dead letter."""
+        job = table.find(self._jobs, job_id)
+        return job is not None and job.state == "dead" and self.delete(queue, job_id)
+
     def delete(self, queue: str, job_id: int) -> bool:
         """Delete a job in any state, and return whether the queue had it."""
         job = table.find(self._jobs, job_id)
@@ -353,9 +358,9 @@ class JobQueue:
         """
         return self._change_dead(self.retry, queue, last_token)
 
-    def delete_dead(self, queue: str, last_token: int = 0) -> tuple[int, int]:
-        """Delete a slice of the dead letters. It is used like `retry_dead`."""
-        return self._change_dead(self.delete, queue, last_token)
+    def drop_dead(self, queue: str, last_token: int = 0) -> tuple[int, int]:
+        """Drop a slice of the dead letters. It is used like `retry_dead`."""
+        return self._change_dead(self.drop, queue, last_token)
 
     @query
     def job(self, queue: str, job_id: int) -> Job | None:

@@ -296,7 +296,7 @@ class Queue(Scenario):
                 async with jobs.take(timeout=0):
                     raise ZeroDivisionError
         before, is_retry = await jobs.counts(), self._random.random() < 0.5
-        count = await (jobs.retry_dead() if is_retry else jobs.delete_dead())
+        count = await (jobs.retry_dead() if is_retry else jobs.drop_dead())
         after = await jobs.counts()
         # A job whose failure was not confirmed can die at any time.
         is_exact = (count, after.dead, after.ready) == (before.dead, 0, before.dead * is_retry)

@@ -81,7 +81,7 @@ async def test_a_pool_continues_after_failures_and_a_job_wakes_one_worker(
         await asyncio.sleep(0.2)
 
         assert 4 == commands(cluster) - before  # put, take, complete, and the next take
-        assert ["OSError: no such mailbox"] == [job.error async for job in jobs.jobs("dead")]
+        assert ["OSError: no such mailbox"] == [job.error async for job in jobs.dead_letters()]
         assert "attempt 2 of job" in caplog.text
         with pytest.raises(BadInput, match="JSON has no form for the type object"):
             await jobs.put(object())
@@ -161,7 +161,7 @@ async def finish(jobs: AsyncJobs, pool: asyncio.Task[None]) -> list[tuple[str, s
     """Stop a worker, and return the values and errors of the dead letters."""
     await jobs.stop()
     await pool
-    return [(job.body, job.error) async for job in jobs.jobs("dead")]
+    return [(job.body, job.error) async for job in jobs.dead_letters()]
 
 
 @job_queue
@@ -277,7 +277,8 @@ async def test_the_result_of_put_is_an_id_and_false_if_nothing_was_added(
         assert (True, False) == (bool(first), bool(second))
         assert (first, f"{first}") == (second, f"{second}")
         assert await jobs.job(second)
-        assert [False, True] == [await jobs.retry(second), await jobs.delete(second)]
+        assert [0, 0] == [await jobs.retry_dead(second), await jobs.drop_dead(second)]
+        assert await jobs.delete(second)
 
 
 @job_queue
@@ -303,7 +304,7 @@ async def test_a_job_of_another_type_fails_without_reaching_the_handler(
         await typed.work(handle)
 
         assert [date(2030, 1, 2)] == [task.value for task in seen]
-        assert [True, True] == ["got `int`" in job.error async for job in plain.jobs("dead")]
+        assert [True, True] == ["got `int`" in job.error async for job in plain.dead_letters()]
 
 
 @job_queue
@@ -318,7 +319,7 @@ async def test_the_calls_for_all_dead_letters_end_while_workers_fail(
         pool = asyncio.create_task(jobs.work(handle, concurrency=3))
         for number in range(7):
             await jobs.put(number, attempts=1)
-        for change in (jobs.retry_dead, jobs.delete_dead):
+        for change in (jobs.retry_dead, jobs.drop_dead):
             await asyncio.sleep(2)
             assert 7 == await change()
         await jobs.stop()

@@ -164,7 +164,7 @@ export function Queues() {
     ${opened && html`
       <${List} key=${opened} title="First dead letters of ${opened}" kind="dead-letters"
         name=${opened} row=${letter}
-        head=${["Job", "Added", "#Attempts", "Body", "Last error"]} empty="There are none." />
+        head=${["Id", "Added", "#Attempts", "Value", "Last error"]} empty="There are none." />
     `}
     <${List} title="Schedules" kind="schedules" row=${schedule}
       head=${["Name", "Expression", "Next run", "Last run", "Result"]}

@@ -255,24 +255,28 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         """Return a job in any state, or None if it is completed or deleted."""
         return await acall((await self._connected()).job, self._queue, _plain(job_id))
 
-    async def retry(self, job_id: int) -> bool:
-        """Give a dead letter all its attempts again; return whether the job was a dead letter."""
-        return await acall((await self._connected()).retry, self._queue, _plain(job_id))
-
     async def delete(self, job_id: int) -> bool:
         """Delete a job, and return whether it existed. A worker that holds it loses it."""
         return await acall((await self._connected()).delete, self._queue, _plain(job_id))
 
-    async def retry_dead(self) -> int:
-        """Retry all dead letters, each once, and return their number.
+    async def dead_letters(self) -> AsyncIterator[Job]:
+        """Yield the jobs that have failed in each attempt."""
+        async for job in self.jobs("dead"):
+            yield job
 
-        This takes many small commands. If one of them raises, the earlier ones remain in effect.
-        """
-        return await self._change_dead((await self._connected()).retry_dead)
+    async def retry_dead(self, letter_id: int | None = None) -> int:
+        """Give one dead letter, or all, their attempts again; return their number."""
+        stub = await self._connected()
+        if letter_id is None:
+            return await self._change_dead(stub.retry_dead)
+        return int(await acall(stub.retry, self._queue, _plain(letter_id)))
 
-    async def delete_dead(self) -> int:
-        """Delete all dead letters, in the steps of `retry_dead`, and return their number."""
-        return await self._change_dead((await self._connected()).delete_dead)
+    async def drop_dead(self, letter_id: int | None = None) -> int:
+        """Delete one dead letter, or all; return their number."""
+        stub = await self._connected()
+        if letter_id is None:
+            return await self._change_dead(stub.drop_dead)
+        return int(await acall(stub.drop, self._queue, _plain(letter_id)))
 
     async def _change_dead(self, command: Callable[[str, int], tuple[int, int]]) -> int:
         total = last_token = 0
@@ -539,11 +543,11 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
 
     counts = blocking(AsyncJobs.counts)
     jobs = blocking_iterator(AsyncJobs.jobs)
-    retry = blocking(AsyncJobs.retry)
     delete = blocking(AsyncJobs.delete)
     job = blocking(AsyncJobs.job)
+    dead_letters = blocking_iterator(AsyncJobs.dead_letters)
     retry_dead = blocking(AsyncJobs.retry_dead)
-    delete_dead = blocking(AsyncJobs.delete_dead)
+    drop_dead = blocking(AsyncJobs.drop_dead)
 
 
 def _check_value(task: Task) -> None:
