@@ -68,11 +68,6 @@ def serve(
     `serve(Counter(), "127.0.0.1:7400")` serves all public methods and properties of the object's
     class. `serve(TodoList(), Todo, "127.0.0.1:7400")` serves only those of the interface `Todo`.
 
-    Raises `InterfaceError` if the object lacks a method of the interface, `AddressError` if the
-    address cannot be used, and `ConfigurationError`. A method may be `def` in the interface and
-    `async def` in the object, or the reverse. For that reason, type checkers do not check the
-    object against the interface.
-
     Timers and `NotYet` need a node: use `liferaft.Node` for a class that has them.
 
     Args:
@@ -97,6 +92,16 @@ def serve(
         tokens: the accepted tokens and their roles; by default clients need no token.
         is_insecure: allow an address that other machines can reach without `tls`.
         network: another transport, for tests.
+
+    Returns:
+        The running server. A `with` block stops it at its end.
+
+    Raises:
+        InterfaceError: if the class cannot be an interface, or the object lacks one of its methods.
+            Type checkers do not detect that, because a method may be `def` in the interface and
+            `async def` in the object, or the reverse.
+        AddressError: if the address is malformed, or the process cannot listen at it.
+        ConfigurationError: if an option is invalid, or contradicts another one.
     """
     _check_instance(implementation, interface)
     stub = CalleeStub(
@@ -225,10 +230,6 @@ def connect(
     can share the stub. After a fork, the stub opens a new connection in the child process. The stub
     is closed by `close`, at the end of a `with` statement, or when it is garbage-collected.
 
-    Raises `InterfaceError`, `AddressError`, `ConfigurationError`, `InterfaceMismatch`,
-    `NoSuchObject`, `NoLeader` or `Unreachable`; and `UsageError` in a replicated class and while
-    the interpreter exits.
-
     Args:
         interface: the class that declares the methods.
         address: the address of the server, or of several servers, separated by commas. With
@@ -253,6 +254,20 @@ def connect(
         token: a secret that the server requires.
         is_insecure: allow sending the token to another machine without `tls`.
         network: another transport, for tests.
+
+    Returns:
+        The connected stub. For the errors of its calls, see docs/explanation/delivery.md.
+
+    Raises:
+        InterfaceError: if the class cannot be an interface.
+        AddressError: if the address is malformed.
+        ConfigurationError: if an option is invalid, or contradicts another one.
+        Unreachable: if no server answers within the timeout.
+        NoLeader: if the cluster has no leader within the timeout.
+        NoSuchObject: if the server has no object with this name.
+        Unauthenticated: if the server refuses the credentials.
+        InterfaceMismatch: if the server's object has none of the methods of the interface.
+        UsageError: in a replicated class, and while the interpreter exits.
     """
     default_timeout = _TIMEOUT
     if address is None:
@@ -391,7 +406,14 @@ async def adescribe(
 
 
 def close(stub: object) -> None:
-    """Close a stub; calls that are still running raise `StubClosed`."""
+    """Close a stub; calls that are still running raise `StubClosed`.
+
+    Args:
+        stub: a stub, such as one from `liferaft.connect`. It may be closed already.
+
+    Raises:
+        TypeError: if the argument is not a stub.
+    """
     core_of(stub).close()
 
 

@@ -160,20 +160,30 @@ def _attempt_for(function: str, replacement: str) -> Attempt:
 
 
 def key() -> str:
-    """Return the key of the actor whose method or `__init__` is running.
+    """Tell an actor its own key, in a method or in `__init__`.
 
-    It is "" in the instance with which a starting worker checks the class. Raises `UsageError`
-    outside of an actor.
+    Returns:
+        The key, such as "ann" in `carts["ann"]`. It is "" in the instance with which a starting
+        worker checks the class.
+
+    Raises:
+        UsageError: outside of an actor.
     """
     owner = _attempt_for("key", "pass the key as an argument").owner
     return key_of(owner.actor) if owner else ""
 
 
 def call_id() -> str:
-    """Return an id of the running call, message or timer that is the same in each attempt.
+    """Identify the running call, message or timer of an actor.
 
     A method can run again, for example after a crash of its worker. Pass this id to other services
-    as an idempotency key. Raises `UsageError` outside of an actor.
+    as an idempotency key.
+
+    Returns:
+        An id that is the same in each attempt.
+
+    Raises:
+        UsageError: outside of an actor.
     """
     return _attempt_for("call_id", "use liferaft.uuid4(), because a call runs only once").call_id
 
@@ -181,7 +191,9 @@ def call_id() -> str:
 def delete_actor() -> None:
     """Delete the running actor with its timers and its waiting mail, when its command commits.
 
-    The reply and the messages of this command are delivered. A later call finds a new actor. Raises
-    `UsageError` in a query, and outside of an actor.
+    The reply and the messages of this command are delivered. A later call finds a new actor.
+
+    Raises:
+        UsageError: in a query or `__init__`, and outside of an actor.
     """
     _attempt_for("delete_actor", "reset the attributes").delete()

@@ -121,18 +121,26 @@ class Actors(Generic[ActorT]):
     """The actors of one class: `Actors(Cart)["ann"]` is a stub for the cart with that key.
 
     A `def` method of a stub blocks, and an `async def` method is awaited; `liferaft.acall` awaits
-    both. An actor exists from its first command. This object connects at its first call, and can be
-    a global variable that threads, event loops and forked processes share.
+    both. An actor exists from its first command, and its key has 1 to 256 characters. This object
+    connects at its first call, and can be a global variable that threads, event loops and forked
+    processes share.
 
-    A call raises `NotStarted` if it has not begun by its deadline, and `OutcomeUnknown` if it may
-    have. The methods of this class itself need no worker, and those with an `a` are for asyncio.
+    A call raises `NotStarted` if it has not begun by its deadline. If it may have begun, a command
+    raises `CommandTimedOut`, and a query `DeadlineExceeded`. For the other errors, see
+    docs/guides/actors/actors.md.
+
+    The methods of this class itself need no worker, and those with an `a` are for asyncio.
 
     Args:
-        cls: the class, or an interface with some of its methods; raises `InterfaceError`. With
-            `object` and a `name`, the actors can be listed and deleted, but not called.
+        cls: the class, or an interface with some of its methods. With `object` and a `name`, the
+            actors can be listed and deleted, but not called.
         cluster: the addresses of the nodes, or a `liferaft.Client`. The default is the configured
             cluster, and inside an actor that of its worker.
         name: the name of the stored class; by default `cls.liferaft_name`, or else `cls.__name__`.
+
+    Raises:
+        InterfaceError: if the class cannot be an actor's interface, for example because it has
+            streams.
     """
 
     def __init__(
@@ -144,9 +152,18 @@ class Actors(Generic[ActorT]):
 
     @staticmethod
     def named(name: str, *, cluster: str | Client = "") -> "Actors[Any]":
-        """Return the actors of a class that this process lacks, as its newest worker describes it.
+        """Use the actors of a class that this process lacks.
 
-        Raises `NoSuchObject` if no worker has ever run the class.
+        Args:
+            name: the name of the stored class.
+            cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured
+                ones.
+
+        Returns:
+            The actors, with the methods that the newest worker of the class has described.
+
+        Raises:
+            NoSuchObject: if no worker has ever run the class.
         """
         return _Runner(cluster).run(Actors.anamed(name, cluster=cluster))
 
@@ -178,7 +195,15 @@ class Actors(Generic[ActorT]):
         return next(self.keys(key), None) == key if isinstance(key, str) else False
 
     def keys(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
-        """Yield the keys that begin with `prefix` and follow `after`, in order, page by page."""
+        """List the actors of this class, page by page.
+
+        Args:
+            prefix: list only the keys that begin with this.
+            after: list only the keys that follow this one.
+
+        Yields:
+            Each key, in order.
+        """
         while page := self._runner.run(self._keys(prefix, after)):
             yield from page
             after = page[-1]
@@ -191,7 +216,17 @@ class Actors(Generic[ActorT]):
             after = page[-1]
 
     def state(self, key: str) -> ActorState | None:
-        """Return the state of an actor, or None if it has neither a state nor waiting mail."""
+        """Read the committed state of an actor, without running its code.
+
+        Args:
+            key: the key of the actor.
+
+        Returns:
+            Its attributes, timers and failures, or None if it has neither a state nor waiting mail.
+
+        Raises:
+            BadInput: if the key is not a `str` of 1 to 256 characters.
+        """
         return self._runner.run(self.astate(key))
 
     async def astate(self, key: str) -> ActorState | None:
@@ -209,9 +244,19 @@ class Actors(Generic[ActorT]):
         )
 
     def delete(self, key: str) -> bool:
-        """Delete an actor with its timers, mail and dead letters; return whether it had any.
+        """Delete an actor with its timers, mail and dead letters.
 
-        A running method is not committed. Raises `UsageError` inside an actor.
+        A running method is not committed.
+
+        Args:
+            key: the key of the actor.
+
+        Returns:
+            Whether there was anything to delete.
+
+        Raises:
+            BadInput: if the key is not a `str` of 1 to 256 characters.
+            UsageError: inside an actor.
         """
         return self._runner.run(self.adelete(key))
 
@@ -222,7 +267,11 @@ class Actors(Generic[ActorT]):
         return await self._runner.use(lambda store: acall(store.delete, actor))
 
     def status(self) -> ActorsStatus:
-        """Return the figures of this class, its workers, and the methods that have run longest."""
+        """Read the status that `liferaft actors status` prints.
+
+        Returns:
+            The figures of this class, its workers, and the methods that have run longest.
+        """
         return self._runner.run(self.astatus())
 
     async def astatus(self) -> ActorsStatus:
@@ -230,7 +279,11 @@ class Actors(Generic[ActorT]):
         return await self._runner.use(lambda store: acall(store.status, self.name))
 
     def dead_letters(self) -> Iterator[DeadLetter]:
-        """Yield the dead letters of this class, the oldest first."""
+        """List the dead letters of this class.
+
+        Yields:
+            Each dead letter with its error and traceback, the oldest first.
+        """
         after = 0
         while page := self._runner.run(self._dead_letters(after)):
             yield from page
@@ -245,7 +298,17 @@ class Actors(Generic[ActorT]):
             after = page[-1].id
 
     def retry_dead(self, letter_id: int | None = None) -> int:
-        """Give one dead letter, or all, their attempts again; return their number."""
+        """Give one dead letter, or all, their attempts again.
+
+        Args:
+            letter_id: the `id` of a dead letter, or None for all of this class.
+
+        Returns:
+            The number of retried dead letters; 0 if none has the id.
+
+        Raises:
+            UsageError: inside an actor.
+        """
         return self._runner.run(self.aretry_dead(letter_id))
 
     async def aretry_dead(self, letter_id: int | None = None) -> int:
@@ -253,7 +316,17 @@ class Actors(Generic[ActorT]):
         return await self._remove_dead(letter_id, is_retried=True)
 
     def drop_dead(self, letter_id: int | None = None) -> int:
-        """Delete one dead letter, or all; return their number."""
+        """Delete one dead letter, or all.
+
+        Args:
+            letter_id: the `id` of a dead letter, or None for all of this class.
+
+        Returns:
+            The number of dropped dead letters; 0 if none has the id.
+
+        Raises:
+            UsageError: inside an actor.
+        """
         return self._runner.run(self.adrop_dead(letter_id))
 
     async def adrop_dead(self, letter_id: int | None = None) -> int:
@@ -598,9 +671,23 @@ def send(method: Callable[Params, object], /, *args: Params.args, **kwargs: Para
     block, and the message is committed with the running command. A message that fails is repeated,
     and then kept as a dead letter.
 
-    Raises `UsageError` unless `method` is a command of an actor's stub. Raises `Overloaded` for a
-    full mailbox, `LimitReached` for a full quota, and `OutcomeUnknown` if the message may have been
-    stored; none of these three inside an actor.
+    Inside an actor, only the first three of the following errors are possible.
+
+    Args:
+        method: a command of an actor's stub.
+        *args: the positional arguments of the command.
+        **kwargs: its keyword arguments.
+
+    Raises:
+        UsageError: if `method` is not a command of an actor's stub, and in an actor's query or a
+            replicated class.
+        BadInput: if the arguments are too large.
+        InvalidArgument: if an argument does not fit its annotation.
+        Overloaded: if the actor's mailbox is full.
+        LimitReached: if the quota or another limit of the cluster is reached.
+        Unreachable: if the message could not be sent.
+        OutcomeUnknown: if the message may have been stored. At the deadline, this is a
+            `CommandTimedOut`.
     """
     message = _Message(method, args, kwargs)
     if not message.add_to_command():
@@ -625,7 +712,27 @@ def send_once(
 ) -> bool:
     """Send a message unless this actor got one with the same key in the last 24 hours.
 
-    Return whether it was added. Raises the errors of `send`, and `UsageError` inside an actor.
+    Unlike `liferaft.send`, this call is safe to repeat after an unknown outcome.
+
+    Args:
+        idempotency_key: 1 to 256 characters that identify the message, such as a webhook's id.
+        method: a command of an actor's stub.
+        *args: the positional arguments of the command.
+        **kwargs: its keyword arguments.
+
+    Returns:
+        True if the message was added, and False for a duplicate.
+
+    Raises:
+        UsageError: if `method` is not a command of an actor's stub, and in an actor or a replicated
+            class.
+        BadInput: if the key is invalid, or the arguments are too large.
+        InvalidArgument: if an argument does not fit its annotation.
+        Overloaded: if the actor's mailbox is full.
+        LimitReached: if the quota or another limit of the cluster is reached.
+        Unreachable: if the message could not be sent.
+        OutcomeUnknown: if the message may have been stored. At the deadline, this is a
+            `CommandTimedOut`.
     """
     message = _Message(method, args, kwargs)
     return message.runner.run(message.store_once(idempotency_key))

@@ -78,8 +78,6 @@ class Worker:
     threads. `async def` methods run on the event loop of `arun` or `async with`, or else on a loop
     of their own. The worker waits for the cluster, and survives its outages.
 
-    Raises `InterfaceError` or `ConfigurationError` for a class that cannot be an actor.
-
     Args:
         classes: classes that can be made without arguments.
         cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
@@ -87,6 +85,12 @@ class Worker:
         time_limit: seconds after which a method has failed. An `async def` method is cancelled. If
             a `def` method has not ended a second later, the other methods are finished, and **the
             process exits** with status 1.
+
+    Raises:
+        InterfaceError: if the methods of a class cannot be an actor's interface.
+        ConfigurationError: if there is no class, two have the same name, or one cannot be an actor,
+            for example because its `__init__` raises.
+        BadInput: if `concurrency` or `time_limit` is out of range.
     """
 
     def __init__(
@@ -116,8 +120,11 @@ class Worker:
     def run(self) -> None:
         """Work until `stop`, SIGTERM or Ctrl-C, and then finish and commit the running methods.
 
-        A second signal interrupts them, and ends the process if a `def` method continues. Raises
-        `PermissionDenied` without the role `worker`.
+        A second signal interrupts them, and ends the process if a `def` method continues.
+
+        Raises:
+            PermissionDenied: if the client's token lacks the role `worker`.
+            UsageError: if this worker is running already.
         """
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             try:

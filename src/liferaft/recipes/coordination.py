@@ -366,12 +366,23 @@ def _describe(name: _Name) -> str:
 
 @dataclass
 class Fence:
-    """The greatest token that a protected object has seen. Make it an attribute of that object."""
+    """The greatest token that a protected object has seen. Make it an attribute of that object.
+
+    Args:
+        greatest: the greatest token so far.
+    """
 
     greatest: int = 0
 
     def check(self, token: int) -> None:
-        """Accept the token, or raise `StaleToken` if a newer one was used before."""
+        """Accept a fencing token, and refuse all older ones from now on.
+
+        Args:
+            token: the `token` of the client's grant.
+
+        Raises:
+            StaleToken: if a newer token was used before.
+        """
         if token < self.greatest:
             raise StaleToken(token, self.greatest)
         self.greatest = token

@@ -41,7 +41,18 @@ _outside_generator = random_module.SystemRandom()
 
 
 def query(method: MethodT) -> MethodT:
-    """Mark a method that only reads. It is answered without a log entry, and is linearizable."""
+    """Mark a method that only reads. All other methods are commands.
+
+    A replicated object answers a query without a log entry, and by default linearizably. A query of
+    a replicated object or an actor can raise `NotYet` to wait, and `liferaft.watch` follows its
+    result. A late query raises `DeadlineExceeded`, and never `CommandTimedOut`.
+
+    Args:
+        method: a method that does not change its object.
+
+    Returns:
+        The same method.
+    """
     setattr(method, QUERY, True)
     return method
 

@@ -28,6 +28,10 @@ def simulated_cluster() -> "Iterator[SimulatedClusterFactory]":
     The test fails if a safety property is violated, if the class has a mistake that
     `SimulatedCluster` checks for, or if a command changes the result of a waiting query without
     calling `liferaft.changed`.
+
+    Returns:
+        A function with the parameters `objects`, `size`, `seed` and `lease_clock_error` of
+        `SimulatedCluster`, which returns the started cluster.
     """
     from liferaft.testing.simulated import SimulatedClusterFactory  # noqa: PLC0415 - not at load
 

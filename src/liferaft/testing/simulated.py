@@ -43,8 +43,21 @@ class SimulatedCluster:
     """A cluster of simulated nodes named n1, n2, ... A `with` block starts and stops them.
 
     Methods that are not coroutines can be called from the test and also inside `run`.
-    `lease_clock_error` sets the `RaftConfig` field of that name. Methods raise `ConfigurationError`
-    if a node does not exist or is not in the required state.
+
+    Methods raise `ConfigurationError` if a node does not exist or is not in the required state.
+
+    Args:
+        objects: one class, or a mapping of object names to functions that make the objects.
+        size: the number of nodes, from 1 to 15.
+        seed: the random seed; the same seed reproduces the run.
+        lease_clock_error: the node setting of this name, which allows `reads="lease"`.
+        settings: the simulator's settings of the nodes. By default they are derived from `seed`.
+        checks_class: whether `run` raises `InvariantViolated` as soon as a command has different
+            effects or results on two nodes, a query changes the state, a result depends on the
+            order of a set, or the state cannot be stored. These checks copy the state at each call.
+
+    Raises:
+        ConfigurationError: if `size` is out of range, or `objects` is empty.
     """
 
     def __init__(
@@ -57,12 +70,6 @@ class SimulatedCluster:
         settings: Settings | None = None,
         checks_class: bool = True,
     ) -> None:
-        """Create the nodes. If `settings` is None, random settings are derived from `seed`.
-
-        With `checks_class`, `run` raises `InvariantViolated` as soon as a command has different
-        effects or results on two nodes, a query changes the state, a result depends on the order of
-        a set, or the state cannot be stored. These checks copy the state at each call.
-        """
         if not 1 <= size <= 15:
             raise ConfigurationError(f"a cluster of {size} nodes is not possible: use 1 to 15")
         factories = {objects.__name__: objects} if isinstance(objects, type) else dict(objects)
@@ -106,10 +113,18 @@ class SimulatedCluster:
     # Running coroutines and advancing virtual time.
 
     def run(self, main: Awaitable[ResultT] | Callable[[], Awaitable[ResultT]]) -> ResultT:
-        """Run a coroutine, or an async function without arguments, and return its result.
+        """Run async code in the simulation. Virtual time passes while the code waits.
 
-        Exceptions of the coroutine are raised here. If a safety property of Raft was violated,
-        `InvariantViolated` is raised instead, and `LiferaftError` if a background task failed.
+        Args:
+            main: a coroutine, or an async function without arguments.
+
+        Returns:
+            The result of `main`. If it fails, its exception is raised.
+
+        Raises:
+            InvariantViolated: if a safety property of Raft or a check of the class has failed.
+            LiferaftError: if a background task has failed.
+            ConfigurationError: if an event loop is running already.
         """
         self._check_outside()
 
@@ -122,11 +137,16 @@ class SimulatedCluster:
             self.check()
 
     def sleep(self, seconds: float, *, until: Callable[[], bool] | None = None) -> None:
-        """Let `seconds` of virtual time pass, or less if `until` returns True earlier.
+        """Let virtual time pass. Inside `run`, use `asyncio.sleep` instead.
 
-        `until` is called after each moment in which something happened, and must only read. When
-        `sleep` has returned, the test can inject a fault at that exact moment. Inside `run`, use
-        `asyncio.sleep` instead.
+        Args:
+            seconds: the virtual time to pass.
+            until: ends the sleep early by returning True. It is called after each moment in which
+                something happened, and must only read. The test can then inject a fault at that
+                exact moment.
+
+        Raises:
+            InvariantViolated: as in `run`, whose other errors also apply.
         """
         self._check_outside()
         self.loop.run_until(self.now + seconds, until or (lambda: False))
@@ -165,16 +185,23 @@ class SimulatedCluster:
         reads: Reads = "linearizable",
         nodes: Sequence[NodeId] = (),
     ) -> InterfaceT:
-        """Return a stub for a new client; all of its methods must be awaited.
+        """Connect a new client to an object of the cluster.
 
-        Like a stub from `liferaft.aconnect`, it has the type of `interface`, so typed code calls a
-        `def` method with `liferaft.acall`.
+        Args:
+            interface: the hosted class, or another class that declares its methods.
+            name: the name of the object. It is needed if the cluster hosts several objects, and
+                none has the interface's name.
+            timeout: the limit of each call, in virtual seconds.
+            reads: how to read the object, as in `liferaft.connect`.
+            nodes: the nodes whose addresses the client knows, in this order; by default all.
 
-        `interface` may be the hosted class itself: a simulation has no threads, so methods that
-        usually block are awaited too. `name` is needed if the cluster hosts several objects and
-        none has the interface's name. `timeout` limits each call, in virtual seconds. `reads` has
-        the same meaning as in `liferaft.connect`. The client knows the addresses of `nodes`, in
-        this order; by default those of all nodes.
+        Returns:
+            A stub whose methods must all be awaited, because a simulation has no threads. It has
+            the type of `interface`, so typed code calls a `def` method with `liferaft.acall`.
+
+        Raises:
+            InterfaceError: if the class cannot be an interface.
+            ConfigurationError: if `name` is needed, or a node does not exist.
         """
         reflected = Interface.of(interface)
         for node_id in nodes:
@@ -185,7 +212,14 @@ class SimulatedCluster:
         return stub
 
     def client(self, *, timeout: float = 10.0) -> SimulatedClient:
-        """Return a new client for the async helpers of the recipes, such as `AsyncSession`."""
+        """Make a client on a new machine.
+
+        Args:
+            timeout: the limit of each call, in virtual seconds.
+
+        Returns:
+            The `cluster=` for the async helpers of the recipes, such as `AsyncSession`.
+        """
         self._clients.append(SimulatedClient(self.world, f"app-{len(self._clients) + 1}", timeout))
         return self._clients[-1]
 
@@ -200,6 +234,17 @@ class SimulatedCluster:
 
         From the first worker until the end of the cluster, each `liferaft.Actors` without
         `cluster=` uses this cluster.
+
+        Args:
+            classes: the classes of the actors.
+            concurrency: the number of actors that run a command at a time.
+            time_limit: virtual seconds after which a method has failed.
+
+        Returns:
+            The running worker.
+
+        Raises:
+            ConfigurationError: if the cluster has no store for actors.
         """
         if "ActorStore" not in self._names:
             raise ConfigurationError(
@@ -231,17 +276,39 @@ class SimulatedCluster:
         return self.world.leader()
 
     def replica(self, node_id: NodeId, name: str = "") -> Any:
-        """Return a node's own copy of an object. The test may read it, but must not change it."""
+        """Look at a node's own copy of an object.
+
+        Args:
+            node_id: the name of a running node.
+            name: the name of the object, if the cluster hosts several.
+
+        Returns:
+            The instance itself. The test may read it, but must not change it.
+        """
         self._check_running(node_id)
         return self.world.instances[node_id][name or self._only_name()]
 
     def digests(self) -> dict[NodeId, str]:
-        """Return the digest of each running node's state; equal states have equal digests."""
+        """Compute the digest of each running node's state.
+
+        Returns:
+            The digests by the names of the nodes. Equal states have equal digests.
+        """
         nodes = sorted(self.world.nodes.items())
         return {node_id: node.digest().digest for node_id, node in nodes if node.is_running}
 
     async def wait_leader(self, timeout: float = 30.0) -> NodeId:  # noqa: ASYNC109 - its error
-        """Wait for a leader and return its name; raises `NoLeader` after `timeout` seconds."""
+        """Wait until the cluster has a leader.
+
+        Args:
+            timeout: the longest wait, in virtual seconds.
+
+        Returns:
+            The name of the leader.
+
+        Raises:
+            NoLeader: after `timeout`.
+        """
         deadline = self.now + timeout
         while (leader := self.leader) is None:
             if self.now > deadline:
@@ -250,10 +317,16 @@ class SimulatedCluster:
         return leader
 
     async def wait_equal(self, timeout: float = 30.0) -> str:  # noqa: ASYNC109 - its error
-        """Wait until all running nodes have applied all commands, and return their state's digest.
+        """Wait until all running nodes have applied all commands.
 
-        Raises `InvariantViolated` if this takes more than `timeout` virtual seconds, or if their
-        states differ.
+        Args:
+            timeout: the longest wait, in virtual seconds.
+
+        Returns:
+            The digest of their state.
+
+        Raises:
+            InvariantViolated: after `timeout`, or if their states differ.
         """
         deadline = self.now + timeout
         while lagging := self._lagging():
@@ -267,22 +340,44 @@ class SimulatedCluster:
         return next(iter(digests.values()))
 
     def crash(self, *node_ids: NodeId) -> None:
-        """Cut the power of the nodes at the same time. Any part of unsynced data may be lost."""
+        """Cut the power of the nodes at the same time. Any part of unsynced data may be lost.
+
+        Args:
+            *node_ids: the names of the nodes, such as "n1". `restart` starts one again.
+
+        Raises:
+            ConfigurationError: if a node does not exist, or is not running.
+        """
         self._crash(node_ids, is_power_cut=True)
 
     def kill(self, *node_ids: NodeId) -> None:
-        """Kill the processes of the nodes at the same time. All written data remains."""
+        """Kill the processes of the nodes at the same time. All written data remains.
+
+        Args:
+            *node_ids: the names of the nodes, such as "n1". `restart` starts one again.
+
+        Raises:
+            ConfigurationError: if a node does not exist, or is not running.
+        """
         self._crash(node_ids, is_power_cut=False)
 
     def lose_disk(self, node_id: NodeId) -> None:
-        """Kill a node and delete its data directory."""
+        """Kill a node and delete its data directory.
+
+        Args:
+            node_id: the name of a running node.
+        """
         self._crash([node_id], is_power_cut=False)
         self.world.disks[node_id].restore({})
         self.world.safety.disk_lost(node_id)
         self.world.damage.mark_stale(node_id)
 
     async def restart(self, node_id: NodeId) -> None:
-        """Start a node with its existing disk; a running node is stopped first."""
+        """Start a node with its existing disk; a running node is stopped first.
+
+        Args:
+            node_id: the name of the node.
+        """
         self._check_exists(node_id)
         if node_id in self.world.nodes:
             await self.world.stop_cleanly(node_id)
@@ -290,17 +385,29 @@ class SimulatedCluster:
         self.check()
 
     def pause(self, node_id: NodeId) -> None:
-        """Pause a node, like a stopped process or a virtual machine during a migration."""
+        """Pause a node, like a stopped process or a virtual machine during a migration.
+
+        Args:
+            node_id: the name of a running node.
+        """
         self._check_running(node_id)
         self._on_loop(lambda: self.world.pause(node_id))
 
     def resume(self, node_id: NodeId) -> None:
-        """Resume a paused node. Its clock has kept running during the pause."""
+        """Resume a paused node. Its clock has kept running during the pause.
+
+        Args:
+            node_id: the name of the node.
+        """
         self._check_exists(node_id)
         self._on_loop(lambda: self.world.resume(node_id))
 
     def time_out(self, node_id: NodeId) -> None:
-        """Let a node's election timer expire now. Nodes that hear from a leader refuse to vote."""
+        """Let a node's election timer expire now. Nodes that hear from a leader refuse to vote.
+
+        Args:
+            node_id: the name of a running node.
+        """
         self._check_running(node_id)
         self._on_loop(lambda: self.world.time_out(node_id))
 
@@ -310,6 +417,12 @@ class SimulatedCluster:
         """Divide the nodes into groups that cannot reach each other, until `heal`.
 
         The nodes that are not listed form another group. Clients still reach all nodes.
+
+        Args:
+            *groups: the names of the nodes of each group, as in `partition(["n1", "n2"])`.
+
+        Raises:
+            ConfigurationError: if a node is in more than one group.
         """
         parts = [tuple(group) for group in groups]
         named = [node_id for part in parts for node_id in part]
@@ -330,7 +443,14 @@ class SimulatedCluster:
         )
 
     def cut(self, *directions: tuple[str, str]) -> None:
-        """Drop all messages in the given directions (source, target), until `heal`."""
+        """Drop all messages in the given directions, until `heal`.
+
+        Args:
+            *directions: pairs of source and target, as in `cut(("n1", "n2"))`.
+
+        Raises:
+            ConfigurationError: if a name takes the place of a pair.
+        """
         for each in directions:
             # The name "n1" would pass for the direction from "n" to "1", and cut nothing.
             if isinstance(each, str):

@@ -315,8 +315,44 @@ class LeakySocket:
       delivered. While the incoming direction is cut, the end is not reported, so the connection
       seems open until `heal`.
 
-    `ended` is called once, when the connection can neither carry frames nor call its receiver any
-    longer.
+    Make and use it on the event loop of its connection. To put faults under remote calls, pass a
+    `LeakyNetwork` as `network=` to `liferaft.serve` or `liferaft.connect`: it wraps each connection
+    in a `LeakySocket`. See docs/guides/testing/network-faults-in-tests.md.
+
+    Args:
+        transport: an open connection that is not started yet, such as one from
+            `SystemNetwork.connect`. From now on, only this socket may use it.
+        random: chooses the frames that are dropped, delayed, duplicated or reordered. The same seed
+            gives the same faults for the same sequence of frames.
+        outgoing: the faults of the frames that this side sends; by default none. `Leak(loss=0.2,
+            delay_max=0.05)` drops a fifth of them, and delays the others by up to 50 ms.
+        incoming: the faults of the frames that this side receives; by default none.
+        ended: called once with this socket, when it can neither carry frames nor call its receiver
+            any longer.
+
+    Raises:
+        RuntimeError: if no event loop is running.
+
+    Examples:
+        >>> import asyncio, random
+        >>> from liferaft import Leak, LeakySocket, SystemNetwork
+        >>> from liferaft.types import Address
+        >>> async def main():
+        ...     network = SystemNetwork()
+        ...     accepted = asyncio.Queue()
+        ...     address = Address("tcp", "127.0.0.1", 0)
+        ...     listener = await network.listen(address, accepted.put_nowait)
+        ...     inner = await network.connect(listener.address)
+        ...     leaky = LeakySocket(inner, random.Random(7), outgoing=Leak(loss=0.2))
+        ...     for _ in range(100):
+        ...         leaky.send(b"ping")
+        ...     print(leaky.statistics().outgoing.lost, "of 100 frames dropped")
+        ...     for end in (await accepted.get(), leaky):
+        ...         end.abort()
+        ...         await end.wait_closed()
+        ...     await listener.close()
+        >>> asyncio.run(main())
+        25 of 100 frames dropped
     """
 
     def __init__(
@@ -392,11 +428,21 @@ class LeakySocket:
         self._loop.call_soon(self._settle)
 
     def cut(self, *, outgoing: bool = True, incoming: bool = True) -> None:
-        """Drop all frames in the given directions, while the connection seems open."""
+        """Drop all frames in the given directions, while the connection seems open.
+
+        Args:
+            outgoing: whether to drop the frames that this side sends.
+            incoming: whether to drop the frames that it receives.
+        """
         self._set_cut(True, outgoing=outgoing, incoming=incoming)
 
     def heal(self, *, outgoing: bool = True, incoming: bool = True) -> None:
-        """End a cut in the given directions. Frames that were sent during the cut are lost."""
+        """End a cut in the given directions. Frames that were sent during the cut are lost.
+
+        Args:
+            outgoing: whether to end the cut of sent frames.
+            incoming: whether to end the cut of received frames.
+        """
         self._set_cut(False, outgoing=outgoing, incoming=incoming)
 
     def reset(self) -> None:
@@ -404,18 +450,33 @@ class LeakySocket:
         self.abort()
 
     def statistics(self) -> LeakyStatistics:
-        """Return the counters of both directions."""
+        """Count the frames and their faults since the socket was made.
+
+        Returns:
+            The counters of both directions.
+        """
         return LeakyStatistics(self._outgoing.counts(), self._incoming.counts())
 
     # The methods of Transport.
 
     def start(self, receiver: Receiver) -> None:
-        """Begin to deliver frames; called once."""
+        """Begin to deliver frames; called once.
+
+        Args:
+            receiver: gets the frames that pass the incoming faults, and the end of the connection.
+        """
         self._receiver = receiver
         self._transport.start(self)
 
     def send(self, frame: Sendable, *, is_urgent: bool = False) -> None:
-        """Send a frame through the faults of the outgoing direction."""
+        """Send a frame through the faults of the outgoing direction.
+
+        This never blocks. On a closed connection the frame is lost.
+
+        Args:
+            frame: the bytes of one message. They arrive whole or not at all.
+            is_urgent: whether to `flush` afterwards.
+        """
         if not self.is_closed:
             # Copy the frame, because the sender may reuse its buffers while the frame is delayed.
             self._outgoing.take([joined(frame)])
@@ -423,15 +484,19 @@ class LeakySocket:
             self.flush()
 
     def limit_frames(self, bytes_max: int) -> None:
-        """See `Transport`."""
+        """Set the size limit of the wrapped connection.
+
+        Args:
+            bytes_max: the size of the largest frame that it accepts.
+        """
         self._transport.limit_frames(bytes_max)
 
     def use_large_batches(self) -> None:
-        """See `Transport`."""
+        """Let the wrapped connection prefer few large reads and writes."""
         self._transport.use_large_batches()
 
     def prefer(self) -> None:
-        """See `Transport`."""
+        """Deliver received frames before those of the listener's other connections."""
         self._transport.prefer()
 
     def flush(self) -> None:
@@ -461,13 +526,21 @@ class LeakySocket:
     # The methods of Receiver: callbacks of the inner connection.
 
     def frames_received(self, frames: list[bytes]) -> None:
-        """Pass arrived frames through the faults of the incoming direction."""
+        """Pass arrived frames through the faults of the incoming direction.
+
+        Args:
+            frames: the frames that the wrapped connection has received.
+        """
         if not self.is_closed:
             self._incoming.take(frames)
             self._schedule_progress()
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
-        """Record the end of the inner connection; `_settle` decides when to notify the receiver."""
+        """Record the end of the wrapped connection. The receiver may be notified later.
+
+        Args:
+            reason: the error that has ended it, or None if this side has closed it.
+        """
         self._is_connection_ended = True
         self._reason = reason
         self._outgoing.drop()

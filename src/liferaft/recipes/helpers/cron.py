@@ -84,15 +84,21 @@ class AsyncCron(AsyncWorker[Schedule]):
     `run` stores the expression and the time zone in the cluster, and a changed one begins then. If
     workers differ, the newest definition that has a living worker is in force.
 
-    Raises `BadInput` for a wrong expression or time zone.
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
 
     Args:
-        name: the name of the schedule.
+        name: the name of the schedule, of 1 to 256 characters.
         expression: five fields as in a crontab, six with the seconds first, or "@daily".
-        cluster: the addresses of the nodes or a `liferaft.Client`; by default the configured ones.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
         time_zone: a name such as "Europe/Berlin".
         missed: what to do with run times that passed while no worker could claim them. "once" runs
-            the last of them, and "all" runs each. "skip" runs the last only within `LATE_MAX`.
+            the last of them, and "all" runs each. "skip" runs the last only within 60 seconds.
+
+    Raises:
+        BadInput: if the name, the expression, the time zone or `missed` is invalid.
+        ConfigurationError: if `liferaft[cron]` is not installed, or a setting of the client is
+            invalid.
     """
 
     def __init__(
@@ -123,7 +129,17 @@ class AsyncCron(AsyncWorker[Schedule]):
         self._definition = Definition(" ".join(expression.split()), time_zone, self._key())
 
     def next_runs(self, count: int = 5) -> list[datetime]:
-        """Return the next run times. This needs no cluster."""
+        """Compute the next run times. This needs no cluster.
+
+        Args:
+            count: the number of run times, from 0 to 100,000.
+
+        Returns:
+            The times in the schedule's time zone, the earliest first.
+
+        Raises:
+            BadInput: if `count` is out of range.
+        """
         check_range("count", count, 0, 100_000)
         times = islice(self._times(self._client.now()), count)
         return [datetime.fromtimestamp(each, self._zone) for each in times]
@@ -138,15 +154,31 @@ class AsyncCron(AsyncWorker[Schedule]):
 
         After `stop` or SIGTERM, this returns when a running function has ended. A second SIGTERM
         cancels the function.
+
+        Args:
+            function: the work of one run. It gets a `Firing`, and its result is ignored.
+            time_limit: seconds that one run may take; by default there is no limit.
+
+        Raises:
+            BadInput: if `time_limit` is out of range.
+            LimitReached: if the cluster has too many schedules.
         """
         await self._run_pool(partial(self._work, function), time_limit)
 
     async def history(self) -> list[Run]:
-        """Return the last 20 runs and the last 20 skipped run times, the oldest first."""
+        """Read the recent runs of all workers of this schedule.
+
+        Returns:
+            The last 20 runs and the last 20 skipped run times, the oldest first.
+        """
         return await acall((await self._connected()).runs, self._name)
 
     async def remove(self) -> bool:
-        """Make the cluster forget the schedule, and return whether it existed."""
+        """Make the cluster forget the schedule. A worker that still runs adds it again.
+
+        Returns:
+            Whether the schedule existed.
+        """
         return await acall((await self._connected()).remove, self._name)
 
     async def _work(self, function: Callable[[Firing], Awaitable[object]], pool: Pool) -> None:
@@ -366,7 +398,27 @@ class AsyncCron(AsyncWorker[Schedule]):
 
 
 class Cron(BlockingWorker[AsyncCron]):
-    """A schedule for blocking code. It has the parameters and methods of `AsyncCron`."""
+    """A schedule for blocking code. Of all workers with the same `name`, one gets each run time.
+
+    `run` stores the expression and the time zone in the cluster, and a changed one begins then. If
+    workers differ, the newest definition that has a living worker is in force.
+
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
+    Args:
+        name: the name of the schedule, of 1 to 256 characters.
+        expression: five fields as in a crontab, six with the seconds first, or "@daily".
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+        time_zone: a name such as "Europe/Berlin".
+        missed: what to do with run times that passed while no worker could claim them. "once" runs
+            the last of them, and "all" runs each. "skip" runs the last only within 60 seconds.
+
+    Raises:
+        BadInput: if the name, the expression, the time zone or `missed` is invalid.
+        ConfigurationError: if `liferaft[cron]` is not installed, or a setting of the client is
+            invalid.
+    """
 
     def __init__(
         self,
@@ -381,7 +433,17 @@ class Cron(BlockingWorker[AsyncCron]):
         super().__init__(partial(make, time_zone=time_zone, missed=missed))
 
     def next_runs(self, count: int = 5) -> list[datetime]:
-        """Return the next run times. This needs no cluster."""
+        """Compute the next run times. This needs no cluster.
+
+        Args:
+            count: the number of run times, from 0 to 100,000.
+
+        Returns:
+            The times in the schedule's time zone, the earliest first.
+
+        Raises:
+            BadInput: if `count` is out of range.
+        """
         return self._helper.next_runs(count)
 
     def run(self, function: Callable[[Firing], object], *, time_limit: float | None = None) -> None:
@@ -389,6 +451,17 @@ class Cron(BlockingWorker[AsyncCron]):
 
         After `time_limit` seconds the run has failed. If the function has not ended a second later,
         **the process exits** with status 1. A second SIGTERM exits with status 143.
+
+        A run that fails, or whose worker dies, is not repeated. Failures are logged, and `history`
+        shows them.
+
+        Args:
+            function: the work of one run. It gets a `Firing`, and its result is ignored.
+            time_limit: seconds that one run may take; by default there is no limit.
+
+        Raises:
+            BadInput: if `time_limit` is out of range.
+            LimitReached: if the cluster has too many schedules.
         """
         self._work(lambda cron, call: cron.run(call, time_limit=time_limit), function)
 

@@ -136,12 +136,25 @@ class Grant:
         return not self.seconds_left
 
     def check(self) -> None:
-        """Raise `LockLost`, `JobLost` or `LeaseLost` if `is_lost` is true."""
+        """Raise an error if `is_lost` is true. Call this between the steps of the work.
+
+        Raises:
+            LockLost: for a lock, a semaphore or a leadership.
+            JobLost: for a job.
+            LeaseLost: for a lease of the key-value store.
+        """
         if self.is_lost:
             raise self._error(f"{self._subject} was lost: stop the work that depends on it")
 
     def wait_lost(self, timeout: float | None = None) -> bool:
-        """Sleep for `timeout` seconds or until the grant is lost, and return `is_lost`."""
+        """Block this thread until the grant is lost. Use it in place of `time.sleep`.
+
+        Args:
+            timeout: the longest wait in seconds; None sets no limit.
+
+        Returns:
+            Whether the grant is lost.
+        """
         if self.seconds_left:
             self._lost.wait(timeout)
         return self.is_lost

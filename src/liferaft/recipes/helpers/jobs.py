@@ -136,11 +136,22 @@ class _Isolation:
 class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
     """One queue of jobs for asyncio: `AsyncJobs("mail")`.
 
-    `value_type` is the type of the values, such as a dataclass: `AsyncJobs("mail", Mail)`. Without
-    it, they are plain JSON values. `cluster` is the addresses of the nodes or a `liferaft.Client`.
+    A job is executed at least once: if a worker dies or is paused, another one gets its job.
 
-    A job is executed at least once: if a worker dies or is paused, another one gets its job after
-    `visibility` seconds. While the worker runs, the helper keeps extending that time.
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
+    Args:
+        queue: the name of the queue, of 1 to 256 characters.
+        value_type: the type of the values, such as a dataclass. By default they are plain JSON
+            values.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+        visibility: seconds after which a worker that is dead or paused loses its job. While the
+            worker runs, the helper keeps extending this time.
+
+    Raises:
+        BadInput: if the name or `visibility` is out of range, or JSON cannot hold the type.
+        ConfigurationError: if a setting of the client is invalid.
     """
 
     @overload
@@ -185,20 +196,24 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         attempts: int = 5,
         backoff: float = 1.0,
     ) -> int:
-        """Add a job, and return its id.
-
-        If `key` or `unique` prevents that, the result is a `Duplicate`: the id of the earlier job,
-        but false. Raises `BadInput` if the value would not arrive unchanged, and `LimitReached` if
-        the queues are full.
+        """Add a job.
 
         Args:
             value: a value of the queue's type, or without one a plain JSON value.
             priority: jobs with a higher one are taken first.
             delay: seconds before the job becomes ready.
-            key: for 24 hours, a `put` with the same key adds nothing.
+            key: an idempotency key. For 24 hours, a `put` with the same key adds nothing.
             unique: until this job is taken or deleted, a `put` with the same one adds nothing.
-            attempts: after this many failures the job becomes a dead letter.
+            attempts: after this many failures the job becomes a dead letter; from 1 to 1,000.
             backoff: seconds between the first failure and the next attempt. It doubles each time.
+
+        Returns:
+            The id of the job. If `key` or `unique` has prevented it, the result is a `Duplicate`,
+            which equals the id of the earlier job, but is false.
+
+        Raises:
+            BadInput: if the value would not arrive unchanged, or an argument is out of range.
+            QuotaExceeded: if the queues are full.
         """
         body = self._values.encode(value)
         stub = await self._connected()
@@ -209,13 +224,24 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
 
     @asynccontextmanager
     async def take(self, *, timeout: float | None = None) -> AsyncIterator[Task[ValueT]]:
-        """Wait for a job, and hold it. Raises `NotGranted` after `timeout` seconds without one.
+        """Wait for a job, and hold it during an `async with` block, which a loss cancels.
 
         The job is completed at the end of the block. If the block raises an exception or calls
         `sys.exit`, the attempt has failed. If it is cancelled or interrupted, the job is given
-        back. If the job is lost, the block is cancelled, and the statement raises `JobLost`.
+        back.
 
-        If the job does not fit the queue's type, its attempt fails, and this raises `BadInput`.
+        Args:
+            timeout: seconds to wait for a job. With 0 the call does not wait. With None it waits
+                without a limit, also through outages.
+
+        Returns:
+            A context manager that gives the `Task`.
+
+        Raises:
+            NotGranted: if there is no job within `timeout`.
+            JobLost: if the job is lost during the block, or the cluster has not confirmed its
+                completion. It may run again.
+            BadInput: if the job does not fit the queue's type. Its attempt has failed.
         """
         async with self._next(timeout, _Isolation()) as attempt:
             _check_value(attempt.task)
@@ -235,16 +261,36 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
 
         After `stop` or SIGTERM, this returns when the running jobs are done. A second SIGTERM
         cancels them, and gives them back.
+
+        Args:
+            handler: the work of one attempt. It gets a `Task`. A return completes the job, and an
+                exception fails the attempt.
+            concurrency: the number of jobs that run at a time, from 1 to 1,000.
+            time_limit: seconds that one attempt may take; by default there is no limit.
+
+        Raises:
+            BadInput: if `concurrency` or `time_limit` is out of range.
         """
         check_range("concurrency", concurrency, 1, CONCURRENCY_MAX)
         await self._run_pool(partial(self._work, handler, _Isolation()), time_limit, concurrency)
 
     async def counts(self) -> Counts:
-        """Return the number of jobs in each state."""
+        """Count the jobs of this queue.
+
+        Returns:
+            The number of jobs in each state, and that of idle workers.
+        """
         return await acall((await self._connected()).counts, self._queue)
 
     async def jobs(self, state: State = "ready") -> AsyncIterator[Job]:
-        """Yield the jobs that are "ready", "delayed", "running" or "dead"."""
+        """List the jobs in one state, without taking them.
+
+        Args:
+            state: "ready", "delayed", "running" or "dead".
+
+        Yields:
+            Each job, the highest priority first, and within one the oldest first.
+        """
         stub, last = await self._connected(), None
         while page := await acall(stub.jobs, self._queue, state, last):
             last = page[-1].priority, page[-1].id
@@ -252,27 +298,65 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                 yield job
 
     async def job(self, job_id: int) -> Job | None:
-        """Return a job in any state, or None if it is completed or deleted."""
+        """Look up a job in any state.
+
+        Args:
+            job_id: the result of `put`.
+
+        Returns:
+            The job, or None if it is completed or deleted.
+        """
         return await acall((await self._connected()).job, self._queue, _plain(job_id))
 
     async def delete(self, job_id: int) -> bool:
-        """Delete a job, and return whether it existed. A worker that holds it loses it."""
+        """Delete a job in any state. A worker that holds it loses it.
+
+        Args:
+            job_id: the result of `put`.
+
+        Returns:
+            Whether the queue had the job.
+        """
         return await acall((await self._connected()).delete, self._queue, _plain(job_id))
 
     async def dead_letters(self) -> AsyncIterator[Job]:
-        """Yield the jobs that have failed in each attempt."""
+        """List the jobs that have failed in each attempt. They are kept for 7 days.
+
+        Yields:
+            Each dead letter with its `error` and `traceback`, in the order of `jobs`.
+        """
         async for job in self.jobs("dead"):
             yield job
 
     async def retry_dead(self, letter_id: int | None = None) -> int:
-        """Give one dead letter, or all, their attempts again; return their number."""
+        """Give one dead letter, or all, their attempts again.
+
+        For all dead letters, this takes many small commands. If one of them raises, the earlier
+        ones remain in effect.
+
+        Args:
+            letter_id: the `id` of a dead letter, or None for all of this queue.
+
+        Returns:
+            The number of retried dead letters; 0 if none has the id.
+        """
         stub = await self._connected()
         if letter_id is None:
             return await self._change_dead(stub.retry_dead)
         return int(await acall(stub.retry, self._queue, _plain(letter_id)))
 
     async def drop_dead(self, letter_id: int | None = None) -> int:
-        """Delete one dead letter, or all; return their number."""
+        """Delete one dead letter, or all.
+
+        For all dead letters, this takes many small commands. If one of them raises, the earlier
+        ones remain in effect.
+
+        Args:
+            letter_id: the `id` of a dead letter, or None for all of this queue.
+
+        Returns:
+            The number of dropped dead letters; 0 if none has the id.
+        """
         stub = await self._connected()
         if letter_id is None:
             return await self._change_dead(stub.drop_dead)
@@ -460,9 +544,26 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
 
 
 class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
-    """One queue of jobs for blocking code. It has the parameters and methods of `AsyncJobs`.
+    """One queue of jobs for blocking code: `Jobs("mail")`.
 
     Blocking code cannot be cancelled, so a long job must call `task.check()` between its steps.
+
+    A job is executed at least once: if a worker dies or is paused, another one gets its job.
+
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
+    Args:
+        queue: the name of the queue, of 1 to 256 characters.
+        value_type: the type of the values, such as a dataclass. By default they are plain JSON
+            values.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+        visibility: seconds after which a worker that is dead or paused loses its job. While the
+            worker runs, the helper keeps extending this time.
+
+    Raises:
+        BadInput: if the name or `visibility` is out of range, or JSON cannot hold the type.
+        ConfigurationError: if a setting of the client is invalid.
     """
 
     @overload
@@ -501,6 +602,15 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         After `time_limit` seconds the attempt has failed, and `task.check()` raises. If the handler
         has not ended a second later, the other jobs are finished, and **the process exits** with
         status 1. A second SIGTERM gives the running jobs back, and exits with status 143.
+
+        Args:
+            handler: the work of one attempt. It gets a `Task`. A return completes the job, and an
+                exception fails the attempt.
+            concurrency: the number of jobs that run at a time, from 1 to 1,000.
+            time_limit: seconds that one attempt may take; by default there is no limit.
+
+        Raises:
+            BadInput: if `concurrency` or `time_limit` is out of range.
         """
         check_range("concurrency", concurrency, 1, CONCURRENCY_MAX)
         self._work(
@@ -521,7 +631,25 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         attempts: int = 5,
         backoff: float = 1.0,
     ) -> int:
-        """Add a job, and return its id. See `AsyncJobs.put`."""
+        """Add a job.
+
+        Args:
+            value: a value of the queue's type, or without one a plain JSON value.
+            priority: jobs with a higher one are taken first.
+            delay: seconds before the job becomes ready.
+            key: an idempotency key. For 24 hours, a `put` with the same key adds nothing.
+            unique: until this job is taken or deleted, a `put` with the same one adds nothing.
+            attempts: after this many failures the job becomes a dead letter; from 1 to 1,000.
+            backoff: seconds between the first failure and the next attempt. It doubles each time.
+
+        Returns:
+            The id of the job. If `key` or `unique` has prevented it, the result is a `Duplicate`,
+            which equals the id of the earlier job, but is false.
+
+        Raises:
+            BadInput: if the value would not arrive unchanged, or an argument is out of range.
+            QuotaExceeded: if the queues are full.
+        """
         return self._run(
             lambda jobs: jobs.put(
                 value,
@@ -535,7 +663,25 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         )
 
     def take(self, *, timeout: float | None = None) -> "AbstractContextManager[Task[ValueT], None]":
-        """Wait for a job, and hold it during a `with` block. See `AsyncJobs.take`."""
+        """Wait for a job, and hold it during a `with` block.
+
+        The job is completed at the end of the block. If the block raises an exception or calls
+        `sys.exit`, the attempt has failed. If it is cancelled or interrupted, the job is given
+        back.
+
+        Args:
+            timeout: seconds to wait for a job. With 0 the call does not wait. With None it waits
+                without a limit, also through outages.
+
+        Returns:
+            A context manager that gives the `Task`.
+
+        Raises:
+            NotGranted: if there is no job within `timeout`.
+            JobLost: if the job is lost during the block, or the cluster has not confirmed its
+                completion. It may run again.
+            BadInput: if the job does not fit the queue's type. Its attempt has failed.
+        """
         held: AbstractContextManager[Task[ValueT], Any] = self._enter(
             lambda jobs: jobs.take(timeout=timeout), is_attempt=True
         )

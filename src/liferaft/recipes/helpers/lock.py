@@ -155,11 +155,23 @@ class AsyncLock(AsyncContextDecorator):
     def acquire(
         self, blocking: bool = True, timeout: float | None = None
     ) -> Coroutine[Any, Any, bool]:
-        """Wait for a grant, and return whether it came within `timeout` seconds.
+        """Wait for a grant, and hold it until `release`.
 
-        By default the lock's own `timeout` applies, and -1 sets no limit. Without `blocking`, the
-        call does not wait. A loss does not cancel the task: call `lock.grant.check()` between the
-        steps of the work.
+        A loss does not interrupt the work: call `lock.grant.check()` between its steps.
+
+        Args:
+            blocking: with False, the call does not wait.
+            timeout: seconds to wait. By default the lock's own `timeout` applies, and -1 sets no
+                limit.
+
+        Returns:
+            Whether the grant came in time.
+
+        Raises:
+            BadInput: if an argument is out of range, or the name is in use with another kind or
+                size.
+            LimitReached: if the session, the name or the quota has no room for another claim.
+            LockLost: if a reentrant lock is taken again after its grant was lost.
         """
         # `asyncio.wait_for(lock.acquire(), 5)` may run the coroutine in another task, so the owner
         # is the task that makes it.
@@ -176,7 +188,9 @@ class AsyncLock(AsyncContextDecorator):
     def release(self) -> Coroutine[Any, Any, None]:
         """Give back the grant from this task's last `acquire`, or else from that of another task.
 
-        Raises `LockLost` if the grant was lost before, and `liferaft.UsageError` without a grant.
+        Raises:
+            LockLost: if the grant was lost before.
+            UsageError: if this object has no grant from `acquire`.
         """
         owner = _caller()
 
@@ -248,7 +262,24 @@ class Lock(ContextDecorator):
         return self._holds.is_acquired
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Wait for a grant, and return whether it came in time; see `AsyncLock.acquire`."""
+        """Wait for a grant, and hold it until `release`.
+
+        A loss does not interrupt the work: call `lock.grant.check()` between its steps.
+
+        Args:
+            blocking: with False, the call does not wait.
+            timeout: seconds to wait. By default the lock's own `timeout` applies, and -1 sets no
+                limit.
+
+        Returns:
+            Whether the grant came in time.
+
+        Raises:
+            BadInput: if an argument is out of range, or the name is in use with another kind or
+                size.
+            LimitReached: if the session, the name or the quota has no room for another claim.
+            LockLost: if a reentrant lock is taken again after its grant was lost.
+        """
         seconds = timeout if blocking else 0
         thread = threading.get_ident()
         with owned_by_thread():
@@ -258,7 +289,12 @@ class Lock(ContextDecorator):
         return grant is not None
 
     def release(self) -> None:
-        """Give back the grant from this thread's last `acquire`; see `AsyncLock.release`."""
+        """Give back the grant from this thread's last `acquire`, or else from that of another.
+
+        Raises:
+            LockLost: if the grant was lost before.
+            UsageError: if this object has no grant from `acquire`.
+        """
         grant = self._holds.pop_acquired(threading.get_ident())
         try:
             self._session._run(lambda session: self._make(session)._release(grant))

@@ -47,14 +47,20 @@ class _Share:
 class AsyncRateLimit(AsyncHelper[RateLimiter]):
     """A rate limit for asyncio, which all processes with the same `name` share.
 
-    In any `per` seconds, all processes together get at most `limit` permits. Each `key`, such as a
-    user's name, has its own permits.
+    In any `per` seconds, all processes together get at most `limit` permits for each key.
+
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
 
     Args:
-        name: the name of the limit.
-        limit: the number of permits in `per` seconds.
-        per: the period in seconds.
-        cluster: the addresses of the nodes or a `liferaft.Client`; by default the configured ones.
+        name: the name of the limit, of 1 to 256 characters.
+        limit: the number of permits in `per` seconds; at least 1.
+        per: the period in seconds; at least 0.001.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+
+    Raises:
+        BadInput: if an argument is out of range.
+        ConfigurationError: if a setting of the client is invalid.
     """
 
     def __init__(self, name: str, limit: int, *, per: float = 1.0, cluster: Cluster = "") -> None:
@@ -75,11 +81,33 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
         self._shares = {}
 
     async def allow(self, key: str = "") -> bool:
-        """Use a permit if one is available, and return whether one was."""
+        """Use a permit if one is available now.
+
+        Args:
+            key: each key, such as a user's name, has its own permits.
+
+        Returns:
+            Whether a permit was available.
+
+        Raises:
+            BadInput: if the name and the key together have more than 255 characters.
+            LimitReached: if the cluster has too many keys or recent grants of rate limits.
+        """
         return not await self._try(key)
 
     async def acquire(self, key: str = "", *, timeout: float | None = None) -> None:
-        """Wait for a permit. Raises `NotGranted` after `timeout` seconds."""
+        """Wait for a permit, and use it.
+
+        Args:
+            key: each key, such as a user's name, has its own permits.
+            timeout: seconds to wait. With 0 the call does not wait. With None it waits without a
+                limit, also through outages.
+
+        Raises:
+            NotGranted: if there is no permit within `timeout`.
+            BadInput: if `timeout` is negative, or the key is too long, as in `allow`.
+            LimitReached: if the cluster has too many keys or recent grants of rate limits.
+        """
         async with self._waiting_for(f"a permit of {self._name!r}", timeout):
             # `persist` would wait through an outage, which a timeout of 0 forbids.
             while wait := await (
@@ -139,7 +167,23 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
 
 
 class RateLimit(Blocking[AsyncRateLimit]):
-    """A rate limit for blocking code. It has the parameters and methods of `AsyncRateLimit`."""
+    """A rate limit for blocking code, which all processes with the same `name` share.
+
+    In any `per` seconds, all processes together get at most `limit` permits for each key.
+
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
+    Args:
+        name: the name of the limit, of 1 to 256 characters.
+        limit: the number of permits in `per` seconds; at least 1.
+        per: the period in seconds; at least 0.001.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+
+    Raises:
+        BadInput: if an argument is out of range.
+        ConfigurationError: if a setting of the client is invalid.
+    """
 
     def __init__(self, name: str, limit: int, *, per: float = 1.0, cluster: Cluster = "") -> None:
         super().__init__(partial(AsyncRateLimit, name, limit, per=per, cluster=cluster))

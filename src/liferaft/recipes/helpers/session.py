@@ -63,16 +63,21 @@ class _Held(Grant):
 class AsyncSession(AsyncHelper[Coordination]):
     """Locks, semaphores, elections, registries and barriers for asyncio.
 
-    `timeout` limits the wait for a grant in seconds, and then raises `NotGranted`. With 0 the call
-    does not wait. With None it waits without a limit, also for the cluster to start, and through
-    outages. If the grant is lost, the body of `async with` is cancelled, and the statement raises
+    If a grant is lost, the body of its `async with` is cancelled, and the statement raises
     `LockLost`.
 
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
     Args:
-        cluster: the addresses of the nodes or a `liferaft.Client`; by default the configured ones.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
         ttl: seconds after which the cluster ends the session without a renewal. It is the longest
             wait for a lock whose holder has died.
         on_state: called on the event loop with each new `state`. It must not block.
+
+    Raises:
+        BadInput: if `ttl` is out of range. The least is 0.1.
+        ConfigurationError: if a setting of the client is invalid.
     """
 
     def __init__(
@@ -141,23 +146,59 @@ class AsyncSession(AsyncHelper[Coordination]):
     def lock(
         self, name: str, *, timeout: float | None = None, value: str = "", reentrant: bool = False
     ) -> AsyncLock:
-        """Return a lock that has one holder. Clients get it in the order in which they asked.
+        """Make a lock that has one holder. Clients get it in the order in which they asked.
 
-        `members` shows `value` to other clients. With `reentrant`, a task or thread that already
-        holds the lock in this way gets the same grant again, instead of waiting for itself.
+        Args:
+            name: the name of the lock, of 1 to 256 characters.
+            timeout: seconds to wait for each grant, after which a `with` statement raises
+                `NotGranted`. With 0 it does not wait, and None sets no limit.
+            value: up to 1,024 characters, which `members` shows to other clients.
+            reentrant: whether a task or thread that already holds the lock in this way gets the
+                same grant again, instead of waiting for itself.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
         """
         return self._lock(name, "lock", 1, value, timeout, is_reentrant=reentrant)
 
     def write_lock(self, name: str, *, timeout: float | None = None) -> AsyncLock:
-        """Return a lock for one writer. This is `lock`, under the name that fits `read_lock`."""
+        """Make a lock for one writer. This is `lock`, under the name that fits `read_lock`.
+
+        Args:
+            name: the name of the lock, of 1 to 256 characters.
+            timeout: seconds to wait for each grant, after which a `with` statement raises
+                `NotGranted`. With 0 it does not wait, and None sets no limit.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
+        """
         return self.lock(name, timeout=timeout)
 
     def read_lock(self, name: str, *, timeout: float | None = None) -> AsyncLock:
-        """Return a lock that readers hold together. A reader waits behind an earlier writer."""
+        """Make a lock that readers hold together. A reader waits behind an earlier writer.
+
+        Args:
+            name: the name of the lock, of 1 to 256 characters.
+            timeout: seconds to wait for each grant, after which a `with` statement raises
+                `NotGranted`. With 0 it does not wait, and None sets no limit.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
+        """
         return self._lock(name, "read", 1, "", timeout)
 
     def semaphore(self, name: str, size: int, *, timeout: float | None = None) -> AsyncLock:
-        """Return a lock with `size` places. Taking one raises `BadInput` if the sizes differ."""
+        """Make a lock that a limited number of clients hold together.
+
+        Args:
+            name: the name of the semaphore, of 1 to 256 characters.
+            size: the number of places, up to 5,000. Taking one raises `BadInput` if other clients
+                use another size.
+            timeout: seconds to wait for each place, as in `lock`.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
+        """
         return self._lock(name, "semaphore", size, "", timeout)
 
     def _lock(
@@ -206,7 +247,25 @@ class AsyncSession(AsyncHelper[Coordination]):
         """Become the leader, await `function(grant)`, resign, and return the function's result.
 
         If the leadership is lost, the function is cancelled, and the client stands for election
-        again. `timeout` limits each election.
+        again.
+
+        Args:
+            name: the name of the election.
+            function: the leader's work. It gets the `Grant`, and begins anew after each election
+                that this client wins.
+            value: up to 1,024 characters, such as an address, which `leader` shows to other
+                clients.
+            timeout: seconds to wait in each election. With 0 the call does not wait. With None it
+                waits without a limit, also through outages.
+
+        Returns:
+            The result of the function. If it fails, its exception is raised.
+
+        Raises:
+            NotGranted: if this client is not elected within `timeout`.
+            BadInput: if an argument is out of range, or the name is in use with another kind or
+                size.
+            LimitReached: if the session, the name or the quota has no room for another claim.
         """
         while True:
             async with self._claimed(name, "lock", 1, value, timeout) as grant:
@@ -219,11 +278,31 @@ class AsyncSession(AsyncHelper[Coordination]):
                     log.warning("lost the leadership of %r; standing for election again", name)
 
     async def leader(self, name: str) -> Claim | None:
-        """Return the claim of the present leader, or None."""
+        """Look up the present leader of an election.
+
+        Args:
+            name: the name of the election.
+
+        Returns:
+            The leader's claim with its `value`, or None if there is no leader.
+
+        Raises:
+            BadInput: if the name is empty, or has more than 256 characters.
+        """
         return next(iter(await self.members(name)), None)
 
     async def proclaim(self, grant: Grant, value: str) -> None:
-        """Change the value that other clients see for a grant. Raises `LockLost`."""
+        """Change the value that other clients see for a grant.
+
+        Args:
+            grant: a lock or a leadership of this session.
+            value: up to 1,024 characters.
+
+        Raises:
+            LockLost: if the grant is lost.
+            BadInput: if the value is too long.
+            QuotaExceeded: if the quota has no room for a longer value.
+        """
         grant.check()
         assert isinstance(grant, _Held), "the grant must come from a session"
         stub = await self._connected()
@@ -235,6 +314,19 @@ class AsyncSession(AsyncHelper[Coordination]):
         """Be one of the `members` of `name` until `unregister` or `close`.
 
         After a lost session the helper registers again. A second call replaces the registration.
+
+        Args:
+            name: the name of the registry.
+            value: up to 1,024 characters, such as an address, which `members` shows.
+            timeout: seconds to wait for the cluster. With 0 the call makes one attempt, and None
+                sets no limit.
+
+        Raises:
+            NotGranted: if the cluster was reached, but has not registered the client within
+                `timeout`.
+            BadInput: if an argument is out of range, or the name is in use with another kind or
+                size.
+            LimitReached: if the session, the name or the quota has no room for another claim.
         """
 
         async def stay(held: _Held) -> None:
@@ -256,17 +348,42 @@ class AsyncSession(AsyncHelper[Coordination]):
         await _stop(old)
 
     async def unregister(self, name: str) -> None:
-        """End the registration under this name, if there is one."""
+        """End the registration under this name, if there is one.
+
+        Args:
+            name: the name that was passed to `register`.
+        """
         self._adopt_loop()
         await _stop(self._registrations.pop(name, None))
 
     async def members(self, name: str) -> list[Claim]:
-        """Return the members of a registry, or the holders of any other name, the oldest first."""
+        """List the members of a registry, or the holders of any other name.
+
+        Args:
+            name: the name of a registry, a lock, a semaphore or an election.
+
+        Returns:
+            Their claims, the oldest first. Waiting clients are left out.
+
+        Raises:
+            BadInput: if the name is empty, or has more than 256 characters.
+        """
         check_name("the name", name)
         return await acall((await self._connected()).holders, name)
 
     async def watch(self, name: str) -> AsyncGenerator[list[Claim], None]:
-        """Yield the present `members`, and then each change. A brief state may be skipped."""
+        """Follow the `members` of a name, also through outages.
+
+        Args:
+            name: the name of a registry, a lock, a semaphore or an election.
+
+        Yields:
+            The present members, and then all members after each change. A brief state may be
+            skipped.
+
+        Raises:
+            BadInput: if the name is empty, or has more than 256 characters.
+        """
         check_name("the name", name)
         changes = watch((await self._connected(None)).holders, name)
         while True:
@@ -275,14 +392,44 @@ class AsyncSession(AsyncHelper[Coordination]):
     # Barriers.
 
     async def barrier(self, name: str, size: int, *, timeout: float | None = None) -> None:
-        """Wait until `size` clients wait here. A client whose session has ended does not count."""
+        """Wait until `size` clients wait here. A client whose session has ended does not count.
+
+        Args:
+            name: the name of the barrier.
+            size: the number of clients that pass together, up to 5,000.
+            timeout: seconds to wait for the others. With 0 the call does not wait. With None it
+                waits without a limit, also through outages.
+
+        Raises:
+            NotGranted: if too few clients have come within `timeout`.
+            BadInput: if an argument is out of range, or the name is in use with another kind or
+                size.
+            LimitReached: if the session, the name or the quota has no room for another claim.
+        """
         await self._release(await self._acquire(name, "barrier", size, "", timeout))
 
     @asynccontextmanager
     async def double_barrier(
         self, name: str, size: int, *, timeout: float | None = None
     ) -> AsyncIterator[Grant]:
-        """Enter as with `barrier`. At the end, wait until the others have left or have died."""
+        """Enter as with `barrier`. At the end, wait until the others have left or have died.
+
+        Args:
+            name: the name of the barrier.
+            size: the number of clients that enter together, up to 5,000.
+            timeout: seconds for each of the two waits. With 0 the call does not wait. With None it
+                waits without a limit, also through outages.
+
+        Returns:
+            A context manager that gives the `Grant`. All participants have the same token.
+
+        Raises:
+            NotGranted: if the others have not come, or have not left, within `timeout`.
+            LockLost: if the grant is lost during the block.
+            BadInput: if an argument is out of range, or the name is in use with another kind or
+                size.
+            LimitReached: if the session, the name or the quota has no room for another claim.
+        """
         async with self._lock(name, "barrier", size, "", timeout) as grant:
             yield grant
         # The participants of one passage share a token, so it is held until the last has left.
@@ -294,11 +441,23 @@ class AsyncSession(AsyncHelper[Coordination]):
     # For resources and operators.
 
     async def is_held(self, name: str, token: int) -> bool:
-        """Return whether this token holds the name now."""
+        """Ask the cluster whether a fencing token is still valid.
+
+        Args:
+            name: the name of the lock, semaphore or election.
+            token: the `token` of any client's grant.
+
+        Returns:
+            Whether this token holds the name now.
+        """
         return await acall((await self._connected()).is_held, name, token)
 
     async def claims(self) -> list[Claims]:
-        """Return all names that are in use, with their holders and waiters."""
+        """List the claims of all clients, as `liferaft locks` does.
+
+        Returns:
+            Each name that is in use, with its holders and waiters.
+        """
         stub = await self._connected()
         found: list[Claims] = []
         while page := await acall(stub.names, found[-1].name if found else ""):
@@ -306,9 +465,15 @@ class AsyncSession(AsyncHelper[Coordination]):
         return found
 
     async def force_release(self, name: str) -> list[Claim]:
-        """Take a name from its holders, and return their claims once they are gone.
+        """Take a name from its holders, and wait until they are gone.
 
         That takes up to their `ttl`, so that they can stop their work first.
+
+        Args:
+            name: the name of a registry, a lock, a semaphore or an election.
+
+        Returns:
+            The claims that have ended; none if the name was free.
         """
         stub = await self._connected()
         revoked = await acall(stub.revoke, name)
@@ -425,9 +590,22 @@ async def _stop(task: asyncio.Task[None] | None) -> None:
 class Session(Blocking[AsyncSession]):
     """Locks, semaphores, elections, registries and barriers for blocking code.
 
-    It has the parameters and methods of `AsyncSession`. Blocking code cannot be cancelled, so it
-    must call `grant.check()` or `grant.wait_lost(seconds)` between its steps. If the grant was lost
-    in a `with` block, the statement raises `LockLost` at its end.
+    Blocking code cannot be cancelled, so it must call `grant.check()` or `grant.wait_lost(seconds)`
+    between its steps. If the grant was lost in a `with` block, the statement raises `LockLost` at
+    its end. Threads can share a session.
+
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
+    Args:
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+        ttl: seconds after which the cluster ends the session without a renewal. It is the longest
+            wait for a lock whose holder has died.
+        on_state: called on the event loop with each new `state`. It must not block.
+
+    Raises:
+        BadInput: if `ttl` is out of range. The least is 0.1.
+        ConfigurationError: if a setting of the client is invalid.
     """
 
     def __init__(
@@ -456,6 +634,24 @@ class Session(Blocking[AsyncSession]):
 
         When `grant.is_lost` becomes true, the function must return or raise `LockLost`. The client
         then stands for election again.
+
+        Args:
+            name: the name of the election.
+            function: the leader's work. It gets the `Grant`, and begins anew after each election
+                that this client wins.
+            value: up to 1,024 characters, such as an address, which `leader` shows to other
+                clients.
+            timeout: seconds to wait in each election. With 0 the call does not wait. With None it
+                waits without a limit, also through outages.
+
+        Returns:
+            The result of the function. If it fails, its exception is raised.
+
+        Raises:
+            NotGranted: if this client is not elected within `timeout`.
+            BadInput: if an argument is out of range, or the name is in use with another kind or
+                size.
+            LimitReached: if the session, the name or the quota has no room for another claim.
         """
         return self._call_back(
             lambda session, call: session.lead(name, call, value=value, timeout=timeout), function
@@ -463,14 +659,30 @@ class Session(Blocking[AsyncSession]):
 
     @override
     def close(self) -> None:
-        """End the session; see `AsyncSession.close`."""
+        """End the session, which releases all its claims at once.
+
+        If another thread still holds a grant, that grant is lost. The session then runs out
+        instead, so that the work has the time to stop.
+        """
         with owned_by_thread():
             super().close()
 
     def lock(
         self, name: str, *, timeout: float | None = None, value: str = "", reentrant: bool = False
     ) -> Lock:
-        """Return a lock that has one holder; see `AsyncSession.lock`."""
+        """Make a lock that has one holder. Clients get it in the order in which they asked.
+
+        Args:
+            name: the name of the lock, of 1 to 256 characters.
+            timeout: seconds to wait for each grant, after which a `with` statement raises
+                `NotGranted`. With 0 it does not wait, and None sets no limit.
+            value: up to 1,024 characters, which `members` shows to other clients.
+            reentrant: whether a task or thread that already holds the lock in this way gets the
+                same grant again, instead of waiting for itself.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
+        """
         return Lock(
             self,
             partial(
@@ -479,15 +691,43 @@ class Session(Blocking[AsyncSession]):
         )
 
     def write_lock(self, name: str, *, timeout: float | None = None) -> Lock:
-        """Return a lock for one writer. This is `lock`, under the name that fits `read_lock`."""
+        """Make a lock for one writer. This is `lock`, under the name that fits `read_lock`.
+
+        Args:
+            name: the name of the lock, of 1 to 256 characters.
+            timeout: seconds to wait for each grant, after which a `with` statement raises
+                `NotGranted`. With 0 it does not wait, and None sets no limit.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
+        """
         return self.lock(name, timeout=timeout)
 
     def read_lock(self, name: str, *, timeout: float | None = None) -> Lock:
-        """Return a lock that readers hold together. A reader waits behind an earlier writer."""
+        """Make a lock that readers hold together. A reader waits behind an earlier writer.
+
+        Args:
+            name: the name of the lock, of 1 to 256 characters.
+            timeout: seconds to wait for each grant, after which a `with` statement raises
+                `NotGranted`. With 0 it does not wait, and None sets no limit.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
+        """
         return Lock(self, partial(AsyncSession.read_lock, name=name, timeout=timeout))
 
     def semaphore(self, name: str, size: int, *, timeout: float | None = None) -> Lock:
-        """Return a lock with `size` places. Taking one raises `BadInput` if the sizes differ."""
+        """Make a lock that a limited number of clients hold together.
+
+        Args:
+            name: the name of the semaphore, of 1 to 256 characters.
+            size: the number of places, up to 5,000. Taking one raises `BadInput` if other clients
+                use another size.
+            timeout: seconds to wait for each place, as in `lock`.
+
+        Returns:
+            The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
+        """
         return Lock(self, partial(AsyncSession.semaphore, name=name, size=size, timeout=timeout))
 
     leader = blocking(AsyncSession.leader)

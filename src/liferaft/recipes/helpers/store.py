@@ -40,7 +40,16 @@ class AsyncStore(AsyncHelper[KeyValue]):
     """The key-value store for asyncio.
 
     Keys and values are `bytes` or `str`, which is stored as UTF-8. Results have the type of the key
-    or prefix in the call. `cluster` is the addresses of the nodes or a `liferaft.Client`.
+    or prefix in the call.
+
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
+    Args:
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+
+    Raises:
+        ConfigurationError: if a setting of the client is invalid.
     """
 
     def __init__(self, cluster: Cluster = "") -> None:
@@ -54,30 +63,78 @@ class AsyncStore(AsyncHelper[KeyValue]):
         lease: Grant | int = 0,
         ttl: float | None = None,
     ) -> int:
-        """Set a key, and return the new revision.
+        """Set a key. This also replaces its earlier `ttl` or lease.
 
-        The key is deleted after `ttl` seconds, or when its `lease` ends; giving both raises
-        `BadInput`. Each `put` replaces the key's earlier `ttl` or lease.
+        Args:
+            key: 1 to 4,096 bytes.
+            value: up to 1.5 MiB.
+            lease: a grant from `lease`, or an id from `create_lease`. The key is deleted when that
+                lease ends.
+            ttl: seconds after which the key is deleted; at least 0.1.
+
+        Returns:
+            The new revision of the store.
+
+        Raises:
+            BadInput: if an argument is out of range, or both `lease` and `ttl` are given.
+            NoSuchLease: if the lease has ended.
+            LimitReached: if the quota is full, or the lease has 1,000 keys.
         """
         stub, lease_id = await self._connected(), lease.token if isinstance(lease, Grant) else lease
         return await acall(stub.put, _encoded(key), _encoded(value), lease_id, ttl)
 
     async def get(self, key: AnyStr) -> AnyStr | None:
-        """Return the value of a key, or None if the key does not exist."""
+        """Read the value of a key.
+
+        Args:
+            key: the key, whose type is also that of the result.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            BadInput: if a `str` is asked for, but the data is not UTF-8.
+        """
         value = await acall((await self._connected()).get, _encoded(key))
         return None if value is None else _like(key, value)
 
     async def entry(self, key: str | bytes, *, revision: int = 0) -> Entry | None:
-        """Return a key with its revisions, as it is now or as it was at `revision`."""
+        """Read a key with its revisions, version and lease.
+
+        Args:
+            key: the key to read.
+            revision: an earlier revision to read; by default the present one.
+
+        Returns:
+            The entry, whose key and value are `bytes`, or None if the key does not exist.
+
+        Raises:
+            Compacted: if the revision is no longer in the history.
+            FutureRevision: if the store has not reached the revision.
+        """
         page = await acall((await self._connected()).range, _encoded(key), None, revision)
         return next(iter(page.entries), None)
 
     async def delete(self, key: str | bytes) -> bool:
-        """Delete a key, and return whether it existed."""
+        """Delete a key.
+
+        Args:
+            key: the key to delete.
+
+        Returns:
+            Whether it existed.
+        """
         return await acall((await self._connected()).delete, _encoded(key))
 
     async def delete_prefix(self, prefix: str | bytes) -> int:
-        """Delete all keys with this prefix, 1,000 in each revision, and return their number."""
+        """Delete all keys with a prefix. This is not atomic: each revision deletes up to 1,000.
+
+        Args:
+            prefix: the beginning of the keys. An empty one deletes all keys.
+
+        Returns:
+            The number of deleted keys.
+        """
         stub, start, total = await self._connected(), _encoded(prefix), 0
         while True:
             count = await acall(stub.delete_page, start, end_of(start))
@@ -93,7 +150,22 @@ class AsyncStore(AsyncHelper[KeyValue]):
         *,
         lease: Grant | int = 0,
     ) -> bool:
-        """Set a key if its value is `expected` (None: no key), and return whether it was."""
+        """Set a key only if it has the expected value: compare-and-swap.
+
+        Args:
+            key: 1 to 4,096 bytes.
+            expected: the value that the key must have, or None if it must not exist.
+            value: the new value, of up to 1.5 MiB.
+            lease: the lease with which the key ends, as in `put`.
+
+        Returns:
+            Whether the key was set.
+
+        Raises:
+            BadInput: if the size of the key or the value is out of range.
+            NoSuchLease: if the lease has ended.
+            LimitReached: if the quota is full, or the lease has 1,000 keys.
+        """
         key, lease_id = _encoded(key), lease.token if isinstance(lease, Grant) else lease
         # As in etcd, a key that does not exist has the version 0.
         compare = (
@@ -109,14 +181,42 @@ class AsyncStore(AsyncHelper[KeyValue]):
         success: Sequence[Operation] = (),
         failure: Sequence[Operation] = (),
     ) -> Outcome:
-        """Execute `success` if all comparisons hold, and `failure` otherwise, as one change."""
+        """Compare keys, and execute one of two lists of operations, as one atomic change.
+
+        Args:
+            compare: the conditions. Their keys and values, and those of operations, are `bytes`.
+            success: the operations to execute if all conditions hold.
+            failure: the operations to execute otherwise.
+
+        Returns:
+            Whether the conditions held (`succeeded`), and the results of the operations.
+
+        Raises:
+            BadInput: if an operation is invalid, a key is changed twice, or the transaction is too
+                large. Nothing was changed.
+            NoSuchLease: if the lease has ended.
+            LimitReached: if the quota is full, or the lease has 1,000 keys.
+        """
         transaction = Transaction(list(compare), list(success), list(failure))
         return await acall((await self._connected()).transact, transaction)
 
     async def items(
         self, prefix: AnyStr, *, revision: int = 0
     ) -> AsyncIterator[tuple[AnyStr, AnyStr]]:
-        """Yield the keys with this prefix and their values, in order and all of one revision."""
+        """Read all keys with a prefix, as they are at one revision.
+
+        Args:
+            prefix: the beginning of the keys. An empty one reads all keys.
+            revision: an earlier revision to read; by default the present one.
+
+        Yields:
+            Each key with its value, in the order of the keys.
+
+        Raises:
+            Compacted: if the revision is no longer in the history.
+            FutureRevision: if the store has not reached the revision.
+            BadInput: if a `str` is asked for, but the data is not UTF-8.
+        """
         stub = await self._connected()
         start: bytes | None = _encoded(prefix)
         end = end_of(_encoded(prefix))
@@ -128,12 +228,21 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 yield _like(prefix, entry.key), _like(prefix, entry.value)
 
     async def watch(self, prefix: AnyStr, *, revision: int = 0) -> AsyncIterator[Change[AnyStr]]:
-        """Yield each change of the keys with this prefix once, in order, from `revision` on.
+        """Follow the changes of the keys with a prefix, also through outages.
 
-        Without `revision`, the watch first yields the present keys, and then all later changes. It
-        continues through outages. It raises `Compacted` if the history may have dropped one of its
-        changes or if `revision` is before a `compact`, and `liferaft.ClusterReplaced` if the
-        cluster was restored from a backup.
+        Args:
+            prefix: the beginning of the keys. An empty one follows all keys.
+            revision: the revision of the first change. Without it, the watch first yields the
+                present keys, and then all later changes.
+
+        Yields:
+            Each change once, in order.
+
+        Raises:
+            Compacted: if the history may have dropped one of the changes, or if `revision` is
+                before a `compact`.
+            ClusterReplaced: if the cluster was restored from a backup.
+            BadInput: if a `str` is asked for, but the data is not UTF-8.
         """
         stub, start, position = await self._connected(None), _encoded(prefix), 0
         if not revision:
@@ -167,8 +276,17 @@ class AsyncStore(AsyncHelper[KeyValue]):
     async def lease(self, ttl: float = 15.0) -> AsyncIterator[Grant]:
         """Hold a lease for `put`, and renew it. Its keys are deleted when the block ends.
 
-        If this process dies, they are deleted after `ttl` seconds. If the lease is lost, the block
-        is cancelled, and the statement raises `LeaseLost`. The grant's `token` is the lease's id.
+        Args:
+            ttl: seconds after which the keys are deleted if this process dies.
+
+        Returns:
+            A context manager that gives a `Grant`, whose `token` is the lease's id.
+
+        Raises:
+            LeaseLost: if the lease is lost. An async block is cancelled then; a blocking one must
+                call `grant.check()`.
+            BadInput: if `ttl` is out of range. The least is 0.1.
+            LimitReached: if the store has too many leases.
         """
 
         async def call(method: Callable[[int], object]) -> None:
@@ -190,19 +308,49 @@ class AsyncStore(AsyncHelper[KeyValue]):
             await self._deliver(partial(call, stub.revoke))
 
     async def create_lease(self, ttl: float) -> int:
-        """Return the id of a lease that is not renewed: its keys expire after `ttl` seconds."""
+        """Make a lease that is not renewed.
+
+        Args:
+            ttl: seconds after which the lease ends, and its keys are deleted.
+
+        Returns:
+            The id of the lease, for `put` and `revoke_lease`.
+
+        Raises:
+            BadInput: if `ttl` is out of range. The least is 0.1.
+            LimitReached: if the store has too many leases.
+        """
         return await acall((await self._connected()).grant, ttl)
 
     async def revoke_lease(self, lease: int) -> None:
-        """End a lease now, and delete its keys. Raises `NoSuchLease` if it has ended before."""
+        """End a lease now, and delete its keys.
+
+        Args:
+            lease: the id of the lease.
+
+        Raises:
+            NoSuchLease: if it has ended before.
+        """
         await acall((await self._connected()).revoke, lease)
 
     async def status(self) -> Status:
-        """Return the present revision, the oldest one, and the numbers of keys and leases."""
+        """Read the status of the store.
+
+        Returns:
+            The present revision, the oldest one, and the numbers of keys and leases.
+        """
         return await acall((await self._connected()).status)
 
     async def compact(self, revision: int) -> None:
-        """Drop the history before `revision`."""
+        """Drop the history before `revision`.
+
+        Args:
+            revision: the oldest revision that stays readable.
+
+        Raises:
+            Compacted: if an earlier `compact` had a higher revision.
+            FutureRevision: if the store has not reached the revision.
+        """
         await acall((await self._connected()).compact, revision)
 
     async def _read_all(self, prefix: AnyStr) -> tuple[int, list[tuple[AnyStr, AnyStr]]]:
@@ -211,21 +359,72 @@ class AsyncStore(AsyncHelper[KeyValue]):
 
 
 class Store(Blocking[AsyncStore]):
-    """The key-value store for blocking code. It has the methods of `AsyncStore`."""
+    """The key-value store for blocking code.
+
+    Keys and values are `bytes` or `str`, which is stored as UTF-8. Results have the type of the key
+    or prefix in the call.
+
+    The helper connects at its first call. Its methods can also raise the errors of any remote call,
+    such as `Unreachable` or `CommandTimedOut`: see docs/explanation/delivery.md.
+
+    Args:
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+
+    Raises:
+        ConfigurationError: if a setting of the client is invalid.
+    """
 
     def __init__(self, cluster: Cluster = "") -> None:
         super().__init__(partial(AsyncStore, cluster))
 
     def get(self, key: AnyStr) -> AnyStr | None:
-        """Return the value of a key, or None if the key does not exist."""
+        """Read the value of a key.
+
+        Args:
+            key: the key, whose type is also that of the result.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            BadInput: if a `str` is asked for, but the data is not UTF-8.
+        """
         return self._run(lambda store: store.get(key))
 
     def items(self, prefix: AnyStr, *, revision: int = 0) -> Iterator[tuple[AnyStr, AnyStr]]:
-        """Yield the keys with this prefix and their values; see `AsyncStore.items`."""
+        """Read all keys with a prefix, as they are at one revision.
+
+        Args:
+            prefix: the beginning of the keys. An empty one reads all keys.
+            revision: an earlier revision to read; by default the present one.
+
+        Yields:
+            Each key with its value, in the order of the keys.
+
+        Raises:
+            Compacted: if the revision is no longer in the history.
+            FutureRevision: if the store has not reached the revision.
+            BadInput: if a `str` is asked for, but the data is not UTF-8.
+        """
         return self._iterate(lambda store: store.items(prefix, revision=revision))
 
     def watch(self, prefix: AnyStr, *, revision: int = 0) -> Iterator[Change[AnyStr]]:
-        """Yield each change of the keys with this prefix; see `AsyncStore.watch`."""
+        """Follow the changes of the keys with a prefix, also through outages.
+
+        Args:
+            prefix: the beginning of the keys. An empty one follows all keys.
+            revision: the revision of the first change. Without it, the watch first yields the
+                present keys, and then all later changes.
+
+        Yields:
+            Each change once, in order.
+
+        Raises:
+            Compacted: if the history may have dropped one of the changes, or if `revision` is
+                before a `compact`.
+            ClusterReplaced: if the cluster was restored from a backup.
+            BadInput: if a `str` is asked for, but the data is not UTF-8.
+        """
         return self._iterate(lambda store: store.watch(prefix, revision=revision))
 
     put = blocking(AsyncStore.put)

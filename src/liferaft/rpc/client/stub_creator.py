@@ -30,11 +30,42 @@ logger = logging.getLogger("liferaft.rpc")
 
 
 class CallerStubCreator(Generic[InterfaceT]):
-    """Makes stubs for one interface by reflection. Each stub has its own connection and session.
+    """Makes the client's end of remote calls: stubs that have the methods of an interface.
 
-    `liferaft.connect(Todo, address)` is short for `CallerStubCreator(Todo).connect(address)`, and
-    describes the options. Raises `InterfaceError` if the class cannot be an interface, and
-    `ConfigurationError` for an invalid option.
+    The creator reflects the interface once, and holds no connection. Each stub has its own
+    connection and session. `liferaft.connect(Todo, address)` is short for
+    `CallerStubCreator(Todo).connect(address)`.
+
+    Args:
+        interface: the class that declares the methods.
+        name: the name of the object; by default the name of the interface.
+        timeout: seconds for connecting, and for each call outside of a `liferaft.deadline`. None
+            means no limit.
+        balance: with several addresses, "failover" uses one server until it fails. "round-robin"
+            uses them in turn, and "least-pending" uses the one with the fewest unanswered calls.
+        reads: how to read a replicated object. See docs/explanation/reads.md.
+        interceptors: called around each call, the first one outermost.
+        callback_interceptors: called around the calls that the server makes to objects of this
+            client.
+        tls: certificates to encrypt TCP connections and to verify the server.
+        token: a secret that the server requires.
+        is_insecure: allow sending the token to another machine without `tls`.
+        network: another transport, such as a `LeakyNetwork`.
+
+    Raises:
+        InterfaceError: if the class cannot be an interface.
+        ConfigurationError: if an option is invalid.
+
+    Examples:
+        >>> import liferaft
+        >>> class Adder:
+        ...     def add(self, a: int, b: int) -> int:
+        ...         return a + b
+        >>> creator = liferaft.CallerStubCreator(Adder, timeout=30)
+        >>> with liferaft.serve(Adder(), "127.0.0.1:0") as server:
+        ...     with creator.connect(server.address) as adder:
+        ...         adder.add(2, 3)
+        5
     """
 
     def __init__(
@@ -74,23 +105,49 @@ class CallerStubCreator(Generic[InterfaceT]):
         )
 
     def connect(self, address: str, *, updates: Updates | None = None) -> InterfaceT:
-        """Return a connected blocking stub; raises the exceptions of `liferaft.connect`.
+        """Connect to a server or a cluster.
 
-        `updates` is an async generator function for servers that come and go. While the stub is
-        open, each text that it yields replaces `address`.
+        Args:
+            address: the address of the server, or of several servers, separated by commas.
+            updates: an async generator function for servers that come and go. While the stub is
+                open, each text that it yields replaces `address`.
+
+        Returns:
+            A connected stub whose methods block. Close it with `liferaft.close`.
+
+        Raises:
+            AddressError: if the address is malformed.
+            ConfigurationError: if the token would be sent to another machine without TLS.
+            Unreachable: if no server answers within the timeout.
+            NoLeader: if the cluster has no leader within the timeout.
+            NoSuchObject: if the server has no object with this name.
+            Unauthenticated: if the server refuses the credentials.
+            InterfaceMismatch: if the server's object has none of the methods of the interface.
+            UsageError: in a replicated class, and while the interpreter exits.
         """
         core = StubCore.connect(self._connector(address, updates))
         stub: InterfaceT = new_stub(core, is_async=False)
         return stub
 
     async def aconnect(self, address: str, *, updates: Updates | None = None) -> InterfaceT:
-        """Return a connected stub for the running event loop, as `liferaft.aconnect` does."""
+        """Do the same as `connect` on the running event loop. The stub's methods are awaited."""
         core = await StubCore.aconnect(self._connector(address, updates))
         stub: InterfaceT = new_stub(core, is_async=True)
         return stub
 
     def connect_in_background(self, address: str) -> InterfaceT:
-        """Return a blocking stub at once; its calls wait until it is connected."""
+        """Make a stub without waiting for its connection.
+
+        Args:
+            address: the address of the server, or of several servers, separated by commas.
+
+        Returns:
+            A blocking stub. Its calls wait for the connection until their deadline.
+
+        Raises:
+            AddressError: if the address is malformed.
+            ConfigurationError: if the token would be sent to another machine without TLS.
+        """
         return self._in_background(address, is_async=False)
 
     async def aconnect_in_background(self, address: str) -> InterfaceT:

@@ -30,8 +30,17 @@ def deadline(seconds: float) -> contextlib.AbstractContextManager[None]:
 
     If an enclosing block has an earlier deadline, the earlier deadline applies.
 
-    A call that is not answered in time raises `DeadlineExceeded`. Code that makes no call is not
-    interrupted. Raises `ConfigurationError` if `seconds` is not a number.
+    A call that is not answered in time raises `DeadlineExceeded`; for a command that may have run,
+    that is a `CommandTimedOut`. Code that makes no call is not interrupted.
+
+    Args:
+        seconds: the time for all calls together, or `math.inf`. It replaces the stubs' `timeout`.
+
+    Returns:
+        A context manager for `with`, also in async code.
+
+    Raises:
+        ConfigurationError: at the start of the block, if `seconds` is not a number.
     """
     return _Block(seconds)
 

@@ -37,7 +37,13 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
     block the event loop then. A stream becomes an async iterator. For a property, use
     `acall(getattr, stub, name)` or `acall(setattr, stub, name, value)`.
 
-    Raises the exceptions of the call.
+    Args:
+        method: a method of a stub.
+        *args: its positional arguments.
+        **kwargs: its keyword arguments.
+
+    Returns:
+        The result of the call. If the call fails, its exception is raised.
     """
     if method in (getattr, setattr) and is_stub(args[0]):
         name = args[1] + (SETTER_MARK if method is setattr else "")

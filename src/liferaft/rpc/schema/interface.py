@@ -89,6 +89,14 @@ def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], Decorated
     `args`, text, cause and notes; `__init__` is not called. `remote_traceback` has the server's
     traceback. If the method raises a subclass of a declared exception, the client gets the nearest
     declared base class. Python's built-in exceptions keep their exact class.
+
+    Any other exception of the method arrives as `RemoteError`.
+
+    Args:
+        *exceptions: the exception classes. Several decorators add up.
+
+    Returns:
+        A decorator for a method or a class.
     """
 
     def mark(decorated: DecoratedT) -> DecoratedT:

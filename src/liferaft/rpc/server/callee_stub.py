@@ -34,11 +34,51 @@ their replies."""
 
 
 class CalleeStub:
-    """Objects served at one address.
+    """The server's end of remote calls: it listens at an address, and calls the object's methods.
 
-    In blocking code, use `start` and `stop`, or a `with` block. In async code, use `astart` and
-    `astop`, or `async with`. A stop leaves no thread, task, socket or file descriptor open.
-    Stopping waits for blocking methods that are running.
+    A new `CalleeStub` does not listen yet; `liferaft.serve` makes one and starts it. In blocking
+    code, use `start` and `stop`, or a `with` block. In async code, use `astart` and `astop`, or
+    `async with`. A stop waits for blocking methods that are running, and leaves no thread, task,
+    socket or file descriptor open.
+
+    Args:
+        implementation: the object whose methods are called.
+        interface: the class that declares these methods. If the address takes its place, the
+            interface is the object's class.
+        address: "127.0.0.1:7400", "[::1]:7400" or "unix:/path". With port 0 the operating system
+            chooses the port.
+        network: makes the connections: `SystemNetwork(tls=...)` for TLS, or a `LeakyNetwork` for
+            faults. The default has no TLS, and refuses an address that other machines can reach.
+        name: the name under which clients connect; by default the name of the interface.
+        threads: number of threads for methods that are not `async def`. With 0 these methods run on
+            the event loop and block it.
+        is_serial: whether to execute one call at a time.
+        interceptors: called around each call, the first one outermost.
+        callback_interceptors: called around the calls that this server makes to objects of its
+            clients.
+        limits: limits for connections, such as their number.
+        memory: limits for stored replies, running calls and streams.
+        tokens: the accepted tokens and their roles; by default clients need no token.
+        announce: takes the address, and returns a context that tells clients where the server is.
+            The server enters it when it listens, and leaves it before it drains and stops.
+
+    Raises:
+        InterfaceError: if the class cannot be an interface, or the object lacks one of its methods.
+        AddressError: if the address is malformed.
+        ConfigurationError: if an option is invalid.
+
+    Examples:
+        >>> import liferaft
+        >>> class Greeter:
+        ...     def greet(self, name: str) -> str:
+        ...         return f"Hello, {name}"
+        >>> server = liferaft.CalleeStub(Greeter(), "127.0.0.1:0").start()
+        >>> with liferaft.connect(Greeter, server.address) as greeter:
+        ...     greeter.greet("Ann")
+        'Hello, Ann'
+        >>> server.stop()
+        >>> server.is_running, server.calls_served
+        (False, 1)
     """
 
     def __init__(
@@ -58,14 +98,6 @@ class CalleeStub:
         tokens: Tokens | None = None,
         announce: Callable[[str], AbstractAsyncContextManager[object]] | None = None,
     ) -> None:
-        """Prepare the server without starting it; `liferaft.serve` describes the parameters.
-
-        For TLS, pass `network=SystemNetwork(tls=...)`. Raises `InterfaceError` if the
-        implementation lacks a method, and `AddressError` for an invalid address.
-
-        `announce(address)` returns a context that tells clients where the server is. The server
-        enters it when it listens, and leaves it before it drains and stops.
-        """
         declared: object = interface
         if isinstance(interface, str) and not address:
             declared, address = None, interface
@@ -125,11 +157,21 @@ class CalleeStub:
     ) -> None:
         """Serve one more object at this address, at once if the server is running.
 
-        The interface is by default the object's class.
-        Clients select the object by `name`, which is the interface's name by default. If there is
-        only one object clients may omit the name. `threads`, `is_serial` and the interceptors are
-        as in `liferaft.serve`. Raises `InterfaceError`, and `ConfigurationError` if the name is in
-        use.
+        Args:
+            implementation: the object whose methods are called.
+            interface: the class that declares these methods; by default the object's class.
+            name: the name by which clients select the object; by default the name of the interface.
+            threads: number of threads for methods that are not `async def`. With 0 these methods
+                run on the event loop and block it.
+            is_serial: whether to execute one call at a time.
+            interceptors: called around each call, the first one outermost.
+            callback_interceptors: called around the calls that this server makes to objects of its
+                clients.
+
+        Raises:
+            InterfaceError: if the class cannot be an interface, or the object lacks one of its
+                methods.
+            ConfigurationError: if the name is in use.
         """
         if not isinstance(interface, Interface):
             # An instance of a generic class has its type arguments in `__orig_class__`.
@@ -157,7 +199,7 @@ class CalleeStub:
             self._server.host(name, dispatcher)
 
     async def astart(self) -> Self:
-        """Serve on the running loop; raises `AddressError` if it cannot listen at the address."""
+        """Do the same as `start`, but serve on the running event loop."""
         check_process()
         if self.is_running:
             raise ConfigurationError(f"{self!r} is running already")
@@ -188,14 +230,7 @@ class CalleeStub:
         return self
 
     async def astop(self, *, drain: float = 0.0) -> None:
-        """Stop the server; may be called again.
-
-        If `drain` is above 0, the server first refuses new clients and waits up to `drain` seconds
-        for the connected clients to leave. Connected clients receive the replies to their running
-        calls and move to another address, so that no call is lost when servers are restarted one
-        after the other. Then all connections are closed. Cancelling `astop` closes the connections
-        at once.
-        """
+        """Do the same as `stop` on an event loop. A cancellation closes the connections at once."""
         runner = self._runner
         if runner is None or runner.is_gone:
             return
@@ -236,7 +271,15 @@ class CalleeStub:
             self._stopped.set()
 
     def start(self) -> Self:
-        """Serve on a background thread; raises `AddressError` if it cannot listen."""
+        """Listen, and serve calls on a background thread. A stopped server can start again.
+
+        Returns:
+            This server, whose `address` now has the actual port.
+
+        Raises:
+            AddressError: if the process cannot listen at the address.
+            ConfigurationError: if the server is running already.
+        """
         bridge = Bridge.acquire()
         try:
             bridge.run(self.astart())
@@ -247,10 +290,18 @@ class CalleeStub:
         return self
 
     def stop(self, *, drain: float = 0.0) -> None:
-        """Stop the server; may be called again. `drain` is as in `astop`.
+        """Stop the server; may be called again.
 
         If a served method calls `stop` on its own server, `stop` returns at once, and the server
         stops after the method has sent its reply.
+
+        Args:
+            drain: seconds to wait for the connected clients to leave, before all connections are
+                closed. Meanwhile the server refuses new clients. The connected ones receive their
+                replies and move to another address, so a rolling restart loses no call.
+
+        Raises:
+            ConfigurationError: if `astart` has started the server. Await `astop` on that loop.
         """
         runner = self._runner
         if runner is None or runner.is_gone:
