@@ -71,6 +71,8 @@ class Docstrings(griffe.Extension):
         counts = Counter(map(_last, classes))
         self._targets = {name: name for name in names}
         self._targets |= {_last(name): name for name in classes if counts[_last(name)] == 1}
+        # `liferaft.recipes` repeats some exceptions of `liferaft`.
+        self._targets |= {_last(name): name for name in classes if name.count(".") == 1}
 
     def on_instance(self, *, obj: griffe.Object, **_: Any) -> None:
         """Turn the public names and the pages that a docstring mentions into links."""

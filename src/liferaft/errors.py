@@ -29,6 +29,9 @@ library has a class with the same meaning, the exception derives from that class
     |   |-- Unauthenticated (PermissionError)   the credentials are missing, unknown or revoked
     |   |-- PermissionDenied (PermissionError)  the client's roles do not allow the call
     |   `-- Overloaded                   a limit of the server is reached; try again later
+    |-- BadInput (ValueError)            a recipe or `Actors` rejects a value; nothing was changed
+    |-- LimitReached                     a recipe or an actor is full; nothing was changed
+    |   `-- QuotaExceeded                its quota in bytes has no room
     |-- InvalidState                     an actor's state cannot be stored or read; it is unchanged
     |-- CannotApply                      this node cannot apply an entry of the log
     |-- NodeExited                       the process of a `liferaft.Node` ended unexpectedly
@@ -201,6 +204,18 @@ class NotStarted(Refused, DeadlineExceeded):
 
     The message says whether the class has no worker, or the actor or its workers are busy.
     """
+
+
+class BadInput(LiferaftError, ValueError):
+    """An argument of a recipe, of `Actors` or of `Worker` is invalid. Nothing was changed."""
+
+
+class LimitReached(LiferaftError):
+    """A recipe or an actor would exceed a limit on a number or a size. Nothing was changed."""
+
+
+class QuotaExceeded(LimitReached):
+    """A recipe or the actors would use more memory than their quota allows. Nothing was changed."""
 
 
 class InvalidState(LiferaftError):

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from liferaft import NotYet
+from liferaft import BadInput, LimitReached, NotYet
 from liferaft.actors.mail import (
     Answer,
     Done,
@@ -35,7 +35,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.status import ActorClassStatus, ActorCode
 from liferaft.actors.store import ActorStore, admission, clients
-from liferaft.recipes import BadInput, LimitReached, Lost
+from liferaft.recipes import Lost
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.checks.actors import check_store, unfinished_work
 from liferaft.testing import ManualClock

@@ -6,9 +6,8 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft import acall, asend
+from liferaft import BadInput, acall, asend
 from liferaft.actors.store import ActorStore
-from liferaft.recipes import BadInput
 from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
 from liferaft.testing import LocalClusterFactory, ManualClock, SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated

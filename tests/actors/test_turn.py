@@ -8,9 +8,8 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft import acall, asend
+from liferaft import LimitReached, acall, asend
 from liferaft.actors.store import ActorStore
-from liferaft.recipes import LimitReached
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Declined, Probe, do, effects, notes, probes, scripted, simulated
 

@@ -25,4 +25,4 @@ async def test_the_status_tells_whether_a_late_call_may_have_run(cluster: Simula
 
 def test_a_class_is_refused_in_place_of_its_actors() -> None:
     with pytest.raises(liferaft.ConfigurationError, match=r"pass Actors\(Class\)"):
-        Gateway().host_actors(Probe)
+        Gateway().host_actors(Probe)  # type: ignore[arg-type] # the mistake under test

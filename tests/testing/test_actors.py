@@ -6,8 +6,8 @@ import threading
 import pytest
 
 import liferaft
+from liferaft import BadInput
 from liferaft.actors.session import IDLE_SECONDS
-from liferaft.recipes import BadInput
 from liferaft.testing import LocalActors, LocalActorsFactory
 
 DAY = 24 * 3600

@@ -11,7 +11,8 @@ from typing import Final, Literal, TypeAlias
 from msgspec import Struct
 
 from liferaft.actors.status import FailingMail
-from liferaft.recipes.errors import BadInput, check_name, check_range, check_seconds
+from liferaft.errors import BadInput
+from liferaft.recipes.errors import check_name, check_range, check_seconds
 from liferaft.recipes.quota import MIB
 
 WORKER_ROLE: Final = "worker"

@@ -38,19 +38,22 @@ from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import threads_for
 from liferaft.client.client import Client
 from liferaft.errors import (
+    BadInput,
     CommandTimedOut,
     DeadlineExceeded,
     InvalidState,
     LiferaftError,
+    LimitReached,
     NoSuchObject,
     NotStarted,
     OutcomeUnknown,
     Overloaded,
     ProtocolError,
+    QuotaExceeded,
     Refused,
     UsageError,
 )
-from liferaft.recipes.errors import BadInput, LimitReached, QuotaExceeded, check_name
+from liferaft.recipes.errors import check_name
 from liferaft.rpc.context import deadline, replica
 from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.runtime.bridge import LoopRunner
@@ -474,8 +477,6 @@ class _ActorConnection(Connection):
     takes_values = True
     timeout = None
     is_closed = is_in_use = False
-    # These and `send` are for the HTTP gateway, which can import neither actors nor recipes.
-    input_error, limit_error = BadInput, LimitReached
 
     def __init__(self, interface: Interface, actor: str, runner: _Runner) -> None:
         self.interface = interface
@@ -526,12 +527,6 @@ class _ActorConnection(Connection):
                 f"{self._subject(name)} was executed, but its result does not fit this client's"
                 f" version of the class: {error}"
             ) from error
-
-    async def send(
-        self, idempotency_key: str, method: Callable[..., object], /, *args: Any, **kwargs: Any
-    ) -> bool:
-        """Store a message; the idempotency key may be empty."""
-        return await _Message(method, args, kwargs).store(idempotency_key or None)
 
     def end(self, seconds: float | None = None) -> float:
         """Return the loop time of the deadline: the earlier of `seconds` and the ambient one."""

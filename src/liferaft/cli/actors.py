@@ -20,7 +20,7 @@ from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, details, local_time, printable, report, table
 from liferaft.cli.remote import RemoteObject, check_arguments
-from liferaft.recipes.errors import BadInput
+from liferaft.errors import BadInput
 from liferaft.rpc.runtime.stub import method_of_stub
 
 STUCK_SECONDS: Final = 60.0

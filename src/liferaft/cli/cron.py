@@ -13,8 +13,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, report, table
 from liferaft.client.client import Client
-from liferaft.errors import ConfigurationError
-from liferaft.recipes.errors import RecipeError
+from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.recipes.helpers.base import AsyncHelper
 from liferaft.recipes.helpers.cron import AsyncCron, Firing, Missed
 from liferaft.recipes.schedule import Run, Schedule, ScheduleStatus
@@ -132,8 +131,8 @@ async def _all_schedules(stub: Schedule) -> list[ScheduleStatus]:
     return found
 
 
-def _unknown(name: str) -> RecipeError:
-    return RecipeError(f"there is no schedule {name!r}: `liferaft cron` lists them")
+def _unknown(name: str) -> LiferaftError:
+    return LiferaftError(f"there is no schedule {name!r}: `liferaft cron` lists them")
 
 
 def _print_schedules(schedules: list[ScheduleStatus], is_json: bool) -> None:

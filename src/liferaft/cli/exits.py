@@ -8,6 +8,7 @@ from typing import Final
 
 from liferaft.errors import (
     AddressError,
+    BadInput,
     ConfigurationError,
     ConnectionLost,
     DamagedLog,
@@ -21,6 +22,7 @@ from liferaft.errors import (
     InvalidArgument,
     InvariantViolated,
     LiferaftError,
+    LimitReached,
     NoLeader,
     NotStarted,
     OutcomeUnknown,
@@ -30,7 +32,7 @@ from liferaft.errors import (
     Removed,
     StorageError,
 )
-from liferaft.recipes.errors import BadInput, LimitReached, Lost, NotGranted
+from liferaft.recipes.errors import Lost, NotGranted
 
 
 class ExitStatus(IntEnum):

@@ -17,9 +17,8 @@ from typing_extensions import override
 
 from liferaft.cli import guard
 from liferaft.client.termination import catching_sigterm
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.operating_system import adopt_orphans, descendants, lease_clock, signal_all
-from liferaft.recipes.errors import RecipeError
 from liferaft.recipes.helpers.grant import Grant
 from liferaft.recipes.helpers.worker import TERMINATED
 
@@ -31,7 +30,7 @@ GRACE_PART: Final = 0.15
 GRACE_WITHOUT_LEASE: Final = 10.0
 
 
-class CommandFailed(RecipeError):
+class CommandFailed(LiferaftError):
     """The command has ended with an exit status other than 0."""
 
 

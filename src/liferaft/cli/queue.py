@@ -13,7 +13,7 @@ from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, details, local_time, report, table
-from liferaft.recipes.errors import BadInput
+from liferaft.errors import BadInput
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
 

@@ -1,6 +1,6 @@
 """The operator's web page: health, nodes, charts, events, objects, actors and recipes of a cluster.
 
-The dashboard is a client, and uses only public names: `liferaft.AsyncMonitor` for the status, and
+The dashboard is a client of the cluster. It uses `liferaft.AsyncMonitor` for the status, and
 `liferaft.AsyncAdmin` for the state and for changes. It needs `liferaft[http]`.
 
     app        Dashboard: the Starlette app, its JSON under /api, and its permissions

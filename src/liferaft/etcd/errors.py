@@ -4,16 +4,17 @@ import logging
 from enum import IntEnum
 from typing import Final, TypeAlias
 
-from liferaft.errors import InvalidArgument, LiferaftError, NoLeader, Overloaded, Unreachable
-from liferaft.recipes.errors import (
+from liferaft.errors import (
     BadInput,
-    Compacted,
-    FutureRevision,
+    InvalidArgument,
+    LiferaftError,
     LimitReached,
-    NoSuchKey,
-    NoSuchLease,
+    NoLeader,
+    Overloaded,
     QuotaExceeded,
+    Unreachable,
 )
+from liferaft.recipes.errors import Compacted, FutureRevision, NoSuchKey, NoSuchLease
 from liferaft.rpc.client.retry_policy import RetryPolicy
 
 log: Final = logging.getLogger("liferaft.etcd")

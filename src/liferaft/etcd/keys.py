@@ -11,13 +11,13 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
 
-from liferaft.errors import LiferaftError
+from liferaft.errors import BadInput, LiferaftError
 from liferaft.etcd import errors
 from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import EtcdError, invalid
 from liferaft.etcd.joining import Joiner
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes.errors import BadInput, Compacted
+from liferaft.recipes.errors import Compacted
 from liferaft.recipes.kv import (
     KEYS_MAX,
     OPERATIONS_MAX,

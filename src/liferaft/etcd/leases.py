@@ -4,13 +4,14 @@ import asyncio
 import secrets
 from typing import Final
 
+from liferaft.errors import BadInput
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend
 from liferaft.etcd.errors import EtcdError
 from liferaft.etcd.joining import Joiner
 from liferaft.etcd.messages import Message, pb
 from liferaft.etcd.streams import Stream
-from liferaft.recipes.errors import BadInput, NoSuchLease
+from liferaft.recipes.errors import NoSuchLease
 from liferaft.recipes.kv import KEYS_MAX
 
 TTL_MIN: Final = 2

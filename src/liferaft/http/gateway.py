@@ -24,8 +24,9 @@ from starlette.responses import Response, StreamingResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 from typing_extensions import TypeForm
 
+from liferaft.actors.stubs import Actors
 from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument
-from liferaft.http.actor_route import PREFER_HEADER, RESPOND_ASYNC, ActorRoute, connection_of
+from liferaft.http.actor_route import PREFER_HEADER, RESPOND_ASYNC, ActorRoute, interface_of
 from liferaft.http.guard import OriginGuard
 from liferaft.http.idempotency import KEY_HEADER
 from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
@@ -109,13 +110,13 @@ class Gateway:
         for method in self._offered(name, reflected):
             self._add(Route(name, method, implementation, threads=self._threads))
 
-    # The type `Actors` lies above this package.
-    def host_actors(self, actors: Any, *, name: str | None = None) -> None:
+    def host_actors(self, actors: Actors[Any], *, name: str | None = None) -> None:
         """Serve a `liferaft.Actors` at `/NAME/KEY/METHOD`; by default NAME is that of its class.
 
         Raises the errors of `host`.
         """
-        interface, chosen = connection_of(actors).interface, name or actors.name
+        interface = interface_of(actors)
+        chosen = name or actors.name
         for method in self._offered(chosen, interface):
             self._add(ActorRoute(chosen, method, actors, threads=self._threads))
 

@@ -23,24 +23,23 @@ from typing import TYPE_CHECKING, Any, Final
 # Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
 # table takes their place. A test compares the two.
 if TYPE_CHECKING:
+    from liferaft.errors import BadInput as BadInput
+    from liferaft.errors import LimitReached as LimitReached
+    from liferaft.errors import QuotaExceeded as QuotaExceeded
     from liferaft.recipes.coordination import Claim as Claim
     from liferaft.recipes.coordination import Claims as Claims
     from liferaft.recipes.coordination import Coordination as Coordination
     from liferaft.recipes.coordination import Fence as Fence
     from liferaft.recipes.counter import Counter as Counter
-    from liferaft.recipes.errors import BadInput as BadInput
     from liferaft.recipes.errors import Compacted as Compacted
     from liferaft.recipes.errors import FutureRevision as FutureRevision
     from liferaft.recipes.errors import JobLost as JobLost
     from liferaft.recipes.errors import LeaseLost as LeaseLost
-    from liferaft.recipes.errors import LimitReached as LimitReached
     from liferaft.recipes.errors import LockLost as LockLost
     from liferaft.recipes.errors import Lost as Lost
     from liferaft.recipes.errors import NoSuchKey as NoSuchKey
     from liferaft.recipes.errors import NoSuchLease as NoSuchLease
     from liferaft.recipes.errors import NotGranted as NotGranted
-    from liferaft.recipes.errors import QuotaExceeded as QuotaExceeded
-    from liferaft.recipes.errors import RecipeError as RecipeError
     from liferaft.recipes.errors import StaleToken as StaleToken
     from liferaft.recipes.errors import TimeLimitExceeded as TimeLimitExceeded
     from liferaft.recipes.helpers.counters import AsyncCounters as AsyncCounters
@@ -93,29 +92,30 @@ if TYPE_CHECKING:
     from liferaft.recipes.schedule import ScheduleStatus as ScheduleStatus
 else:
     _NAMES: Final = {
-        "coordination": "Claim Claims Coordination Fence",
-        "counter": "Counter",
-        "errors": """
-            BadInput Compacted FutureRevision JobLost LeaseLost LimitReached LockLost Lost NoSuchKey
-            NoSuchLease NotGranted QuotaExceeded RecipeError StaleToken TimeLimitExceeded
+        "errors": "BadInput LimitReached QuotaExceeded",
+        "recipes.coordination": "Claim Claims Coordination Fence",
+        "recipes.counter": "Counter",
+        "recipes.errors": """
+            Compacted FutureRevision JobLost LeaseLost LockLost Lost NoSuchKey NoSuchLease
+            NotGranted StaleToken TimeLimitExceeded
         """,
-        "helpers.counters": "AsyncCounters Counters",
-        "helpers.cron": "AsyncCron Cron Firing",
-        "helpers.grant": "Grant",
-        "helpers.jobs": "AsyncJobs Jobs Task",
-        "helpers.lock": "AsyncLock Lock",
-        "helpers.rate_limit": "AsyncRateLimit RateLimit",
-        "helpers.session": "AsyncSession Session",
-        "helpers.store": "AsyncStore Change Store",
-        "helpers.values": "Duplicate",
-        "kv": """
+        "recipes.helpers.counters": "AsyncCounters Counters",
+        "recipes.helpers.cron": "AsyncCron Cron Firing",
+        "recipes.helpers.grant": "Grant",
+        "recipes.helpers.jobs": "AsyncJobs Jobs Task",
+        "recipes.helpers.lock": "AsyncLock Lock",
+        "recipes.helpers.rate_limit": "AsyncRateLimit RateLimit",
+        "recipes.helpers.session": "AsyncSession Session",
+        "recipes.helpers.store": "AsyncStore Change Store",
+        "recipes.helpers.values": "Duplicate",
+        "recipes.kv": """
             Changed Changes Compare Delete Entry KEYS_MAX KeyEvent KeyValue Lease OPERATIONS_MAX
             Operation Outcome Page Put Range Status Transaction end_of
         """,
-        "limiter": "RateLimiter Share",
-        "queue": "Counts Job JobQueue",
-        "quota": "Quota",
-        "schedule": "Claimed Definition Run Schedule ScheduleStatus",
+        "recipes.limiter": "RateLimiter Share",
+        "recipes.queue": "Counts Job JobQueue",
+        "recipes.quota": "Quota",
+        "recipes.schedule": "Claimed Definition Run Schedule ScheduleStatus",
     }
     _MODULES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}
     __all__ = sorted(_MODULES)  # noqa: PLE0605 - it is a list
@@ -123,7 +123,7 @@ else:
     def __getattr__(name: str) -> Any:
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        value = getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+        value = getattr(importlib.import_module(f"liferaft.{_MODULES[name]}"), name)
         globals()[name] = value
         return value
 

@@ -17,14 +17,11 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.errors import NotYet
+from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
-    BadInput,
-    LimitReached,
     LockLost,
     NotGranted,
-    QuotaExceeded,
     StaleToken,
     check_name,
     check_range,

@@ -9,8 +9,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from liferaft.errors import BadInput, QuotaExceeded
 from liferaft.recipes import table
-from liferaft.recipes.errors import BadInput, QuotaExceeded, check_name, check_range
+from liferaft.recipes.errors import check_name, check_range
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import Gauge, changed, depends_on, query
 from liferaft.rpc.schema.interface import raises

@@ -1,41 +1,34 @@
 """The exceptions of the recipes, and the checks of their input.
 
     LiferaftError
-    `-- RecipeError
-        |-- BadInput (ValueError)         an argument is invalid; nothing was changed
-        |   |-- NoSuchLease (LookupError)
-        |   |-- NoSuchKey (LookupError)
-        |   |-- Compacted                 the revision is no longer in the history
-        |   `-- FutureRevision            the revision does not exist yet
-        |-- LimitReached                  the object is full; nothing was changed
-        |   `-- QuotaExceeded             its quota in bytes has no room
-        |-- NotGranted (TimeoutError)     no lock, job or permit within the timeout
-        |-- TimeLimitExceeded             a handler ran for too long, and its attempt has failed
-        |-- Lost                          stop the work: another client may do it now
-        |   |-- LockLost
-        |   |-- JobLost
-        |   `-- LeaseLost
-        `-- StaleToken                    a newer fencing token was used; nothing was changed
+    |-- BadInput (ValueError)         an argument is invalid; nothing was changed
+    |   |-- NoSuchLease (LookupError)
+    |   |-- NoSuchKey (LookupError)
+    |   |-- Compacted                 the revision is no longer in the history
+    |   `-- FutureRevision            the revision does not exist yet
+    |-- LimitReached                  the object is full; nothing was changed
+    |   `-- QuotaExceeded             its quota in bytes has no room
+    |-- NotGranted (TimeoutError)     no lock, job or permit within the timeout
+    |-- TimeLimitExceeded             a handler ran for too long, and its attempt has failed
+    |-- Lost                          stop the work: another client may do it now
+    |   |-- LockLost
+    |   |-- JobLost
+    |   `-- LeaseLost
+    `-- StaleToken                    a newer fencing token was used; nothing was changed
+
+`liferaft.errors` defines `BadInput`, `LimitReached` and `QuotaExceeded`, which actors raise too.
 
 A command that raises keeps its earlier changes. So each command checks all of its input first.
 """
 
 from typing import Final
 
-from liferaft.errors import LiferaftError
+from liferaft.errors import BadInput, LiferaftError, LimitReached
 
 NAME_CHARACTERS_MAX: Final = 256
 
 SECONDS_MAX: Final = 10**9
 """The longest duration, about 30 years."""
-
-
-class RecipeError(LiferaftError):
-    """Base class of the exceptions of the recipes."""
-
-
-class BadInput(RecipeError, ValueError):
-    """An argument is invalid. Nothing was changed."""
 
 
 class NoSuchLease(BadInput, LookupError):
@@ -63,23 +56,15 @@ class FutureRevision(BadInput):
     """The store has not reached the revision yet. Nothing was changed."""
 
 
-class LimitReached(RecipeError):
-    """The object cannot hold more claims, jobs, leases or names. Nothing was changed."""
-
-
-class QuotaExceeded(LimitReached):
-    """The object would use more memory than its quota allows. Nothing was changed."""
-
-
-class NotGranted(RecipeError, TimeoutError):
+class NotGranted(LiferaftError, TimeoutError):
     """The lock, job or permit was not available within the timeout. The client holds nothing."""
 
 
-class TimeLimitExceeded(RecipeError):
+class TimeLimitExceeded(LiferaftError):
     """A handler has run for longer than its `time_limit`. Its attempt has failed."""
 
 
-class Lost(RecipeError):
+class Lost(LiferaftError):
     """The client no longer holds what it was granted, and must stop its work."""
 
 
@@ -95,7 +80,7 @@ class LeaseLost(Lost):
     """A lease of the key-value store has ended, and its keys are deleted."""
 
 
-class StaleToken(RecipeError):
+class StaleToken(LiferaftError):
     """The lock was granted again after this token was issued. Nothing was changed."""
 
     token: int

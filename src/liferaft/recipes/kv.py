@@ -22,17 +22,13 @@ from typing import Any, Final, Literal, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.errors import NotYet
+from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
-    BadInput,
     Compacted,
     FutureRevision,
-    LimitReached,
     NoSuchKey,
     NoSuchLease,
-    QuotaExceeded,
-    RecipeError,
     check_range,
     check_room,
     check_seconds,
@@ -416,7 +412,7 @@ class KeyValue:
         for key, value, lease in puts:
             try:
                 revisions.append(self.put(key, value, lease))
-            except RecipeError:
+            except (BadInput, LimitReached):
                 revisions.append(None)
         return revisions
 
@@ -428,7 +424,7 @@ class KeyValue:
         effort = 0.0
         for place, transaction in enumerate(transactions):
             plan = _Plan()
-            with suppress(RecipeError):
+            with suppress(BadInput, LimitReached):
                 outcomes[place] = self._transact(transaction, plan)
             effort += plan.effort
             if effort >= 1:

@@ -13,14 +13,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from liferaft.recipes.errors import (
-    BadInput,
-    LimitReached,
-    check_name,
-    check_range,
-    check_room,
-    check_seconds,
-)
+from liferaft.errors import BadInput, LimitReached
+from liferaft.recipes.errors import check_name, check_range, check_room, check_seconds
 from liferaft.replicated.object_api import after, monotonic
 from liferaft.rpc.schema.interface import raises
 

@@ -23,18 +23,9 @@ from typing import Final, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.errors import NotYet
+from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
 from liferaft.recipes import table
-from liferaft.recipes.errors import (
-    BadInput,
-    JobLost,
-    LimitReached,
-    QuotaExceeded,
-    check_name,
-    check_range,
-    check_room,
-    check_seconds,
-)
+from liferaft.recipes.errors import JobLost, check_name, check_range, check_room, check_seconds
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import (
     Gauge,

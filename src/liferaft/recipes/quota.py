@@ -9,7 +9,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from liferaft.recipes.errors import QuotaExceeded, check_range
+from liferaft.errors import QuotaExceeded
+from liferaft.recipes.errors import check_range
 from liferaft.replicated.object_api import Gauge
 
 MIB: Final = 1024 * 1024

@@ -19,8 +19,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.errors import NotYet
-from liferaft.recipes.errors import BadInput, LimitReached, check_name, check_range, check_room
+from liferaft.errors import BadInput, LimitReached, NotYet
+from liferaft.recipes.errors import check_name, check_range, check_room
 from liferaft.replicated.object_api import (
     Gauge,
     changed,

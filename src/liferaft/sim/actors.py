@@ -28,11 +28,11 @@ from liferaft.errors import (
     ClusterReplaced,
     InterfaceMismatch,
     InvalidState,
+    QuotaExceeded,
     Refused,
     RemoteError,
     Unreachable,
 )
-from liferaft.recipes.errors import QuotaExceeded
 from liferaft.recipes.helpers.base import TEMPORARY, persist
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.client.watch import watch

@@ -19,9 +19,10 @@ from typing import Final, TypeVar, get_args
 
 from typing_extensions import override
 
+from liferaft.errors import BadInput
 from liferaft.recipes import counter
 from liferaft.recipes.coordination import Coordination
-from liferaft.recipes.errors import BadInput, Compacted, Lost, NotGranted
+from liferaft.recipes.errors import Compacted, Lost, NotGranted
 from liferaft.recipes.helpers.base import TEMPORARY, persist
 from liferaft.recipes.helpers.counters import AsyncCounters
 from liferaft.recipes.helpers.cron import AsyncCron, Firing, Missed

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import Context
 from typing import ClassVar
 
-from liferaft.recipes.errors import QuotaExceeded
+from liferaft.errors import QuotaExceeded
 from liferaft.recipes.helpers.base import TEMPORARY
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim.checks.violation import PropertyViolated

@@ -37,16 +37,8 @@ from liferaft.actors.store.placement import WORKERS_MAX, Placement
 from liferaft.actors.store.reports import Reports
 from liferaft.actors.store.rows import Rows
 from liferaft.actors.store.sweep import SLICE, Sweep
-from liferaft.errors import NotYet
-from liferaft.recipes.errors import (
-    BadInput,
-    LimitReached,
-    Lost,
-    check_name,
-    check_range,
-    check_room,
-    check_seconds,
-)
+from liferaft.errors import BadInput, LimitReached, NotYet
+from liferaft.recipes.errors import Lost, check_name, check_range, check_room, check_seconds
 from liferaft.recipes.quota import Quota
 from liferaft.replicated.object_api import Gauge, after, cancel_timer, depends_on, query
 from liferaft.rpc.schema.interface import raises, role

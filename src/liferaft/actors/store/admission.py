@@ -26,8 +26,8 @@ from liferaft.actors.store.placement import Placement
 from liferaft.actors.store.reports import Reports
 from liferaft.actors.store.rows import Rows
 from liferaft.actors.store.sweep import SLICE, Sweep, due_after
+from liferaft.errors import QuotaExceeded
 from liferaft.recipes import table
-from liferaft.recipes.errors import QuotaExceeded
 from liferaft.recipes.quota import MIB, text_bytes
 from liferaft.replicated.object_api import monotonic, now
 from liferaft.replicated.state.parts import StatePart

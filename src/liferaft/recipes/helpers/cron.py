@@ -15,8 +15,8 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, Literal, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from liferaft.errors import ConfigurationError
-from liferaft.recipes.errors import BadInput, check_name, check_range
+from liferaft.errors import BadInput, ConfigurationError
+from liferaft.recipes.errors import check_name, check_range
 from liferaft.recipes.helpers.base import (
     TEMPORARY,
     Cluster,

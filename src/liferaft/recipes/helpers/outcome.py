@@ -13,7 +13,7 @@ from itertools import pairwise
 from types import FrameType
 from typing import Final
 
-from liferaft.recipes.errors import RecipeError
+from liferaft.errors import LiferaftError
 
 _STOP_SIGNALS: Final = [
     each for each in signal.Signals if each.name in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
@@ -21,7 +21,7 @@ _STOP_SIGNALS: Final = [
 """The signals that end a worker. Others, such as SIGALRM, may belong to the job."""
 
 
-class HandlerExited(RecipeError):
+class HandlerExited(LiferaftError):
     """A handler has raised something that is not an `Exception`, which is the `__cause__`."""
 
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import AnyStr, Generic
 
-from liferaft.errors import ClusterReplaced
-from liferaft.recipes.errors import BadInput, Compacted, LeaseLost, NoSuchLease
+from liferaft.errors import BadInput, ClusterReplaced
+from liferaft.recipes.errors import Compacted, LeaseLost, NoSuchLease
 from liferaft.recipes.helpers.base import TEMPORARY, AsyncHelper, Cluster, pause_after, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking, blocking_context
 from liferaft.recipes.helpers.grant import Grant, guarded_by

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Self
 import msgspec
 from typing_extensions import TypeVar
 
-from liferaft.recipes.errors import BadInput
+from liferaft.errors import BadInput
 
 ValueT = TypeVar("ValueT", default=Any)
 
