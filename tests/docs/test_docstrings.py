@@ -29,8 +29,8 @@ def names() -> Iterator[str]:
     yield from WITH_EXAMPLE + OTHERS
     for page in (ROOT / "README.md", *ROOT.glob("docs/tutorial/*.md")):
         used = re.findall(r"\bliferaft\.(\w+)", page.read_text(encoding="utf-8"))
-        yield from (name for name in used if name in liferaft.__all__)
-    for name in liferaft.recipes.__all__:
+        yield from (name for name in used if name in vars(liferaft)["__all__"])
+    for name in vars(liferaft.recipes)["__all__"]:
         if name.startswith("Async"):
             yield f"recipes.{name}"
             yield f"recipes.{name.removeprefix('Async')}"
