@@ -20,6 +20,15 @@ def test_each_timer_runs_at_its_due_time() -> None:
     assert ({"b": 1.0, "a": 2.0}, 1) == (leases.ended_at, clock.pending_timers)
 
 
+def test_the_clock_tells_when_the_next_timer_is_due() -> None:
+    clock = ManualClock(Leases())
+    assert math.inf == clock.next_timer_delay
+    clock.stub.acquire("a", seconds=4.0)
+    clock.advance(1.5)
+
+    assert 2.5 == clock.next_timer_delay
+
+
 def test_a_due_timer_runs_before_a_command_and_cannot_stop_the_time() -> None:
     clock = ManualClock(alarms := Alarms(), start_wall=100.0)
     clock.stub.arm("again", 0.0)
