@@ -11,7 +11,8 @@ import pytest
 
 import liferaft
 from liferaft.node.certificates import issue_certificate, make_authority
-from liferaft.recipes import Coordination, Session
+from liferaft.recipes import Session
+from liferaft.recipes.coordination import Coordination
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.testing.processes import free_addresses
 from tests.docs.pages import wait_until

@@ -1,7 +1,7 @@
 """The types in the results and parameters of `liferaft` that a program seldom names.
 
-Import them for annotations and `match` statements. They are the parts of a cluster's status, the
-results of `Admin`, the parts of a `Description`, and the interface of a `network`.
+Import them for annotations and `match` statements. They are the parts of the status of a cluster
+and of its actors, the results of `Admin`, and the interface of a `network`.
 """
 
 from typing import TYPE_CHECKING
@@ -12,8 +12,6 @@ from liferaft.actors.status import ActorsStatus as ActorsStatus
 from liferaft.actors.status import FailingMail as FailingMail
 from liferaft.actors.status import RunningMethod as RunningMethod
 from liferaft.actors.status import WorkerStatus as WorkerStatus
-from liferaft.cluster.admin.interface import NodeAdmin as NodeAdmin
-from liferaft.cluster.admin.interface import StateDigest as StateDigest
 from liferaft.cluster.admin.interface import TakenSnapshot as TakenSnapshot
 from liferaft.cluster.status.problems import ProblemKind as ProblemKind
 from liferaft.cluster.status.report import BackupFigures as BackupFigures
@@ -23,30 +21,8 @@ from liferaft.cluster.status.report import Member as Member
 from liferaft.cluster.status.report import Membership as Membership
 from liferaft.cluster.status.report import MethodFigures as MethodFigures
 from liferaft.cluster.status.report import VersionStatus as VersionStatus
-from liferaft.raft.types import Configuration as Configuration
-from liferaft.raft.types import Promotion as Promotion
-from liferaft.raft.types import Snapshot as Snapshot
 from liferaft.replicated.state_tree import StateItem as StateItem
 from liferaft.replicated.state_tree import StatePage as StatePage
-from liferaft.rpc.schema.description import EnumDescription as EnumDescription
-from liferaft.rpc.schema.description import ExceptionDescription as ExceptionDescription
-from liferaft.rpc.schema.description import FieldDescription as FieldDescription
-from liferaft.rpc.schema.description import FieldsDescription as FieldsDescription
-from liferaft.rpc.schema.description import Function as Function
-from liferaft.rpc.schema.description import InterfaceDescription as InterfaceDescription
-from liferaft.rpc.schema.description import Items as Items
-from liferaft.rpc.schema.description import Literal as Literal
-from liferaft.rpc.schema.description import Mapped as Mapped
-from liferaft.rpc.schema.description import MethodDescription as MethodDescription
-from liferaft.rpc.schema.description import Named as Named
-from liferaft.rpc.schema.description import ParameterDescription as ParameterDescription
-from liferaft.rpc.schema.description import Plain as Plain
-from liferaft.rpc.schema.description import Reference as Reference
-from liferaft.rpc.schema.description import Row as Row
-from liferaft.rpc.schema.description import Stream as Stream
-from liferaft.rpc.schema.description import Union as Union
-from liferaft.storage.snapshots.file import SnapshotContent as SnapshotContent
-from liferaft.storage.snapshots.file import SnapshotHead as SnapshotHead
 from liferaft.transport.address import Address as Address
 from liferaft.transport.base import Listener as Listener
 from liferaft.transport.base import Network as Network
@@ -56,7 +32,6 @@ from liferaft.transport.frames import Gathered as Gathered
 from liferaft.transport.leaky import LeakCounts as LeakCounts
 from liferaft.transport.leaky import LeakyStatistics as LeakyStatistics
 from liferaft.transport.tls import Certificate as Certificate
-from liferaft.transport.tls import Credentials as Credentials
 
 if not TYPE_CHECKING:  # Type checkers cannot evaluate this. For them, `X as X` exports a name.
     __all__ = [name for name, value in vars().items() if isinstance(value, type)]

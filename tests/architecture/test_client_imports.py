@@ -16,6 +16,7 @@ import sys
 import liferaft
 from liferaft import after, changed, now, query, version  # as the module of a replicated class does
 from liferaft.recipes import *
+from liferaft.recipes.counter import Counter
 
 address = sys.argv[1]
 

@@ -4,6 +4,7 @@ import ast
 import importlib
 import inspect
 import pkgutil
+import re
 import sys
 import textwrap
 import typing
@@ -31,6 +32,13 @@ NOT_PUBLIC = {
     "Watch.__init__",
     # This gives `liferaft up` the process of a node.
     "LocalCluster.spawn",
+    # This reaches one node, for the tests of liferaft itself. Users have `Admin`.
+    "LocalCluster.admin",
+    # A node reports its failed handshakes through this.
+    "SystemNetwork.server_credentials",
+    # A program passes a description on, to `interface_class` or `python_source`.
+    "Description.classes",
+    "Description.methods",
     # These lead into the simulator, for the tests of liferaft itself.
     "SimulatedClient.connections",
     "SimulatedClient.machine",
@@ -145,6 +153,20 @@ def test_a_package_that_users_could_have_written_uses_only_public_objects(packag
     ]
 
 
+def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> None:
+    root = Path(__file__).parents[2]
+    pages = set(root.glob("docs/**/*.md")) - set(root.glob("docs/development/*.md"))
+    allowed = {*surface.MODULES, "liferaft.recipes.todo"}  # The to-do list is an example itself.
+    statement = re.compile(r"^ *(?:from|import) (liferaft\.[\w.]+)", re.MULTILINE)
+
+    assert [] == [
+        f"{file.name}: {module}"
+        for file in sorted([root / "README.md", *pages, *root.glob("examples/**/*.py")])
+        for module in statement.findall(file.read_text(encoding="utf-8"))
+        if module not in allowed
+    ]
+
+
 @pytest.mark.parametrize("package", [liferaft, recipes], ids=lambda each: each.__name__)
 def test_type_checkers_see_the_names_that_exist_at_run_time(package: Any) -> None:
     (block,) = (
@@ -170,9 +192,8 @@ UNMARKED = {
     "Transport",
     # A simulation has no threads, so nothing in it can block.
     "SimulatedCluster",
-    # The cluster of an async test, and the remote object of its nodes.
+    # The cluster of an async test.
     "LocalCluster",
-    "NodeAdmin",
 }
 """The classes whose coroutines have plain names;
 docs/guides/remote-objects/threads-event-loops-and-processes.md lists them."""

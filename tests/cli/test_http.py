@@ -9,7 +9,7 @@ import pytest
 import liferaft
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.recipes import Counter
+from liferaft.recipes.counter import Counter
 
 
 @pytest.mark.parametrize("listen", ["8080", "unix:/run/gateway.sock"])

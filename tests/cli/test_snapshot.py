@@ -11,7 +11,8 @@ import pytest
 
 import liferaft
 from liferaft.cli.exits import ExitStatus
-from liferaft.recipes import Compacted, Coordination, LockLost, Store
+from liferaft.recipes import Compacted, LockLost, Store
+from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.todo import Todo
 from liferaft.testing.processes import free_addresses
 from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of, run, running_node

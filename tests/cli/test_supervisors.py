@@ -26,7 +26,7 @@ def is_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> IsRestarted
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)  # This restores what the node adds to the path.
     run_nodes_in_this_thread(monkeypatch)
-    assert 0 == main.run(["init", "n1=127.0.0.1", "--object", "liferaft.recipes:Counter"])
+    assert 0 == main.run(["init", "n1=127.0.0.1", "--object", "liferaft.recipes:KeyValue"])
     monkeypatch.chdir("cluster/n1")
     unit = dict(re.findall(r"^(\w+)=(.*)$", Path("liferaft.service").read_text(), re.MULTILINE))
     assert ("always", "0") == (unit["Restart"], unit["StartLimitIntervalSec"])

@@ -10,7 +10,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 import liferaft
-from liferaft.recipes import Definition, Jobs, Lost, Schedule, Session, Store
+from liferaft.recipes import Jobs, Lost, Session, Store
+from liferaft.recipes.schedule import Definition, Schedule
 from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import NODES, Provisioned

@@ -17,7 +17,9 @@ from liferaft.actors.status import ActorCode
 from liferaft.actors.store import ActorStore
 from liferaft.cluster.status.tolerance import judge_members
 from liferaft.node.metrics import exposition
-from liferaft.recipes import JobQueue, Schedule, Store
+from liferaft.recipes import Store
+from liferaft.recipes.queue import JobQueue
+from liferaft.recipes.schedule import Schedule
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.processes import free_addresses

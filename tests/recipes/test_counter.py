@@ -1,6 +1,7 @@
 """`Counter`: named integers."""
 
-from liferaft.recipes import BadInput, Counter
+from liferaft.recipes import BadInput
+from liferaft.recipes.counter import Counter
 from tests.recipes.harness import refused
 
 

@@ -2,8 +2,9 @@
 
 import pytest
 
-from liferaft.recipes import BadInput, LimitReached, RateLimiter, Share
+from liferaft.recipes import BadInput, LimitReached
 from liferaft.recipes import limiter as module
+from liferaft.recipes.limiter import RateLimiter, Share
 from liferaft.testing.clock import ManualClock
 from tests.recipes.harness import BAD_SECONDS, refused
 

@@ -5,18 +5,10 @@ from typing import Any
 
 import pytest
 
-from liferaft.recipes import (
-    BadInput,
-    Coordination,
-    Counter,
-    Delete,
-    JobQueue,
-    KeyValue,
-    Put,
-    QuotaExceeded,
-    Transaction,
-)
-from liferaft.recipes.queue import DEAD_SECONDS
+from liferaft.recipes import BadInput, Delete, KeyValue, Put, QuotaExceeded, Transaction
+from liferaft.recipes.coordination import Coordination
+from liferaft.recipes.counter import Counter
+from liferaft.recipes.queue import DEAD_SECONDS, JobQueue
 from liferaft.recipes.quota import text_bytes
 from liferaft.sim.checks.quotas import check_quotas
 from liferaft.sim.checks.violation import PropertyViolated

@@ -14,7 +14,8 @@ import pytest
 
 import liferaft
 from liferaft import RECIPES
-from liferaft.recipes import BadInput, Counter
+from liferaft.recipes import BadInput
+from liferaft.recipes.counter import Counter
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.versions.determinism import environment_of
 from liferaft.replicated.versions.fingerprint import Walk, class_fingerprint

@@ -11,7 +11,7 @@ import pytest
 import liferaft
 from liferaft.actors import session
 from liferaft.actors.store import ActorStore
-from liferaft.recipes import Counter
+from liferaft.recipes.counter import Counter
 from liferaft.testing import SimulatedCluster
 
 events: list[str] = []

@@ -12,7 +12,7 @@ import pytest
 
 import liferaft
 from liferaft.cli import main
-from liferaft.recipes import Counter
+from liferaft.recipes.counter import Counter
 from liferaft.transport.address import parse_address
 from liferaft.transport.exposure import Exposure
 from liferaft.transport.tcp import open_listener

@@ -37,7 +37,7 @@ async def handovers(options: Options) -> AsyncIterator[Sample]:
     seconds = CLOSED_WARM_UP + options.seconds
     async with AsyncExitStack() as stack:
         worker = Worker(await stack.enter_async_context(running(worker_command(WORKING_TREE))))
-        ours = LocalCluster(objects=["liferaft.recipes:Coordination"])
+        ours = LocalCluster(objects=["liferaft.recipes.coordination:Coordination"])
         await stack.enter_async_context(ours)
         turns: list[tuple[str, Clients, str]] = [("liferaft", _liferaft_clients, ours.address)]
         if "etcd" not in options.without and etcd.is_installed():

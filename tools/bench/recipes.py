@@ -11,16 +11,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import liferaft
-from liferaft.recipes import (
-    AsyncStore,
-    Delete,
-    JobQueue,
-    KeyValue,
-    Put,
-    Range,
-    Transaction,
-)
+from liferaft.recipes import AsyncStore, Delete, KeyValue, Put, Range, Transaction
 from liferaft.recipes.kv import COMPACTION_DELAY, HISTORY_CHANGES, KEYS_MAX, Operation
+from liferaft.recipes.queue import JobQueue
 from liferaft.recipes.quota import QUOTA_BYTES_MAX
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.processes import LocalCluster

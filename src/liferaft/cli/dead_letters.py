@@ -6,7 +6,7 @@ from cyclopts import Parameter
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import report
-from liferaft.recipes.errors import BadInput
+from liferaft.errors import BadInput
 
 LetterId = Annotated[int | None, Parameter(name="ID", help="Id of a dead letter.")]
 All = Annotated[bool, Parameter(name="--all", help="All dead letters, instead of one.")]

@@ -26,7 +26,12 @@ from liferaft.settings import find_config, parse_peers
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup import restore_backup
-from liferaft.storage.snapshots.file import SnapshotContent, SnapshotHead, verify_snapshot
+from liferaft.storage.snapshots.file import (
+    SnapshotContent,
+    SnapshotHead,
+    read_head,
+    verify_snapshot,
+)
 from liferaft.transport.address import parse_address
 
 RESTORE_WARNING: Final = (
@@ -51,9 +56,11 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
     file
         The path of the backup. An existing file is replaced.
     """
-    content = asyncio.run(
+    saved = asyncio.run(
         AsyncAdmin(connection.client()).save_backup(file, partial(print, file=sys.stderr))
     )
+    head = read_head(SystemDisk(is_read_only=True), str(file))
+    content = SnapshotContent(head, saved.size_bytes, saved.checksum)
     report(json, content, f"{file}: {_description(content)}")
     return ExitStatus.OK
 

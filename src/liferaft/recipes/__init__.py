@@ -2,7 +2,8 @@
 
 Each recipe is an ordinary replicated class that uses only the public API, and a helper for its
 clients. `liferaft up` and `liferaft node` host the classes. Each helper also has a form for
-asyncio, such as `AsyncSession`.
+asyncio, such as `AsyncSession`. Of the classes, only `KeyValue` has a public name;
+`liferaft.RECIPES` has all of them, for tests and embedded nodes.
 
     module         class          helper      use
     coordination   Coordination   Session     locks, semaphores, elections, registries, barriers
@@ -28,9 +29,7 @@ if TYPE_CHECKING:
     from liferaft.errors import QuotaExceeded as QuotaExceeded
     from liferaft.recipes.coordination import Claim as Claim
     from liferaft.recipes.coordination import Claims as Claims
-    from liferaft.recipes.coordination import Coordination as Coordination
     from liferaft.recipes.coordination import Fence as Fence
-    from liferaft.recipes.counter import Counter as Counter
     from liferaft.recipes.errors import Compacted as Compacted
     from liferaft.recipes.errors import FutureRevision as FutureRevision
     from liferaft.recipes.errors import JobLost as JobLost
@@ -79,22 +78,14 @@ if TYPE_CHECKING:
     from liferaft.recipes.kv import Status as Status
     from liferaft.recipes.kv import Transaction as Transaction
     from liferaft.recipes.kv import end_of as end_of
-    from liferaft.recipes.limiter import RateLimiter as RateLimiter
-    from liferaft.recipes.limiter import Share as Share
     from liferaft.recipes.queue import Counts as Counts
     from liferaft.recipes.queue import Job as Job
-    from liferaft.recipes.queue import JobQueue as JobQueue
     from liferaft.recipes.quota import Quota as Quota
-    from liferaft.recipes.schedule import Claimed as Claimed
-    from liferaft.recipes.schedule import Definition as Definition
     from liferaft.recipes.schedule import Run as Run
-    from liferaft.recipes.schedule import Schedule as Schedule
-    from liferaft.recipes.schedule import ScheduleStatus as ScheduleStatus
 else:
     _NAMES: Final = {
         "errors": "BadInput LimitReached QuotaExceeded",
-        "recipes.coordination": "Claim Claims Coordination Fence",
-        "recipes.counter": "Counter",
+        "recipes.coordination": "Claim Claims Fence",
         "recipes.errors": """
             Compacted FutureRevision JobLost LeaseLost LockLost Lost NoSuchKey NoSuchLease
             NotGranted StaleToken TimeLimitExceeded
@@ -112,10 +103,9 @@ else:
             Changed Changes Compare Delete Entry KEYS_MAX KeyEvent KeyValue Lease OPERATIONS_MAX
             Operation Outcome Page Put Range Status Transaction end_of
         """,
-        "recipes.limiter": "RateLimiter Share",
-        "recipes.queue": "Counts Job JobQueue",
+        "recipes.queue": "Counts Job",
         "recipes.quota": "Quota",
-        "recipes.schedule": "Claimed Definition Run Schedule ScheduleStatus",
+        "recipes.schedule": "Run",
     }
     _MODULES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}
     __all__ = sorted(_MODULES)  # noqa: PLE0605 - it is a list

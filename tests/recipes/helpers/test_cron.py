@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from liferaft import acall
-from liferaft.recipes import AsyncCron, BadInput, Firing, Schedule
+from liferaft.recipes import AsyncCron, BadInput, Firing
 from liferaft.recipes.helpers.cron import Missed
+from liferaft.recipes.schedule import Schedule
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import WALL_START
 from liferaft.testing.simulated import SimulatedCluster

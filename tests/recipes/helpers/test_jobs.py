@@ -9,7 +9,8 @@ from datetime import date
 import pytest
 from typing_extensions import override
 
-from liferaft.recipes import AsyncJobs, BadInput, JobLost, JobQueue, NotGranted, Task
+from liferaft.recipes import AsyncJobs, BadInput, JobLost, NotGranted, Task
+from liferaft.recipes.queue import JobQueue
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import commands, cut_off, simulated
 from tests.stubs import stub_of

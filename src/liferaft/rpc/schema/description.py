@@ -194,7 +194,8 @@ ClassDescription = FieldsDescription | EnumDescription | InterfaceDescription
 class Description(msgspec.Struct, frozen=True):
     """An object of a server: its name and its interface.
 
-    `classes` has every class in the signatures, under a unique key.
+    Pass it to `interface_class` or `python_source`. The types in `methods` and `classes` are
+    private. `classes` has every class in the signatures, under a unique key.
     """
 
     object: str

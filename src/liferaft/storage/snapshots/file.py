@@ -13,6 +13,7 @@ defined in `liferaft.replicated`.
 import struct
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 
 import msgspec
 
@@ -140,6 +141,16 @@ def _read_head(file: File, path: str) -> tuple[SnapshotHead, int]:
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise _damaged(path, f"its head cannot be read ({error})") from error
     return head, _PRELUDE.size + length
+
+
+def read_head(disk: Disk, path: str) -> SnapshotHead:
+    """Return the head of a file that was verified before; blocking.
+
+    Raises `DamagedSnapshot` and `OSError`.
+    """
+    with closing(disk.open(path)) as file:
+        head, _ = _read_head(file, path)
+        return head
 
 
 def verify_snapshot(disk: Disk, path: str) -> SnapshotContent:
