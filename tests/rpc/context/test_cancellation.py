@@ -12,6 +12,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import DeadlineExceeded
+from tests.clock import stopped_clock
 from tests.rpc import chain as chains
 
 BLINK = 0.002
@@ -67,14 +68,6 @@ async def waited(event: threading.Event) -> bool:
     return await asyncio.get_running_loop().run_in_executor(None, event.wait, 30)
 
 
-def stop_the_clock_until(event: threading.Event, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine, a short deadline would pass before the method begins."""
-    loop = asyncio.get_running_loop()
-    clock = loop.time
-    stopped_at = clock()
-    monkeypatch.setattr(loop, "time", lambda: clock() if event.is_set() else stopped_at)
-
-
 async def test_a_blocking_method_sees_the_cancellation_and_frees_its_thread() -> None:
     worker = Worker()
     async with await liferaft.aserve(worker, Work, "127.0.0.1:0", threads=1) as server:
@@ -89,12 +82,12 @@ async def test_a_blocking_method_sees_the_cancellation_and_frees_its_thread() ->
         await liferaft.aclose(stub)
 
 
-async def test_a_blocking_method_sees_that_its_deadline_has_passed(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_blocking_method_sees_that_its_deadline_has_passed() -> None:
     worker = Worker()
-    stop_the_clock_until(worker.begun, monkeypatch)
-    async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as server:
+    async with (
+        stopped_clock(until=worker.begun),
+        await liferaft.aserve(worker, Work, "127.0.0.1:0") as server,
+    ):
         stub = await liferaft.aconnect(Work, server.address)
         with pytest.raises(DeadlineExceeded), liferaft.deadline(0.05):
             await stub.toil()
@@ -118,12 +111,12 @@ async def test_stopping_a_server_cancels_its_blocking_methods() -> None:
 
 
 @pytest.mark.parametrize("way", ["cancelled", "deadline"])
-async def test_cancellation_propagates_through_an_intermediate_server(
-    way: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_cancellation_propagates_through_an_intermediate_server(way: str) -> None:
     worker = Worker()
-    stop_the_clock_until(worker.begun, monkeypatch)
-    async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as far:
+    async with (
+        stopped_clock(until=worker.begun),
+        await liferaft.aserve(worker, Work, "127.0.0.1:0") as far,
+    ):
         to_far = await liferaft.aconnect(Work, far.address)
         async with await liferaft.aserve(Forwarder(to_far), Work, "127.0.0.1:0") as near:
             stub = await liferaft.aconnect(Work, near.address)

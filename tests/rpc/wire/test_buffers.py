@@ -32,6 +32,7 @@ from liferaft.transport.frames import Gathered, Sendable, joined
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tls import Tls
+from tests.clock import stopped_clock
 from tests.rpc.manual_client import RecordedCalls
 from tools.memory_network import MemoryNetwork
 
@@ -259,8 +260,10 @@ async def stored(
     implementation: StoreObject, **options: Any
 ) -> AsyncIterator[tuple[Store, WatchedNetwork]]:
     network = WatchedNetwork()
-    async with await liferaft.aserve(
-        implementation, Store, "memory:store", network=network, **options
+    # The tests count frames, and a slow call would be sent and answered twice.
+    async with (
+        stopped_clock(),
+        await liferaft.aserve(implementation, Store, "memory:store", network=network, **options),
     ):
         stub = await liferaft.aconnect(Store, "memory:store", network=network)
         yield stub, network
