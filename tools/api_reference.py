@@ -4,6 +4,7 @@ That page only assigns the public names to tasks, in list items of the form "- `
 `name`". mkdocstrings writes the descriptions from the docstrings.
 """
 
+import copy
 import re
 from collections import Counter
 from pathlib import Path
@@ -106,7 +107,9 @@ def _blocking_form(method: griffe.Function, attribute: griffe.Attribute) -> grif
     function = griffe.Function(
         attribute.name, parameters=method.parameters, returns=returns, lineno=attribute.lineno
     )
-    function.docstring = method.docstring
+    function.docstring = copy.copy(method.docstring)
+    if function.docstring is not None and "ContextManager" in returns:
+        function.docstring.parent = function  # The section Returns shows the type of its parent.
     return function
 
 
