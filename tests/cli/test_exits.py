@@ -25,6 +25,7 @@ ALL_ERRORS = [
         (errors.Unreachable("nobody"), 3),
         (errors.NoLeader("none"), 3),
         (errors.DeadlineExceeded("late"), 4),
+        (errors.CommandTimedOut("late"), 4),
         (errors.SessionExpired("gone"), 4),
         (errors.Overloaded("full"), 5),
         (errors.NotStarted("no worker"), 5),

@@ -27,6 +27,7 @@ from liferaft.interceptors.retries import retry
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -298,7 +299,7 @@ async def test_a_call_that_may_have_been_executed_is_not_repeated() -> None:
         await server.astop()
         await server.astart()
 
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await call
 
 
@@ -309,7 +310,7 @@ async def test_an_unknown_outcome_is_raised_even_if_the_last_attempt_was_refused
         raise outcomes.pop(0)
 
     async with working(at_client=[retry(2, random=Random(1)), fail]) as (stub, _, _):
-        with pytest.raises(OutcomeUnknown, match="restarted") as raised:
+        with raises_lost_result(match="restarted") as raised:
             await stub.look()
     assert isinstance(raised.value.__cause__, Overloaded)
 

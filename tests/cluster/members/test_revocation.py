@@ -34,6 +34,7 @@ from liferaft.storage.snapshots.backup import restore_backup
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
 from liferaft.transport.tls import Certificate
 from tests.cluster.harness import NodeCluster
+from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of
 from tools.memory_network import MemoryTransport
 
@@ -212,7 +213,7 @@ async def test_an_uncommitted_revocation_does_not_count(
     leader, admin = await cluster.leader(), await cluster.admin()
     for node in cluster.others(leader.config.node_id):
         monkeypatch.setattr(cluster.nodes[node].driver, "post", lambda _: None)
-    with pytest.raises(liferaft.OutcomeUnknown):
+    with raises_lost_result():
         await admin.revoke("web")
 
     assert (("web",), ()) == (leader.configuration.revoked, leader.revoked)

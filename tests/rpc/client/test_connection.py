@@ -14,7 +14,6 @@ from liferaft.errors import (
     InterfaceMismatch,
     InvalidArgument,
     NoSuchObject,
-    OutcomeUnknown,
     Overloaded,
     RemoteError,
     SessionExpired,
@@ -30,6 +29,7 @@ from liferaft.rpc.server.server import Limits
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Listener, Transport
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tests.rpc.objects import (
     Counter,
     CounterObject,
@@ -262,7 +262,7 @@ async def test_a_call_that_was_in_flight_when_the_server_restarted_has_an_unknow
             served.transport.abort()
         await server.stop()
         server = await server.start()
-        with pytest.raises(OutcomeUnknown, match="hang may have been executed"):
+        with raises_lost_result(match="hang may have been executed"):
             await under_way
 
         assert 2 == await counter.increment()
@@ -461,7 +461,7 @@ async def test_the_next_address_is_tried_when_a_server_does_not_answer() -> None
     ):
         await counter.increment()
         leaky.cut(parse_address("memory:a"))
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await counter.increment()
 
         assert 1 == await counter.increment()
@@ -516,7 +516,7 @@ async def test_a_session_dropped_during_a_disconnection_expires_and_is_replaced(
             await other.increment()
         leaky.set(incoming=Leak())
         leaky.heal(parse_address("memory:host"))
-        with pytest.raises(OutcomeUnknown) as caught:
+        with raises_lost_result() as caught:
             await under_way
 
         assert SessionExpired is type(caught.value)

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 import pytest
 
 import liferaft
-from liferaft.errors import NoSuchObject, OutcomeUnknown, StubClosed
+from liferaft.errors import NoSuchObject, StubClosed
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.outgoing import GONE_AFTER
 from liferaft.rpc.runtime.connection import CallRequest
@@ -17,6 +17,7 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.leaky import LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of, connection_to
 from tools.memory_network import MemoryNetwork, MemoryTransport
 
@@ -194,7 +195,7 @@ async def test_an_idempotent_call_moves_to_the_next_server_when_the_drain_times_
         began_at = asyncio.get_running_loop().time()
         await here.servers["a"].astop(drain=2)
 
-        with pytest.raises(OutcomeUnknown, match="name may have been executed"):
+        with raises_lost_result(match="name may have been executed"):
             await once
         assert asyncio.get_running_loop().time() - began_at < 3
         assert "b" == await again
@@ -224,7 +225,7 @@ async def test_the_client_gives_up_on_a_draining_server_that_stops_responding() 
         here.network.cut(connection_of(here.stub)._book.others[0])
         began_at = asyncio.get_running_loop().time()
 
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await once
         assert asyncio.get_running_loop().time() - began_at < GONE_AFTER + 10
         assert "b" == await again

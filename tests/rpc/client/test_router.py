@@ -11,7 +11,6 @@ import liferaft
 from liferaft.errors import (
     ConfigurationError,
     InterfaceMismatch,
-    OutcomeUnknown,
     Overloaded,
     StubClosed,
     Unreachable,
@@ -23,6 +22,7 @@ from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -186,7 +186,7 @@ async def test_an_unknown_outcome_stays_unknown_when_the_retry_is_refused() -> N
                 )
                 await asyncio.sleep(5)
             await service.servers["a"].astop()
-            with pytest.raises(OutcomeUnknown, match="come later" if is_refused else "no listener"):
+            with raises_lost_result(match="come later" if is_refused else "no listener"):
                 await call
             assert service.workers["a"].held
             await service.servers["b"].astop()
@@ -208,7 +208,7 @@ async def test_a_call_that_is_not_idempotent_is_not_retried() -> None:
         await service.servers[first].astop()
         await service.start(first)
 
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await call
         assert 1 == sum(worker.held for worker in service.workers.values())
         await liferaft.aclose(stub)

@@ -5,7 +5,13 @@ import math
 import msgspec
 import pytest
 
-from liferaft.errors import ConnectionLost, DeadlineExceeded, InvalidArgument, NoLeader, Unreachable
+from liferaft.errors import (
+    CommandTimedOut,
+    ConnectionLost,
+    InvalidArgument,
+    NoLeader,
+    Unreachable,
+)
 from liferaft.rpc.protocol.retransmission import travel_time
 from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.wire import frames as wire
@@ -117,7 +123,7 @@ def test_a_deadline_ends_a_sent_call_with_a_cancel() -> None:
     sent = client.pass_time(0.2)
 
     assert [(0.1, wire.Cancel(1))] == sent
-    assert [DeadlineExceeded] == [type(outcome) for outcome in client.outcomes()]
+    assert [CommandTimedOut] == [type(outcome) for outcome in client.outcomes()]
 
 
 def test_a_deadline_ends_a_call_that_was_never_sent_with_the_reason() -> None:

@@ -11,13 +11,14 @@ from typing import Any, Protocol, Self
 import pytest
 
 import liferaft
-from liferaft.errors import DeadlineExceeded, OutcomeUnknown, RemoteError, StubClosed, Unreachable
+from liferaft.errors import DeadlineExceeded, RemoteError, StubClosed, Unreachable
 from liferaft.rpc.runtime.callbacks import SessionReferences
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Cancel, Chunk
 from liferaft.transport.base import Network
+from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of
 from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults
 from tools.memory_network import MemoryNetwork
@@ -205,7 +206,7 @@ async def test_a_server_restart_ends_its_callback_streams() -> None:
         assert 1 == here.is_open.count["count"]
         await here.server.astop()
         await here.server.astart()
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await reading
 
         assert 5 == await here.reader.read(here.feed, 5, 0.0)

@@ -36,6 +36,7 @@ from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.base import Network
 from liferaft.transport.frames import joined
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tests.profiles import PROFILE
 from tests.rpc.objects import connection_of
 from tools.memory_network import MemoryNetwork
@@ -417,7 +418,7 @@ async def test_a_callback_from_before_a_server_restart_ends_and_answers_no_new_c
         await begun.wait()
         await here.server.astop()
         await here.server.astart()
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await call
 
         assert 2 == await here.bank.apply(slow, 2)
@@ -431,7 +432,7 @@ async def test_closing_a_stub_waits_for_callbacks_from_before_a_server_restart()
         await begun.wait()
         await here.server.astop()
         await here.server.astart()
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await call
         assert not ended.is_set()
 
@@ -660,7 +661,7 @@ async def test_a_sent_call_ends_when_the_server_drops_its_references(*, has_arri
         assert (0, has_arrived) == (here.exports_of_server, here.exports_of_client)
         outside.set(outgoing=Leak(), incoming=Leak())
 
-        with pytest.raises(OutcomeUnknown, match="its references have expired"):
+        with raises_lost_result(match="its references have expired"):
             await call
         assert 0 == here.exports_of_client
 

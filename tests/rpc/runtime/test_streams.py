@@ -12,7 +12,6 @@ from liferaft.errors import (
     ConnectionLost,
     DeadlineExceeded,
     InvalidArgument,
-    OutcomeUnknown,
     Overloaded,
     ProtocolError,
     RemoteError,
@@ -24,6 +23,7 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.protocol.stream_delivery import WINDOW
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connected, serving
 from tools.memory_network import MemoryNetwork
 
@@ -304,7 +304,7 @@ async def test_a_server_that_restarts_ends_its_streams() -> None:
         await anext(stream)
         await server.stop()
         await server.start()
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await _read_all(stream)
 
 

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.errors import ConfigurationError, NoSuchObject, OutcomeUnknown
+from liferaft.errors import ConfigurationError, NoSuchObject
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of
 from tools.memory_network import MemoryNetwork
 
@@ -106,7 +107,7 @@ async def test_an_executed_call_whose_reference_was_released_is_not_reported_as_
         await asyncio.sleep(8)
         outside.heal_all()
 
-        with pytest.raises(OutcomeUnknown, match="was executed"):
+        with raises_lost_result(match="was executed"):
             await call
         await liferaft.aclose(stub)
 
@@ -148,7 +149,7 @@ async def test_a_machine_that_accepts_no_connection_any_more_is_left() -> None:
         await asyncio.sleep(0.1)
         outside.cut(parse_address("memory:a"))
 
-        with pytest.raises(OutcomeUnknown, match="another one answers"):
+        with raises_lost_result(match="another one answers"):
             await call
         assert loop.time() < 10
         assert "memory:b" == str(connection_of(stub)._book.current)

@@ -10,7 +10,6 @@ import liferaft
 from liferaft.errors import (
     ConfigurationError,
     NoSuchObject,
-    OutcomeUnknown,
     StubClosed,
     Unreachable,
 )
@@ -20,6 +19,7 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.server.server import LEAVING_INTERVAL, RETURN_WITHIN
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.outcomes import raises_lost_result
 from tests.rpc.objects import Counter, CounterObject
 from tools.memory_network import MemoryNetwork
 
@@ -170,7 +170,7 @@ async def test_cancelling_a_drain_stops_the_server() -> None:
             await server.astop(drain=60)
 
     async with await serve_slow(network, "a", SlowObject()):
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await call
     await liferaft.aclose(stub)
 
@@ -230,7 +230,7 @@ async def test_calls_that_outlast_the_drain_timeout_are_aborted() -> None:
 
     assert 5 <= loop.time() - began_at < 6
     async with await serve_slow(network, "a", SlowObject()):
-        with pytest.raises(OutcomeUnknown):
+        with raises_lost_result():
             await call
     await liferaft.aclose(stub)
 
