@@ -165,8 +165,6 @@ class OutcomeUnknown(LiferaftError):
     - The node lost its leadership during a membership change (`cluster.engine.pending`).
     - The node stopped during a membership change or a leadership transfer
       (`cluster.engine.pending`).
-    - The node lost its leadership before a change from `liferaft upgrade` was committed
-      (`cluster.engine.pending`).
 
     For an actor, whose method can also have run more than once without being committed:
 

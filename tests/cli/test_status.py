@@ -65,8 +65,8 @@ def test_the_status_follows_the_loss_of_nodes(
             "version of A: 1; version 2 is held back by n2, n3",
         ),
         (
-            VersionStatus({"A": 1}, {"A": 2}, is_held=True),
-            "version of A: 1; version 2 is held back by `liferaft upgrade --hold`",
+            VersionStatus({"A": 1}, {"A": 2}),
+            "version of A: 1; version 2 is not active yet",
         ),
         (
             VersionStatus(environment={"python": "3.12"}, is_environment_mixed=True),

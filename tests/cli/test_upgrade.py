@@ -1,4 +1,4 @@
-"""`liferaft upgrade --check`. The test of the guide Rolling upgrades runs the other options."""
+"""`liferaft upgrade --check`. The test of the guide Rolling upgrades runs `liferaft upgrade`."""
 
 import shutil
 import subprocess
@@ -11,7 +11,7 @@ import liferaft
 from liferaft.cli.main import run
 from liferaft.testing.processes import free_addresses
 from tests.docs.pages import wait_until
-from tests.replicated.tills import Printing, Second, Till
+from tests.replicated.tills import Second, Till
 from tests.running import output_of, running
 
 ROOT = Path(__file__).parents[2]
@@ -43,19 +43,15 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("Pretending", "Till.sell(100) has a different result\n  old class: 100\n  new class: 110"),
         ("Strict", "Strict.sell(customer) has no default, and the sender lacks it"),
         ("Printing", "Till.sell was removed"),
         ("Reduced", "was removed\nthe new class loads and migrates the state"),
         ("Printing", "\nthe snapshot has Printing.sum"),
         ("Retyped", "the snapshot's Retyped.sum does not fit the class"),
-        ("FailingUndeclared", "liferaft_upgrade raises ZeroDivisionError"),
-        ("Impatient", "the final state differs in Till.sum, the timers"),
-        ("Hasty", "Hasty.upgrades is new in version 2"),
-        ("Failing", "ValueError: no way to 2"),
+        ("Failing", "liferaft_upgrade raises ZeroDivisionError"),
     ],
 )
-def test_the_first_difference_is_printed(
+def test_the_first_problem_is_printed(
     data: Path, capsys: pytest.CaptureFixture[str], name: str, text: str
 ) -> None:
     assert 1 == check(name, data)
@@ -63,8 +59,8 @@ def test_the_first_difference_is_printed(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["Edited", "Undeclared"])
-def test_a_class_without_a_declaration_may_have_other_results(
+@pytest.mark.parametrize("name", ["Edited", "Second"])
+def test_a_new_class_may_have_other_results(
     data: Path, capsys: pytest.CaptureFixture[str], name: str
 ) -> None:
     assert 0 == check(name, data)
@@ -84,7 +80,7 @@ def test_a_class_without_a_declaration_may_have_other_results(
             ),
         ),
         (
-            "Undeclared",
+            "Second",
             (
                 "this change cannot be undone: once version 2 of Till is active, version 1 does"
                 " not start. See Going back in docs/guides/operations/rolling-upgrades.md"
@@ -101,6 +97,7 @@ def test_the_check_says_whether_a_change_can_be_undone(
 
 SHOP = """
 import os
+from dataclasses import dataclass
 from typing import NamedTuple
 
 LIMIT = int(os.environ.get("SHOP_LIMIT", "5"))
@@ -109,9 +106,15 @@ class Sale(NamedTuple):
     price: int
     {field}
 
+@dataclass
+class Owner:
+    name: str
+    {owner_field}
+
 class Shop:
     def __init__(self) -> None:
         self.sales: list[Sale] = []
+        self.owner: Owner = Owner("Ann")
         {attribute}
 
     def sell(self, price: int) -> int:
@@ -122,10 +125,15 @@ class Shop:
 
 @pytest.mark.slow
 def test_a_class_beside_the_recipes_is_checked_upgraded_and_undone(tmp_path: Path) -> None:
-    versions = {"old": ("", ""), "new": ("", "self.fee = 3"), "final": ("note: str = 'a'", "")}
-    for name, (field, attribute) in versions.items():
+    old = {"field": "", "owner_field": "", "attribute": ""}
+    versions = {
+        "old": old,
+        "new": old | {"owner_field": "age: int = 0", "attribute": "self.fee = 3"},
+        "final": old | {"field": "note: str = 'a'"},
+    }
+    for name, lines in versions.items():
         (tmp_path / name).mkdir()
-        (tmp_path / name / "shop.py").write_text(SHOP.format(field=field, attribute=attribute))
+        (tmp_path / name / "shop.py").write_text(SHOP.format(**lines))
     (address,) = free_addresses(1)
     data = f"--data={tmp_path / 'data'}"
 
@@ -145,21 +153,21 @@ def test_a_class_beside_the_recipes_is_checked_upgraded_and_undone(tmp_path: Pat
 
     assert "1" == sell_with("old")
     options = ["upgrade", "--check=shop:Shop", data, "--old=../old"]
-    assert "as long as Shop.fee keeps its default" in output("new", *options)
+    assert "as long as Shop.fee keeps its default and Owner.age keeps" in output("new", *options)
     # A named tuple is stored by position, so its old class cannot drop a field.
     assert "cannot be undone: the snapshot's Shop.sales" in output("final", *options)
     assert ("2", "3") == (sell_with("new"), sell_with("old"))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "status"), [("Noting", 0), ("NotingEarly", 1)])
-def test_a_new_field_with_its_default_is_no_difference(
-    tmp_path: Path, name: str, status: int
+def test_the_state_includes_the_entries_that_no_snapshot_covers(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with liferaft.Node({"Till": Printing}, data=tmp_path) as node:
-        node.stub(Printing).receipt(100)
+    with liferaft.Node({"Till": Till}, data=tmp_path) as node:
+        node.stub(Till).sell(100)
 
-    assert status == check(name, tmp_path)
+        assert 1 == check("Failing", tmp_path)
+    assert "ZeroDivisionError" in capsys.readouterr().out
 
 
 @pytest.mark.slow
@@ -167,7 +175,7 @@ def test_entries_of_a_replaced_version_are_not_replayed(data: Path, tmp_path: Pa
     copy = shutil.copytree(data, tmp_path / "data")
     with liferaft.Node({"Till": Second}, data=copy) as node:
         till = node.stub(Till)
-        assert 2 in liferaft.watch(till.version)
+        assert 100 == till.total()
         assert wait_until(lambda: len(list(copy.glob("snapshots/*.snapshot"))) == 2)
         till.sell(1)
 
@@ -186,6 +194,6 @@ def test_other_code_than_the_active_one_is_not_used_as_the_old_code(
     assert "is not the class that wrote the log" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("options", ["--data d", "a:1 --hold --release", "--check a:B"])
-def test_incomplete_or_conflicting_options_are_refused(options: str) -> None:
+@pytest.mark.parametrize("options", ["--data d", "--old d", "--check a:B"])
+def test_incomplete_options_are_refused(options: str) -> None:
     assert 2 == run(["upgrade", *options.split()])

@@ -349,7 +349,7 @@ def test_a_state_that_cannot_be_encoded_is_logged_and_the_next_one_is_compared(
     assert [7, 7, 7] == firsts(cluster)
 
 
-def test_only_the_parts_that_two_versions_have_in_common_are_compared() -> None:
+def test_only_the_parts_that_two_states_have_in_common_are_compared() -> None:
     old = {"Book.title#1": "a", "Book.pages#1": "b"}
     new = {"Book.title#1": "a", "Book.pages#2": "c", "Book.index#1": "d"}
 

@@ -13,11 +13,10 @@ from liferaft.raft import messages
 from liferaft.raft.types import COMMAND, NOOP, Configuration, Entry, EntryId, Snapshot
 
 REPORT: Final = CodeReport(
-    own={"Shop": ClassId(version=3, fingerprint="aa", behaves_like=2)},
+    own={"Shop": ClassId(version=3, fingerprint="aa")},
     environment=4,
     revision=5,
     active={"Shop": ClassId(version=2, fingerprint="bb")},
-    replaced={"Shop": "cc"},
 )
 _CONFIGURATION: Final = Configuration(
     voters=("n1", "n2"),

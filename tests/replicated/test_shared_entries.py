@@ -10,6 +10,7 @@ import pytest
 import liferaft
 from liferaft.cluster.engine.apply_queue import Halt
 from liferaft.cluster.engine.executor import EntryUnfinished
+from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.errors import CannotApply, InvariantViolated
 from liferaft.node import watchdog
 from liferaft.raft.types import Entry
@@ -222,25 +223,11 @@ def test_a_name_that_no_command_of_the_entry_has_skips_nothing(
 
 def test_a_command_for_other_code_halts_the_node_before_the_first_command_of_its_entry() -> None:
     replica = Replica()
-    replica.machine.versions.differs = True
+    versions = replica.machine.versions
+    versions.activate(ActiveCode(1, dict(versions.own), (versions.report.environment,)))
+    versions.is_inactive = True  # as on a node with a further object
     with pytest.raises(CannotApply, match=r"entry 3\.2 calls Book\.unknown") as halted:
         replica.run(("write", "a"), ("unknown",))
 
     assert ([], False) == (replica.diary.lines, halted.value.is_state_lost)
     assert replica.machine.can_snapshot
-
-
-def test_a_halt_inside_an_entry_needs_the_state_of_another_node(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """A member's report can show between two steps that this node's code does not fit."""
-    replica = Replica()
-    entry = replica.entry(("write_after", 0.0, "timer"), ("write", "command"))
-    with pytest.raises(EntryUnfinished):
-        replica.machine.apply(entry)
-    monkeypatch.setattr(replica.machine.versions, "obstacle", lambda *_, **__: "for other code")
-    with pytest.raises(CannotApply) as halted:
-        replica.machine.apply(entry)
-
-    assert halted.value.is_state_lost
-    assert not replica.machine.can_snapshot

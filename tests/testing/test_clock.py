@@ -57,38 +57,35 @@ def test_the_clock_advances_only_by_a_finite_time(seconds: float) -> None:
 class Second:
     liferaft_version = 2
 
-    def version(self) -> int:
-        return liferaft.version()
-
-
-def test_the_version_of_the_class_is_active() -> None:
-    assert 2 == ManualClock(Second()).stub.version()
+    def touch(self) -> None: ...
 
 
 class Third(Second):
     liferaft_version = 3
 
     def __init__(self) -> None:
-        self.upgrades: list[tuple[int, int, float]] = []
+        self.upgrades: list[tuple[int, float]] = []
 
     def liferaft_upgrade(self, version: int) -> None:
-        self.upgrades.append((version, liferaft.version(), liferaft.monotonic()))
+        self.upgrades.append((version, liferaft.monotonic()))
 
 
-def test_an_older_version_is_active_until_the_upgrade() -> None:
-    clock = ManualClock(third := Third(), version=1)
+@pytest.mark.parametrize(("version", "expected"), [(1, [(2, 5.0), (3, 5.0)]), (None, [])])
+def test_an_upgrade_runs_each_later_migration_once(
+    version: int | None, expected: list[tuple[int, float]]
+) -> None:
+    clock = ManualClock(third := Third(), version=version)
     clock.advance(5)
-    assert 1 == clock.stub.version()
 
     clock.upgrade()
+    clock.upgrade()
 
-    assert 3 == clock.stub.version()
-    assert [(2, 2, 5.0), (3, 3, 5.0)] == third.upgrades
+    assert expected == third.upgrades
 
 
 @pytest.mark.parametrize("version", [0, 3])
-def test_a_version_that_the_class_cannot_run_is_refused(version: int) -> None:
-    with pytest.raises(liferaft.ConfigurationError, match="cannot run as version"):
+def test_a_version_that_the_class_never_had_is_refused(version: int) -> None:
+    with pytest.raises(liferaft.ConfigurationError, match="cannot be upgraded from version"):
         ManualClock(Second(), version=version)
 
 

@@ -9,7 +9,7 @@
     up, run_node, member, demo     run and change clusters; `transfer` is in member
     init, provisioning             write the configuration and the secrets of a cluster
     status, dashboard              show the health of a cluster
-    upgrade, upgrade_check         show or hold the version of the classes, and test a new class
+    upgrade, upgrade_check         show the version of the classes, and test a new class
     snapshot, wal, recover         work with data directories and backups
     sim, check                     are for tests
     playground                     shows Raft in the browser

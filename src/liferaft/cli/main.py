@@ -54,7 +54,7 @@ COMMANDS: Final = {
     "member": (CLUSTERS, "List, add, replace and remove the members of a cluster."),
     "revoke": (CLUSTERS, "Lock a client out of a cluster."),
     "transfer": (CLUSTERS, "Transfer leadership to another node."),
-    "upgrade": (CLUSTERS, "Show or hold the version of the classes, or test a new class."),
+    "upgrade": (CLUSTERS, "Show the version of the classes, or test a new class."),
     "snapshot": (CLUSTERS, "Save, verify, print and restore backups of a cluster."),
     "wal": (DATA, "Inspect, verify and repair the log of a node."),
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),

@@ -13,8 +13,8 @@ process, for example on the order of a set, violate this. So the nodes compare d
    has applied it (`upgrades.state_transfer`). The verdict is in the log, so a restart does not undo
    it. No node ends.
 
-During an upgrade, a part of the state may exist on only some nodes. Two nodes are compared in the
-parts that both have.
+Only nodes with the active classes are compared. While their environments differ, a part of the
+state may have another type on some nodes. Two nodes are compared in the parts that both have.
 
 Invariant: a node that has applied a verdict has the state that the verdict names. So a node that
 sent no digest must copy the state, too.
@@ -46,7 +46,7 @@ from liferaft.storage.disk import Disk
 
 Digest: TypeAlias = dict[str, str]
 """The digests of the parts of a state, by name. The text after "#" in a name is the type of the
-part, so that parts of two versions of a class are not compared."""
+part, so that parts with different types are not compared."""
 
 
 class Verdict(msgspec.Struct, frozen=True, array_like=True):

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.status.report import VersionStatus
-from liferaft.errors import ChangeRefused, ConfigurationError, NoSuchObject
+from liferaft.errors import ConfigurationError
 from liferaft.raft.core import RaftCore
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
-from tests.replicated.tills import Edited, Hasty, Second, Third, Till, Undeclared, deploy
+from tests.replicated.tills import Edited, Second, Till, deploy
 from tests.stubs import stub_of
 
 
@@ -45,17 +45,12 @@ def versions_at_leader(cluster: SimulatedCluster) -> VersionStatus:
 def administer(
     cluster: SimulatedCluster,
     work: Callable[[AdminService], Coroutine[Any, Any, None]],
-    node_id: str = "",
 ) -> None:
-    node_id = node_id or cluster.run(cluster.wait_leader)
+    node_id = cluster.run(cluster.wait_leader)
     node, context = cluster.world.nodes[node_id], cluster.world.machines[node_id].context
     admin = AdminService(node, reach=node.peers.reach_admin)
     cluster.run(lambda: asyncio.create_task(work(admin), context=context))
     cluster.sleep(1.5)
-
-
-def hold(cluster: SimulatedCluster, node_id: str = "", *, is_held: bool) -> None:
-    administer(cluster, lambda admin: admin.hold_version(is_held=is_held), node_id)
 
 
 def add_learner(cluster: SimulatedCluster, cls: type) -> str:
@@ -65,22 +60,19 @@ def add_learner(cluster: SimulatedCluster, cls: type) -> str:
     return new
 
 
-def test_the_version_rises_when_the_last_member_runs_the_new_class(
-    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+def test_the_version_rises_when_a_majority_of_the_voters_runs_the_new_class(
+    cluster: SimulatedCluster,
 ) -> None:
-    learner = add_learner(cluster, Till)
-    roll(cluster, Second, "n1", "n2", "n3")
+    roll(cluster, Second, add_learner(cluster, Till), "n1")
     status = versions_at_leader(cluster)
     assert ({"Till": 1}, {"Till": 2}) == (status.active, status.newest)
-    assert (learner,) == status.held_back_by
+    assert ("n2", "n3") == status.held_back_by
     assert 200 == sell(cluster)
-    cluster.run(cluster.wait_equal)
 
-    roll(cluster, Second, learner)
+    roll(cluster, Second, "n2")
+    assert 310 == sell(cluster)
     status = versions_at_leader(cluster)
     assert ({"Till": 2}, ()) == (status.active, status.held_back_by)
-    assert 310 == sell(cluster)
-    assert "applies none" not in caplog.text
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -104,32 +96,15 @@ def test_an_edit_and_a_new_version_of_another_class_can_be_deployed_together() -
         assert {"Till": 1, "Other": 2} == versions_at_leader(single).active
 
 
-def test_a_hold_survives_restarts_and_lets_a_node_go_back(cluster: SimulatedCluster) -> None:
-    hold(cluster, is_held=True)
-    roll(cluster, Second)
-    assert 200 == sell(cluster)
-    with pytest.raises(NoSuchObject, match=r"Till\.refund is new .* still runs version 1"):
-        cluster.run(stub_of(cluster, Second).refund(1))
-    roll(cluster, Till, "n2")
-    hold(cluster, is_held=False)
-    assert 300 == sell(cluster)
-
-    roll(cluster, Second, "n2")
-    assert 299 == cluster.run(stub_of(cluster, Second).refund(1))
-    with pytest.raises(ChangeRefused, match="does not lead"):
-        hold(cluster, min(set(cluster.nodes) - {cluster.leader or ""}), is_held=False)
-
-
-def test_a_stopped_member_holds_the_version_back(cluster: SimulatedCluster) -> None:
+def test_a_stopped_member_does_not_count_for_the_new_version(cluster: SimulatedCluster) -> None:
     """It may come back with the old class."""
-    hold(cluster, is_held=True)
-    roll(cluster, Second)
-    stopped = min(set(cluster.nodes) - {cluster.run(cluster.wait_leader)})
-    cluster.kill(stopped)
-    cluster.sleep(2.0)
-    hold(cluster, is_held=False)
+    roll(cluster, Second, "n1")
+    cluster.kill("n1")
+    roll(cluster, Second, "n2")
+    cluster.sleep(5.0)
+    assert ("n1", "n3") == versions_at_leader(cluster).held_back_by
 
-    assert (stopped,) == versions_at_leader(cluster).held_back_by
+    roll(cluster, Till, "n1")
     assert 200 == sell(cluster)
 
 
@@ -140,13 +115,13 @@ def test_a_lower_version_does_not_start_even_after_a_crash(cluster: SimulatedClu
         cluster.run(deploy(cluster, Till, "n1"))
 
 
-def test_a_version_without_a_declaration_executes_no_old_entry_and_is_migrated(
+def test_a_new_version_executes_no_old_entry_and_is_migrated(
     cluster: SimulatedCluster,
 ) -> None:
-    roll(cluster, Undeclared, "n1")
+    roll(cluster, Second, "n1")
     assert 200 == sell(cluster)
     assert 100 == cluster.replica("n1").sum
-    roll(cluster, Undeclared, "n2")
+    roll(cluster, Second, "n2")
     assert 310 == sell(cluster)
     cluster.sleep(2.0)
 
@@ -156,31 +131,21 @@ def test_a_version_without_a_declaration_executes_no_old_entry_and_is_migrated(
     )
 
 
-def test_after_a_crash_a_version_without_a_declaration_replays_nothing(
+def test_after_a_crash_a_new_version_replays_nothing(
     cluster: SimulatedCluster,
 ) -> None:
     cluster.kill(*cluster.nodes)
-    roll(cluster, Undeclared)
+    roll(cluster, Second)
     assert [0, 0, 0] == [cluster.replica(each).sum for each in cluster.nodes]
 
     roll(cluster, Till, "n2")
     assert 210 == sell(cluster)
 
 
-def test_a_declaration_that_names_another_version_counts_for_nothing(
-    cluster: SimulatedCluster,
-) -> None:
-    """`Third` behaves like version 2, but version 1 is active."""
-    roll(cluster, Third, "n1")
-    assert 200 == sell(cluster)
-
-    assert 100 == cluster.replica("n1").sum
-
-
 def test_a_class_that_is_not_active_stores_no_snapshot(cluster: SimulatedCluster) -> None:
     """The old class might not be able to read it after the rollback."""
-    roll(cluster, Undeclared, "n1")
-    cluster.run(stub_of(cluster, Till).version())  # n1 applies the entry that opens the session.
+    roll(cluster, Second, "n1")
+    cluster.run(stub_of(cluster, Till).total())  # n1 applies the entry that opens the session.
     cluster.sleep(0.5)
     assert not cluster.world.nodes["n1"].machine.can_snapshot
     roll(cluster, Till, "n1")
@@ -188,33 +153,13 @@ def test_a_class_that_is_not_active_stores_no_snapshot(cluster: SimulatedCluster
     assert 100 == cluster.replica("n1").sum
 
 
-def test_a_new_member_needs_the_active_version_or_a_higher_one(cluster: SimulatedCluster) -> None:
+def test_a_new_member_needs_the_active_version(cluster: SimulatedCluster) -> None:
     roll(cluster, Second)
-    # This class would add the fee to the first sale, so the node must not execute that entry.
-    assert 100 == cluster.replica(add_learner(cluster, Third)).sum
+    assert 100 == cluster.replica(add_learner(cluster, Second)).sum
 
     with pytest.raises(ConfigurationError, match="liferaft_version = 2"):
         add_learner(cluster, Till)
     cluster.world.violations.clear()
-
-
-def test_a_new_attribute_that_changes_too_early_stops_no_node(
-    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    cluster.world._replicas = None  # The check of the class would report the mistake.
-    hold(cluster, is_held=True)
-    for node_id in cluster.nodes:
-        roll(cluster, Hasty, node_id)
-        sell(cluster)
-    cluster.sleep(8.0)
-    sell(cluster)  # The replicas are compared after this entry.
-    cluster.sleep(1.0)
-    roll(cluster, Hasty, "n1")
-    assert "Hasty.upgrades is new in version 2" in caplog.text
-
-    hold(cluster, is_held=False)
-    cluster.run(cluster.wait_equal)
-    assert [(2, 500)] == cluster.replica("n2").upgrades
 
 
 def test_states_are_compared_more_often_while_the_environments_differ(
@@ -290,8 +235,8 @@ def test_an_object_is_renamed_with_its_state_its_timers_and_its_version(
     cluster: SimulatedCluster,
 ) -> None:
     cluster.run(stub_of(cluster, Till).sell_later(20.0, 1))
-    host(cluster, {"Till": "Register"}, Register=Undeclared)
-    host(cluster, {}, Register=Undeclared)
+    host(cluster, {"Till": "Register"}, Register=Second)
+    host(cluster, {}, Register=Second)
     cluster.sleep(20.0)
 
     assert 111 == cluster.run(stub_of(cluster, Till, "Register").sell(-10))

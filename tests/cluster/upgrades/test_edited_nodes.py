@@ -159,9 +159,7 @@ def test_a_node_can_go_back_from_an_edit_of_the_snapshot_format() -> None:
         cluster.run(stub_of(cluster, Till).sell(7))
         cluster.run(cluster.wait_equal)
         roll(cluster, StoredWithMore, "n1")
-        cluster.run(
-            stub_of(cluster, Till).version()
-        )  # n1 applies the entry that opens the session.
+        cluster.run(stub_of(cluster, Till).total())  # n1 applies the entry that opens the session.
         cluster.sleep(0.5)
         roll(cluster, Stored, "n1")
 

@@ -30,13 +30,8 @@ MUTANTS = (
     ),
     Mutant(
         "log_arguments_by_name_without_their_defaults",
-        Edit("VersionGate.for_log", "is_by_name(call.arguments)", "False"),
+        Edit("OpenCommands._frame_for_log", "is_by_name(call.arguments)", "False"),
         test="test_a_batch_of_calls_by_name_is_checked_before_it_enters_the_log",
-    ),
-    Mutant(
-        "log_a_value_that_only_the_new_class_accepts",
-        Edit("VersionGate.for_log", "adapter.are_arguments_by_name", "True"),
-        test="test_old_and_new_clients_are_served_during_an_upgrade",
     ),
     Mutant(
         "read_an_old_entry_with_the_new_order_of_parameters",
@@ -45,6 +40,6 @@ MUTANTS = (
             "adapter.convert_arguments(call.arguments)",
             "call.arguments",
         ),
-        test="test_the_new_class_replays_the_entries_of_the_old_one",
+        test="test_an_accepted_class_reads_the_entries_of_the_old_one_by_name",
     ),
 )

@@ -214,12 +214,13 @@ MUTANTS = (
     Mutant(
         "trust_every_higher_version",
         Edit(
-            "ClassId.imitates",
-            "self.behaves_like == other.version and other.version < self.version",
-            "other.version < self.version",
+            "VersionGate._difference",
+            "own != ids_of(active.classes)",
+            "any(own[n] != c.id and own[n].version <= c.id.version for n, c in"
+            " active.classes.items())",
         ),
         failure=46,
-        test="test_a_version_without_a_declaration_executes_no_old_entry_and_is_migrated",
+        test="test_a_new_version_executes_no_old_entry_and_is_migrated",
     ),
     Mutant(
         "replay_in_a_new_environment",

@@ -83,7 +83,7 @@ def test_nodes_stop_in_any_order_under_load_and_start_with_edited_code(seed: int
 
 
 @seeds
-def test_an_old_follower_far_behind_catches_up_from_the_snapshot_of_a_new_leader(seed: int) -> None:
+def test_a_follower_that_missed_an_upgrade_gets_the_migrated_state(seed: int) -> None:
     settings = Settings(
         raft=RaftConfig(keep_entries=1),
         snapshots=SnapshotPolicy(entries=20, ratio=0.0),
@@ -100,10 +100,6 @@ def test_an_old_follower_far_behind_catches_up_from_the_snapshot_of_a_new_leader
                 logs = [core.state.log for core in world.cores().values()]
                 last = max(log.last_index for log in logs)
                 await until(lambda: all(log.base_index > last for log in logs), within=60.0)
-                await deploy(cluster, Till, old)
-                reached = max(sums)
-                await until(lambda: cluster.replica(old).sum > reached, within=60.0)
-                assert len(sums) + 2 >= max(sums), "no sale has had a fee"
                 await deploy(cluster, Second, old)
                 await until(lambda: cluster.replica(old).upgrades, within=60.0)
             return sums

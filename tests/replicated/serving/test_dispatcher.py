@@ -3,14 +3,12 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from random import Random
-from types import SimpleNamespace
 from typing import Any
-from unittest import mock
 
 import msgspec
 import pytest
 
-from liferaft.errors import LiferaftError, NoSuchObject
+from liferaft.errors import LiferaftError
 from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
@@ -285,23 +283,3 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
         await world.stop()
 
     run_simulated(run)
-
-
-@simulated
-async def test_a_batch_of_commands_that_the_active_version_lacks_is_refused() -> None:
-    world = await running(1)
-    stranger = Stranger()
-    await stranger.bind(world, "n1")
-    stranger.heard.clear()
-    server: Any = world.nodes["n1"].server
-    (connection,) = server._transports
-    connection._protocol.bound["TodoList"]._commands._versions = SimpleNamespace(
-        differs=True, is_inactive=False, for_log=mock.Mock(side_effect=NoSuchObject("too new"))
-    )
-
-    connection.frames_received([encode(adding(1)), encode(adding(2))])
-    await asyncio.sleep(1.0)
-    messages = [getattr(frame, "message", "") for frame in stranger.heard]
-    await world.stop()
-
-    assert ["too new"] * 2 == messages

@@ -424,10 +424,10 @@ def test_queries_leave_a_follower_whose_disk_is_full(
 
 def test_a_watch_that_reaches_no_node_logs_it(caplog: pytest.LogCaptureFixture) -> None:
     with SimulatedCluster(Till, size=1) as cluster:
-        versions = liferaft.watch(stub_of(cluster, Till).version)
-        cluster.run(anext(versions))
+        totals = liferaft.watch(stub_of(cluster, Till).total)
+        cluster.run(anext(totals))
         cluster.kill("n1")
         with pytest.raises(TimeoutError):
-            cluster.run(asyncio.wait_for(anext(versions), 8.0))
+            cluster.run(asyncio.wait_for(anext(totals), 8.0))
 
     assert 1 == caplog.text.count("a watch of Till reaches no node")

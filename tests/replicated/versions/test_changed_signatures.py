@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Any
 from unittest import mock
 
 import msgspec
@@ -14,13 +14,11 @@ from liferaft.errors import (
     InterfaceMismatch,
     InvalidArgument,
     NoLeader,
-    NoSuchObject,
 )
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
-from liferaft.rpc.wire.frames import Call
+from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.cluster.upgrades.test_coordinator import administer
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import deploy
 from tests.rpc.modules import module_of
@@ -45,7 +43,6 @@ class Till:
 
 class Newer:
     liferaft_version = 2
-    liferaft_behaves_like = 1
 
     def __init__(self) -> None:
         self.sales: list[tuple[int, int, int]] = []
@@ -62,22 +59,13 @@ class Newer:
         return self.sales[first:last]
 
 
-class Stricter(Till):
-    liferaft_version = 2
-    liferaft_behaves_like = 1
-
-    def narrow(self, price: Annotated[int, msgspec.Meta(gt=0)]) -> None:
-        super().narrow(price)
-
-
 class Edited(Newer):
     liferaft_version = 1
-    liferaft_behaves_like = 0
 
 
 @pytest.fixture
 def cluster() -> Iterator[SimulatedCluster]:
-    with SimulatedCluster(Till) as simulated:
+    with SimulatedCluster(Till, settings=Settings()) as simulated:
         simulated.run(stub_of(simulated, Till).sell(100, 2))
         yield simulated
 
@@ -97,56 +85,37 @@ def states(cluster: SimulatedCluster) -> list[Any]:
     ]
 
 
-def upgrade_two(cluster: SimulatedCluster, *, is_leader_new: bool) -> str:
-    """Give two nodes the new class, choose the leader, and return the third node."""
-    cluster.run(deploy(cluster, Newer, "n1", "n2"))
-    target = "n1" if is_leader_new else "n3"
-    if cluster.run(cluster.wait_leader) != target:
-        administer(cluster, lambda admin: admin.transfer(target))
-    assert target == cluster.leader
-    return "n3"
-
-
-@pytest.mark.parametrize("is_leader_new", [True, False])
-def test_old_and_new_clients_are_served_during_an_upgrade(
-    cluster: SimulatedCluster, *, is_leader_new: bool
-) -> None:
-    last = upgrade_two(cluster, is_leader_new=is_leader_new)
-    old, new = stub_of(cluster, Till, timeout=30), stub_of(cluster, Newer, timeout=30)
+def test_old_and_new_clients_are_served_during_an_upgrade(cluster: SimulatedCluster) -> None:
+    cluster.run(deploy(cluster, Newer, "n1"))
+    old = stub_of(cluster, Till, timeout=30)
+    new = stub_of(cluster, Newer, timeout=30)
     cluster.run(old.sell(200))
     cluster.run(new.sell(price=300, count=3))
-    cluster.run(by_name(new if is_leader_new else old, price=400))
+    cluster.run(by_name(old, price=400))
     with pytest.raises(InterfaceMismatch, match=r"sell\(rebate\) is set"):
         cluster.run(new.sell(rebate=1))
     with pytest.raises(InvalidArgument):
         cluster.run(new.narrow(None))
-    expected = [(100, 2, 0), (200, 1, 0), (300, 3, 0), (400, 5 if is_leader_new else 1, 0)]
-    assert 3 * [expected] == states(cluster)
 
-    cluster.run(deploy(cluster, Newer, last))
+    cluster.run(deploy(cluster, Newer, "n2", "n3"))
     cluster.sleep(3.0)
     cluster.run(new.sell(rebate=1))
     cluster.run(old.sell(500))
 
-    assert 3 * [[*expected, (0, 5, 1), (500, 1, 0)]] == states(cluster)
+    before = [(100, 2, 0), (200, 1, 0), (300, 3, 0), (400, 1, 0)]
+    assert 3 * [[*before, (0, 5, 1), (500, 1, 0)]] == states(cluster)
 
 
-def test_a_call_that_needs_an_edited_class_waits_until_that_is_active() -> None:
-    with SimulatedCluster(Till) as cluster:
-        cluster.run(stub_of(cluster, Till).sell(100))
-        cluster.sleep(1.0)  # The members report the active code.
-        leader = cluster.run(cluster.wait_leader)
-        gate = machine_of(cluster, leader).versions
-        with (
-            mock.patch.multiple(
-                gate,
-                is_inactive=True,
-                differs=True,
-                for_log=mock.Mock(side_effect=NoSuchObject("new")),
-            ),
-            pytest.raises((NoLeader, DeadlineExceeded)),
-        ):
-            cluster.run(stub_of(cluster, Till, timeout=1.0).sell(200))
+def test_a_leader_whose_class_is_not_active_refuses_no_arguments(cluster: SimulatedCluster) -> None:
+    """The active class may have the parameter."""
+    till = stub_of(cluster, Till, timeout=1.0)
+    cluster.run(till.sold())
+    gate = machine_of(cluster, cluster.run(cluster.wait_leader)).versions
+    with (
+        mock.patch.object(gate, "is_inactive", new=True),
+        pytest.raises((NoLeader, DeadlineExceeded)),
+    ):
+        cluster.run(by_name(till, price=1, rebate=1))
 
 
 def test_an_edit_without_a_new_version_can_change_signatures(cluster: SimulatedCluster) -> None:
@@ -157,14 +126,19 @@ def test_an_edit_without_a_new_version_can_change_signatures(cluster: SimulatedC
     assert 3 * [[(100, 2, 0), (0, 5, 1), (200, 1, 0)]] == states(cluster)
 
 
-def test_the_new_class_replays_the_entries_of_the_old_one(cluster: SimulatedCluster) -> None:
-    cluster.run(by_name(stub_of(cluster, Till), price=200))
+def accept_after_a_crash(cluster: SimulatedCluster, cls: type) -> None:
+    """Let `cls` execute the whole log, as `--accept-changed-code` does."""
     cluster.run(cluster.wait_equal)
-    cluster.world._objects = lambda: {"Till": Newer()}
-    for node_id in cluster.nodes:
-        cluster.crash(node_id)  # without a snapshot
-    for node_id in cluster.nodes:
-        cluster.run(cluster.restart(node_id))
+    cluster.kill(*cluster.nodes)
+    cluster.run(deploy(cluster, cls, *cluster.nodes))
+    machine_of(cluster, "n1").accepts_changed_code = True
+
+
+def test_an_accepted_class_reads_the_entries_of_the_old_one_by_name(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.run(by_name(stub_of(cluster, Till), price=200))
+    accept_after_a_crash(cluster, Newer)
     cluster.run(stub_of(cluster, Till, timeout=30).sell(300))
 
     assert 3 * [[(100, 2, 0), (200, 1, 0), (300, 1, 0)]] == states(cluster)
@@ -192,31 +166,20 @@ def test_a_field_that_a_client_left_out_has_the_default_of_the_active_class() ->
             count: int = {0}
         class Till:
             liferaft_version = {0}
-            liferaft_behaves_like = {0} - 1
             def __init__(self) -> None:
                 self.sum = 0
             def sell(self, sale: Sale) -> None:
                 self.sum += sale.count
     """
     old, new = module_of(source.format(1)), module_of(source.format(2))
-    with SimulatedCluster(old.Till) as cluster:
+    with SimulatedCluster(old.Till, settings=Settings()) as cluster:
         cluster.run(stub_of(cluster, old.Till).sell(old.Sale()))
-        cluster.run(deploy(cluster, new.Till, "n1", "n2"))
+        accept_after_a_crash(cluster, new.Till)
         cluster.run(stub_of(cluster, old.Till, timeout=30).sell(old.Sale()))
         cluster.sleep(2.0)
 
         hosted = [machine_of(cluster, each).objects["Till"] for each in cluster.nodes]
         assert [2, 2, 2] == [vars(each.instance)["sum"] for each in hosted]
-
-
-def test_a_node_does_not_execute_an_entry_that_its_class_would_refuse(
-    cluster: SimulatedCluster,
-) -> None:
-    cluster.run(deploy(cluster, Stricter, "n1"))
-    gate = machine_of(cluster, "n1").versions
-    call = Call(1, 1, "Till", "narrow", None, msgspec.Raw(msgspec.msgpack.encode([0])))
-
-    assert "do not fit the signature" in gate.for_own_class(call, is_initial=False)[1]
 
 
 def test_a_watch_of_an_old_client_gets_its_arguments_by_name() -> None:

@@ -205,7 +205,6 @@ def test_the_environment_has_the_constants_that_commands_can_use(
 
 
 def test_a_literal_is_part_of_the_fingerprint_and_not_of_the_environment(make: Make) -> None:
-    """Otherwise a compatible version with a new constant could not continue without a copy."""
     assert ["python"] == list(
         environment_of([make("print(FEE)", module="FEE = 1_0", member="A = 1")])
     )

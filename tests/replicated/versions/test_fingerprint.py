@@ -13,7 +13,6 @@ import pytest
 from attr import evolve
 
 import liferaft
-from liferaft.cluster.upgrades.active_code import can_execute
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.determinism import environment_of
 from liferaft.replicated.versions.fingerprint import (
@@ -212,7 +211,7 @@ def test_names_and_classes_of_served_objects_count() -> None:
     ]
     active, *others = (ReplicatedMachine(each).versions.report.own for each in hosted)
 
-    assert [True, False, False] == [can_execute(own, active) for own in others]
+    assert [True, False, False] == [own == active for own in others]
 
 
 @pytest.mark.slow

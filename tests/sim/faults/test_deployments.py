@@ -4,7 +4,6 @@ from collections import Counter
 
 import pytest
 
-from liferaft.cluster.upgrades.active_code import ClassId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.gate import VersionGate
 from liferaft.sim.faults.deployments import KINDS, draw_deployments
@@ -39,7 +38,7 @@ def test_a_run_with_the_change_keeps_all_results(kind: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "owner", "method", "result", "violated"),
     [
-        ("new version", ClassId, "imitates", True, "same code|equal replicas"),
+        ("new version", VersionGate, "difference", "", "same code|equal replicas"),
         ("edited class", VersionGate, "difference", "", "same code|equal replicas"),
         ("new environment", VersionGate, "difference", "", "same environment"),
         ("a replica differs", ReplicatedMachine, "_apply_verdict", None, "progress"),

@@ -9,6 +9,5 @@ Modules:
 - `attribute_types`: finds the declared type of each attribute, which decoding needs
 - `encoding_check`: checks that encoding and decoding do not change a value
 - `field_check`: refuses records with removed fields, or with defaults that differ between nodes
-- `old_layout`: leaves new attributes and fields out of snapshots during an upgrade
 - `digest`: an encoding that is equal for equal states in all processes
 """
