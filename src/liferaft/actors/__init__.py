@@ -6,8 +6,7 @@ clients, and `mail` has the values that they exchange with it. A call takes this
     stubs     `Actors(Cart)["ann"].add(...)` and `send` encode the arguments
     session   submits the `requests` of an event loop in batches, and waits for their answers
     store     keeps the mail, chooses its worker, counts its attempts, and commits its effects
-    worker    `Worker` takes turns, keeps its lease, and commits the reports in batches
-    turn      loads the actor, runs its methods, and undoes those that fail
+    worker    `Worker` takes turns, runs their methods, and commits the reports in batches
 
 `context` has the functions that a method calls, such as `key`, and collects its timers and
 messages. `classes` checks a class, and encodes its arguments and its state. `threads` decides where

@@ -110,7 +110,8 @@ class Threads:
 
     def start(self, method: Hashable, function: Callable[[], None]) -> None:
         """Call a function, which must not raise, on a thread with a copy of this context."""
-        found, began = self._methods[method], time.perf_counter()
+        found = self._methods[method]
+        began = time.perf_counter()
         found.running.add(function)
         self._pool.start(functools.partial(contextvars.copy_context().run, found.run, function))
         # Starting a new thread also waits for the GIL.

@@ -20,7 +20,7 @@ from typing import Annotated, Final, Literal
 from cyclopts import Parameter
 from cyclopts.validators import Number
 
-from liferaft.actors.worker import CONCURRENCY, Worker
+from liferaft.actors.worker.worker import CONCURRENCY, Worker
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.reloading import changed_files

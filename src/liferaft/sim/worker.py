@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from liferaft.actors.worker import Worker
+from liferaft.actors.worker.worker import Worker
 from liferaft.recipes.errors import TimeLimitExceeded
 from liferaft.sim.client import SimulatedClient, kill_machine
 from liferaft.sim.environment.loop import running_loop

@@ -32,7 +32,7 @@ from liferaft.actors.session import default_clients
 from liferaft.actors.status import ActorCode
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Threads, threads_for
-from liferaft.actors.worker import Worker
+from liferaft.actors.worker.worker import Worker
 from liferaft.client.client import Client
 from liferaft.errors import NotYet, UsageError
 from liferaft.recipes.errors import check_seconds

@@ -13,7 +13,7 @@ from typing import Any, Final, Self, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft.actors.session import default_clients
-from liferaft.actors.worker import CONCURRENCY
+from liferaft.actors.worker.worker import CONCURRENCY
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection

@@ -7,7 +7,7 @@ _OPTIONS = {"recipe": "actors", "nodes": 1, "seconds": 2}
 MUTANTS = (
     Mutant(
         "keep_the_changes_of_a_failed_actor_command",
-        Edit("RunningTurn._undo", '("ended", None)', '("ended", self._loaded)'),
+        Edit("RunningTurn._undo", "self._loaded = None", "pass"),
         simulation=_OPTIONS,
     ),
     Mutant(

@@ -97,8 +97,11 @@ class RunningTurn:
     """A turn that its worker has `received` at that time of `Client.monotonic`."""
 
     def __init__(self, turn: Turn, code: ActorClass, host: Host, received: float) -> None:
-        self.number, self.actor = turn.number, turn.actor
-        self.code, self.client, self.generator = code, host.client, host.generator
+        self.number = turn.number
+        self.actor = turn.actor
+        self.code = code
+        self.client = host.client
+        self.generator = host.generator
         self.is_query: Final = bool(turn.mails) and turn.mails[0].kind == "query"
         self.is_stopping = False
         """Whether no further mail may begin."""
@@ -106,9 +109,11 @@ class RunningTurn:
         """Set if the running method should end; `liferaft.cancelled` reads it."""
         self.late_at = math.inf
         """The earliest time at which `drop_late` can find a call."""
-        self._on_report, self._on_waiting = host.on_report, host.on_waiting
+        self._on_report = host.on_report
+        self._on_waiting = host.on_waiting
         self._received = received
-        self._mails, self._position = turn.mails, 0
+        self._mails = turn.mails
+        self._position = 0
         # Two threads remove mails. `pop` is atomic, so a mail either begins or is dropped as late.
         self._unbegun: dict[str, TurnMail] = {}
         for mail in turn.mails:
@@ -119,8 +124,9 @@ class RunningTurn:
         if turn.timer_delay is not None:
             self.timers = {t.call_id: t for t in turn.timers if t.call_id not in self._unbegun}
             self._first_timer_due = received + turn.timer_delay
-        self._state, self._version = turn.state, turn.version
-        self._thread_id = 0
+        self._state = turn.state
+        self._version = turn.version
+        self._thread_id: int | None = None
         self._may_send = turn.may_send
         self._loaded: Loaded | None = None
 
@@ -147,10 +153,13 @@ class RunningTurn:
 
         With an `Exception`, the attempt has failed. With a cancellation, it counts as a crash.
         """
-        self.is_stopping, self.interruption = True, self.interruption or reason
+        self.is_stopping = True
+        self.interruption = self.interruption or reason
 
     def stack(self) -> str:
         """Return the innermost frames of a `def` method that is still running."""
+        if self._thread_id is None:
+            return ""
         frame = sys._current_frames().get(self._thread_id)  # noqa: SLF001 - it is documented
         return f"The method is at:\n{''.join(format_stack(frame, 8))}" if frame else ""
 
@@ -163,7 +172,8 @@ class RunningTurn:
 
     def drop_late(self, now: float) -> list[Late]:
         """Remove the calls that can no longer begin, and return their reports."""
-        self.late_at, late = math.inf, []
+        self.late_at = math.inf
+        late = []
         for mail in self._unbegun.copy().values():
             if self._deadline_of(mail) > now:
                 self.late_at = min(self.late_at, self._deadline_of(mail))
@@ -256,7 +266,8 @@ class RunningTurn:
         except InvalidState as error:
             raise _unreadable(str(error)) from error
         # The migration and its effects are committed with the first command that succeeds.
-        attempt.instance, attempt.phase = instance, "a command"
+        attempt.instance = instance
+        attempt.phase = "a command"
         if self._state and (upgrade := getattr(instance, UPGRADE_METHOD, None)):
             for version in range(self._version + 1, code.version + 1):
                 _refuse_coroutine(upgrade(version), f"{UPGRADE_METHOD} must be a plain `def`")
@@ -331,11 +342,14 @@ class RunningTurn:
             due = self.client.monotonic() + min(each.delay for each in effects.timers)
             self._first_timer_due = min(self._first_timer_due, due)
         is_changed = state != self._state or self._version != self.code.version
-        self._state, self._version, self.timers = state, self.code.version, timers
+        self._state = state
+        self._version = self.code.version
+        self.timers = timers
         return state if is_changed else None
 
     def _undo(self, mail: TurnMail, attempt: Attempt, error: BaseException) -> None:
-        attempt.phase, self._loaded = "ended", None
+        attempt.phase = "ended"
+        self._loaded = None
         self._on_report(self, self._report_of(mail, error))
 
     def _report_of(self, mail: TurnMail, error: BaseException) -> Report:

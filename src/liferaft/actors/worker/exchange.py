@@ -1,0 +1,129 @@
+"""`Exchange`: all calls from a worker to the store.
+
+It has one waiting query for new turns, and one `commit` in flight with all reports since the last
+one. Each commit also renews the lease.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from liferaft.actors.mail import BATCH_ITEMS_MAX
+from liferaft.actors.session import RETRIES, poll, run_together
+from liferaft.actors.store import ActorStore
+from liferaft.actors.worker.executor import WorkerSetup
+from liferaft.actors.worker.held_turns import HeldTurns
+from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.turn import log
+from liferaft.errors import ClusterReplaced, PermissionDenied
+from liferaft.recipes.errors import Lost
+from liferaft.recipes.helpers.base import AsyncHelper, persist
+from liferaft.rpc.runtime.typed_calls import acall
+
+RENEWAL_INTERVAL: Final = 1.0
+GATHER_INTERVAL: Final = 0.001
+GATHER_STEPS: Final = 5
+
+
+class Exchange(AsyncHelper[ActorStore]):
+    """Registers a worker, passes its turns on, and commits its reports.
+
+    Invariant: the worker never concludes by its own clock that its lease has ended. In an outage it
+    keeps its reports until the store accepts or refuses them, so that no method runs twice.
+    """
+
+    def __init__(self, setup: WorkerSetup, turns: HeldTurns, outbox: Outbox) -> None:
+        super().__init__(ActorStore, setup.client)
+        self._classes = setup.classes
+        self._turns = turns
+        self._outbox = outbox
+        self._may_poll = asyncio.Event()
+        self.worker_id: int | None = None
+        """The worker's id in the store, while it has a lease."""
+
+    async def run(self) -> None:
+        """Work until a cancellation, and register again whenever the lease has ended."""
+        store = await self._connected(None)
+        name = self._client.new_name()
+        codes = {each.name: each.code for each in self._classes.values()}
+        descriptions = {each.name: each.description for each in self._classes.values()}
+        register = partial(acall, store.add_worker, name, codes, descriptions)
+        while True:
+            try:
+                worker_id = self.worker_id = await persist(register)
+                log.info("worker %s runs %s", name, ", ".join(codes))
+                await run_together(
+                    self._take_turns(store, worker_id), self._commit(store, worker_id)
+                )
+            except (Lost, ClusterReplaced) as error:
+                log.warning("this worker has lost its turns, and registers again: %s", error)
+            except PermissionDenied as error:
+                advice = "Use the credentials from `liferaft init --worker NAME`"
+                raise PermissionDenied(f"{error}. {advice}") from None
+            finally:
+                self.forget_lease()
+
+    def forget_lease(self) -> None:
+        """Give up the turns and the reports. They move to other workers when the lease ends."""
+        self.worker_id = None
+        self._turns.forget_all()
+
+    async def unregister(self, worker_id: int) -> None:
+        """End the lease now. That also gives back the turns that have not arrived yet."""
+        store = await self._connected()
+        await self._deliver(partial(acall, store.remove_worker, worker_id))
+
+    async def _take_turns(self, store: ActorStore, worker_id: int) -> None:
+        loop = asyncio.get_running_loop()
+        last_number = 0
+        while True:
+            turns = await poll(store.turns, worker_id, last_number)
+            last_number = turns[-1].number
+            received = self._client.monotonic()
+            for turn in turns:
+                self._turns.begin(turn, received)
+            # A poll takes longer than a quick method, so it follows the commit of that method.
+            self._may_poll.clear()
+            timer = loop.call_later(GATHER_INTERVAL, self._may_poll.set)
+            await self._may_poll.wait()
+            timer.cancel()
+
+    async def _commit(self, store: ActorStore, worker_id: int) -> None:
+        loop = asyncio.get_running_loop()
+        outbox = self._outbox
+        while True:
+            outbox.needs_commit.clear()
+            renewal = loop.call_later(RENEWAL_INTERVAL, outbox.needs_commit.set)
+            slots = self._turns.offer_slots()
+            call = partial(acall, store.commit, worker_id, slots, outbox.take_batch())
+            loop.call_soon(self._may_poll.set)
+            if void := await _repeat_through_outage(call):
+                self._turns.cancel_void(void)
+            if not outbox:
+                outbox.is_committed.set()
+                await outbox.needs_commit.wait()
+            renewal.cancel()
+            await self._gather_reports()
+
+    async def _gather_reports(self) -> None:
+        """Wait while further reports keep arriving: a commit costs as much as a dozen of them."""
+        for _ in range(GATHER_STEPS):
+            count = len(self._outbox)
+            if not 0 < count < BATCH_ITEMS_MAX or not self._turns.has_unbegun_mail:
+                return
+            await asyncio.sleep(GATHER_INTERVAL)
+            if len(self._outbox) == count:
+                return
+
+
+async def _repeat_through_outage(commit: Callable[[], Awaitable[list[int]]]) -> list[int]:
+    """Log the first failure: an expired certificate looks like an outage that never ends."""
+    try:
+        return await commit()
+    except RETRIES.errors as error:
+        log.warning("the cluster accepts no commit of this worker, which keeps trying: %s", error)
+        await RETRIES.asleep(error)
+    void = await RETRIES.arepeat(commit)
+    log.info("the cluster accepts commits again")
+    return void

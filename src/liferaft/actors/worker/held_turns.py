@@ -1,0 +1,221 @@
+"""`HeldTurns`: the turns that a worker holds under its present lease, and its free slots.
+
+A turn ends in the worker when it has no next mail. `_end` then gives the mails that have not begun
+back to the store. These events end a turn before its last mail:
+
+    event                                              running method     see
+    a timer of the actor may be due                    has ended          `RunningTurn.next_mail`
+    a mail has deleted the actor, or does not fit      has ended          `RunningTurn`
+    the worker stops                                   is committed       `finish`
+    the method reaches the time limit                  fails              `Executor`
+    the caller of a query has left                     fails              `_abandon_query`
+    the worker is interrupted by a second signal       counts as a crash  `interrupt`
+    the actor was deleted from outside                 is ignored         `cancel_void`
+    the lease has ended                                counts as a crash  `forget_all`
+
+The module `actors.store.reports` says when the store ends its record of the turn.
+"""
+
+import asyncio
+import enum
+import math
+from collections import Counter
+from collections.abc import Collection
+from functools import partial
+from typing import Final
+
+from liferaft.actors.mail import Report, Returned, Slots, Turn, class_of
+from liferaft.actors.worker.executor import Executor, WorkerSetup
+from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.turn import Host, RunningTurn, log
+from liferaft.errors import DeadlineExceeded
+
+CONCURRENCY_MAX: Final = 1000
+"""The limit for `concurrency`, and for the further slots of methods that wait for a query."""
+OVERTIME: Final = 1.0
+"""Seconds after its deadline at which a query is cancelled."""
+
+
+class Phase(enum.Enum):
+    """The phases of a worker, in their order."""
+
+    WORKING = enum.auto()
+    """It takes turns."""
+    FINISHING = enum.auto()
+    """It finishes its running methods, and takes only the queries that they may wait for."""
+    LEAVING = enum.auto()
+    """No method runs. It commits the last reports, and removes itself from the store."""
+
+
+class HeldTurns:
+    """Invariant: only the reports of held turns reach the outbox, and they end each such turn."""
+
+    def __init__(self, setup: WorkerSetup, outbox: Outbox) -> None:
+        self._setup = setup
+        self._outbox = outbox
+        self._host = Host(
+            setup.client,
+            setup.threads.generator,
+            partial(setup.background.post, self._note_report),
+            partial(setup.background.post, self._note_waiting),
+        )
+        self.executor: Final = Executor(setup, outbox, self._note_report, self._end)
+        self._phase = Phase.WORKING
+        # A query has the timer that abandons it.
+        self._turns: dict[RunningTurn, asyncio.TimerHandle | None] = {}
+        self._late_calls = _LateCalls(setup, outbox, self._turns)
+        # These use no slot: turns that wait for this many queries, and abandoned queries.
+        self._waiting = Counter[RunningTurn]()
+        self._abandoned: set[RunningTurn] = set()
+        # The turns that were running at the start of the phase FINISHING.
+        self._last_turns: list[RunningTurn] = []
+        self._offered = Slots(0, 0)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the worker holds a turn."""
+        return bool(self._turns)
+
+    @property
+    def has_unbegun_mail(self) -> bool:
+        """Whether a turn has mails that have not begun, so that further reports may come soon."""
+        return any(each.needs_return for each in self._turns)
+
+    def offer_slots(self) -> Slots:
+        """Return the slots for the next commit."""
+        self._offered = self._slots()
+        return self._offered
+
+    def begin(self, given: Turn, received: float) -> None:
+        """Run a turn that has arrived at this time, or give it back if the worker stops."""
+        turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
+        if self._phase is not Phase.WORKING and not (turn.is_query and self._slots().queries):
+            self._outbox.add(turn, Returned(turn.number))
+            return
+        expiry = None
+        if turn.is_query and turn.late_at < math.inf:
+            seconds = max(turn.late_at - self._setup.client.monotonic(), 0) + OVERTIME
+            expiry = asyncio.get_running_loop().call_later(seconds, self._abandon_query, turn)
+        self._turns[turn] = expiry
+        self._late_calls.watch(turn)
+        self.executor.start(turn)
+
+    async def finish(self) -> None:
+        """Enter the phase FINISHING: let the running methods end, and begin no further mail."""
+        self._phase = Phase.FINISHING
+        self._last_turns = list(self._turns)
+        if actors := [turn.actor for turn in self._last_turns]:
+            log.info("waiting for %d running methods, such as of %r", len(actors), actors[0])
+        for turn in self._turns:
+            turn.is_stopping = True
+        self._outbox.needs_commit.set()
+        await self.executor.join_threads()
+
+    def leave(self) -> None:
+        """Enter the phase LEAVING: give back each turn that still arrives."""
+        self._phase = Phase.LEAVING
+
+    def interrupt(self) -> bool:
+        """Mark the methods as interrupted, from any thread. Return whether there are any."""
+        turns = self._turns.copy()
+        for turn in turns:
+            turn.interrupt(asyncio.CancelledError())
+        return bool(turns)
+
+    def cancel_void(self, numbers: Collection[int]) -> None:
+        """Cancel the turns whose actors were deleted, or whose queries were withdrawn."""
+        for turn in self._turns:
+            if turn.number not in numbers or turn.interruption is not None:
+                continue
+            if turn.is_query:
+                self._abandon_query(turn)
+            else:
+                self.executor.cancel(turn)
+
+    def forget_all(self) -> None:
+        """Cancel all turns and drop their reports, because the lease has ended."""
+        for turn, expiry in self._turns.items():
+            turn.is_stopping = True
+            self.executor.cancel(turn)
+            self.executor.note_lost(turn)
+            if expiry is not None:
+                expiry.cancel()
+        self._turns.clear()
+        self._late_calls.plan(math.inf)
+        self._outbox.clear()
+
+    def _abandon_query(self, turn: RunningTurn) -> None:
+        """End a query whose caller has left. A thread may continue, but without its slot."""
+        turn.interrupt(DeadlineExceeded("the caller no longer waits for this query"))
+        self.executor.cancel(turn)
+        self._abandoned.add(turn)
+        self._note_free_slot()
+
+    def _end(self, turn: RunningTurn) -> None:
+        if turn.needs_return:
+            self._note_report(turn, Returned(turn.number))
+        self._abandoned.discard(turn)
+        if expiry := self._turns.pop(turn, None):
+            expiry.cancel()
+
+    def _slots(self) -> Slots:
+        without_slot = self._waiting.keys() | self._abandoned
+        queries = sum(turn.is_query for turn in without_slot)
+        for_commands = self._setup.concurrency + min(len(without_slot) - queries, CONCURRENCY_MAX)
+        for_queries = self._setup.concurrency + min(queries, CONCURRENCY_MAX)
+        if self._phase is Phase.WORKING:
+            return Slots(for_commands, for_queries)
+        if self._phase is Phase.FINISHING and not without_slot.isdisjoint(self._last_turns):
+            # A method that has to finish may wait for a query that no other worker can run.
+            return Slots(0, for_queries)
+        return Slots(0, 0)
+
+    def _note_waiting(self, turn: RunningTurn, change: int) -> None:
+        self._waiting[turn] += change
+        if self._waiting[turn]:
+            self._note_free_slot()
+        else:
+            del self._waiting[turn]
+
+    def _note_free_slot(self) -> None:
+        """Tell the store of a further slot at once, if it may believe that all are taken."""
+        if len(self._turns) >= min(self._offered.commands, self._offered.queries):
+            self._outbox.needs_commit.set()
+
+    def _note_report(self, turn: RunningTurn, report: Report) -> None:
+        if turn in self._turns:  # Otherwise it belongs to a lease that has ended.
+            self._outbox.add(turn, report)
+
+
+class _LateCalls:
+    """Tells the callers whose calls wait in this worker, in time, that they will not run.
+
+    One timer serves the deadlines of all turns, because few calls wait until theirs.
+    """
+
+    def __init__(self, setup: WorkerSetup, outbox: Outbox, turns: Collection[RunningTurn]) -> None:
+        self._clock = setup.client.monotonic
+        self._outbox = outbox
+        self._turns = turns
+        self._timer: asyncio.TimerHandle | None = None
+        self._due = math.inf
+
+    def watch(self, turn: RunningTurn) -> None:
+        if turn.late_at < self._due:
+            self.plan(turn.late_at)
+
+    def plan(self, due: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None
+        self._due = due
+        if due < math.inf:
+            seconds = max(due - self._clock(), 0.001)
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._drop)
+
+    def _drop(self) -> None:
+        now = self._clock()
+        for turn in self._turns:
+            for report in turn.drop_late(now) if turn.late_at <= now else ():
+                self._outbox.add(turn, report)
+        self.plan(min((turn.late_at for turn in self._turns), default=math.inf))

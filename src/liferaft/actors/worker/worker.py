@@ -1,0 +1,177 @@
+"""`Worker`: runs the methods of actors, as an ordinary client of the cluster."""
+
+import asyncio
+import contextvars
+import threading
+from collections.abc import Iterable
+from concurrent.futures import Future
+from typing import Final
+
+from liferaft.actors.classes import ActorClass
+from liferaft.actors.context import Attempt
+from liferaft.actors.session import client_of
+from liferaft.actors.threads import Inbox, threads_for
+from liferaft.actors.worker.executor import WorkerSetup
+from liferaft.actors.worker.held_turns import CONCURRENCY_MAX
+from liferaft.actors.worker.life_cycle import LifeCycle
+from liferaft.actors.worker.turn import log
+from liferaft.client.client import Client
+from liferaft.errors import (
+    ConfigurationError,
+    UsageError,
+)
+from liferaft.operating_system import new_event_loop
+from liferaft.recipes.errors import check_range, check_seconds
+from liferaft.replicated.object_api import actor_context
+from liferaft.rpc.context import deadline
+from liferaft.rpc.runtime.threads import complete
+
+CONCURRENCY: Final = 64
+
+
+class Worker:
+    """Runs actors of these classes: `liferaft.Worker([Cart, Mailer]).run()`.
+
+    In an application, `with` or `async with` runs the worker during a block. `def` methods run on
+    threads. `async def` methods run on the event loop of `arun` or `async with`, or else on a loop
+    of their own. The worker waits for the cluster, and survives its outages.
+
+    Args:
+        classes: classes that can be made without arguments.
+        cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
+        concurrency: the number of actors that run a command at a time. As many queries can run.
+        time_limit: seconds after which a method has failed. An `async def` method is cancelled. If
+            a `def` method has not ended a second later, the other methods are finished, and **the
+            process exits** with status 1.
+
+    Raises:
+        InterfaceError: if the methods of a class cannot be an actor's interface.
+        ConfigurationError: if there is no class, two have the same name, or one cannot be an actor,
+            for example because its `__init__` raises.
+        BadInput: if `concurrency` or `time_limit` is out of range.
+    """
+
+    def __init__(
+        self,
+        classes: Iterable[type],
+        *,
+        cluster: str | Client = "",
+        concurrency: int = CONCURRENCY,
+        time_limit: float | None = None,
+    ) -> None:
+        check_range("concurrency", concurrency, 1, CONCURRENCY_MAX)
+        if time_limit is not None:
+            check_seconds("time_limit", time_limit, 0.001)
+        self._classes: dict[str, ActorClass] = {}
+        for cls in [classes] if isinstance(classes, type) else classes:
+            found = contextvars.copy_context().run(_checked, cls)
+            if self._classes.setdefault(found.name, found).cls is not cls:
+                raise ConfigurationError(
+                    f"two classes are called {found.name}: give one another `liferaft_name`"
+                )
+        if not self._classes:
+            raise ConfigurationError("the worker has no class: pass one, as in Worker([Cart])")
+        self._cluster = cluster
+        self._concurrency = concurrency
+        self._time_limit = time_limit
+        self._life_cycle: LifeCycle | None = None
+        self._is_stopped = False
+
+    def run(self) -> None:
+        """Work until `stop`, SIGTERM or Ctrl-C, and then finish and commit the running methods.
+
+        A second signal interrupts them, and ends the process if a `def` method continues.
+
+        Raises:
+            PermissionDenied: if the client's token lacks the role `worker`.
+            UsageError: if this worker is running already.
+        """
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            try:
+                runner.run(self.arun())
+            except KeyboardInterrupt:
+                # After the second Ctrl-C, the runner would wait for a `def` method without end.
+                if life_cycle := self._life_cycle:
+                    life_cycle.abort()
+                raise
+
+    async def arun(self) -> None:
+        """Do the same as `run` on this event loop. A cancellation counts like a signal."""
+        client = client_of(self._cluster)
+        # The pool runs on the background thread, which cannot set the handler of a signal.
+        with client.catching_sigterm(lambda _: None):
+            await self._work(client)
+
+    def stop(self) -> None:
+        """Begin no more methods, from any thread. `run` returns when the others are committed."""
+        self._is_stopped = True
+        if life_cycle := self._life_cycle:
+            life_cycle.stop()
+
+    def __enter__(self) -> None:
+        self._is_stopped = False
+        self._ended = Future[None]()
+        self._ended.add_done_callback(_log_failure)
+        self._thread = threading.Thread(
+            target=complete, args=(self.run, self._ended), name="liferaft-worker", daemon=True
+        )
+        self._thread.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+        self._thread.join()
+        self._ended.result()
+
+    async def __aenter__(self) -> None:
+        # Without a result, a worker can be the lifespan of a FastAPI application.
+        # Signals are left to the application, which ends the block.
+        self._is_stopped = False
+        self._task = asyncio.create_task(self._work(client_of(self._cluster)))
+        self._task.add_done_callback(_log_failure)
+
+    async def __aexit__(self, *_: object) -> None:
+        self.stop()
+        await self._task
+
+    async def _work(self, client: Client) -> None:
+        if self._life_cycle is not None:
+            raise UsageError("this worker is running already: make another Worker")
+        threads = threads_for(client)
+        with threads.background_loop() as loop:
+            # A deadline around `run` must not apply to the methods or to the calls of the store.
+            context = contextvars.copy_context()
+            context.run(deadline.clear)
+            setup = WorkerSetup(
+                client,
+                self._classes,
+                self._concurrency,
+                self._time_limit,
+                threads,
+                background=context.run(Inbox, loop),
+                application=context.run(Inbox, asyncio.get_running_loop()),
+            )
+            life_cycle = self._life_cycle = LifeCycle(setup)
+            try:
+                if not self._is_stopped:
+                    await life_cycle.run()
+            finally:
+                self._life_cycle = None
+                threads.close()
+
+
+def _checked(cls: type) -> ActorClass:
+    actor_context.set(Attempt(None, ""))
+    try:
+        instance = cls()
+    except Exception as error:
+        raise ConfigurationError(
+            f"{getattr(cls, '__name__', cls)}() raised {type(error).__name__}: {error}. An actor is"
+            ' made without arguments, and once with the key "" when its worker starts'
+        ) from error
+    return ActorClass(instance)
+
+
+def _log_failure(ended: Future[None] | asyncio.Task[None]) -> None:
+    # The block raises the error only at its end, which may be weeks later.
+    if not ended.cancelled() and (error := ended.exception()):
+        log.error("the worker has stopped: %s", error)
