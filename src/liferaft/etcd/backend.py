@@ -91,7 +91,8 @@ class Backend:
         self.has_leader = True
         """False for as long as the checks get no answer from a leader."""
         self.is_stopping = False
-        self._cluster_id, self._member_id = id_of(cluster), id_of(node)
+        self._cluster_id = id_of(cluster)
+        self._member_id = id_of(node)
         # The calls inside `waiting`, each with whether it needs a leader.
         self._waiting: dict[asyncio.Timeout, bool] = {}
         self._garbage_bytes = 0

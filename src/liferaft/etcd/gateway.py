@@ -54,7 +54,8 @@ def gateway_app(backend: Backend, methods: Iterable[Method]) -> Starlette:
     by_path = {path: method for method in methods for path in method.paths.split()}
 
     async def call(request: Request) -> Response:
-        path, began = request.path_params["path"], time.perf_counter()
+        path = request.path_params["path"]
+        began = time.perf_counter()
         needs_leader = request.headers.get("grpc-metadata-hasleader") == "true"
         request_bytes = 0
         try:
@@ -70,13 +71,14 @@ def gateway_app(backend: Backend, methods: Iterable[Method]) -> Starlette:
                 return _Chunks(backend, method, values, needs_leader=needs_leader)
             if len(values) > 1:
                 raise invalid("the body has more than one request")
-            message = from_json(method.request, [*values, {}][0])
+            message = from_json(method.request, values[0] if values else {})
             if method.may_wait:
                 answer = _wait(backend, method, message, needs_leader=needs_leader)
                 result = await _until_disconnected(answer, request.receive)
             else:
                 result = await method.call(message)
-            status, response = Status.OK, _json(to_json(result))
+            response = _json(to_json(result))
+            status = Status.OK
         except LiferaftError as error:
             backend.note_failure(request_bytes)
             status, text = problem_of(error)
@@ -142,7 +144,8 @@ async def _until_disconnected(work: Awaitable[ResultT], receive: Receive) -> Res
         while (await receive())["type"] != "http.disconnect":
             continue
 
-    working, watching = asyncio.ensure_future(work), asyncio.create_task(wait_disconnected())
+    working = asyncio.ensure_future(work)
+    watching = asyncio.create_task(wait_disconnected())
     try:
         await asyncio.wait([working, watching], return_when=asyncio.FIRST_COMPLETED)
         if not working.done():
@@ -172,9 +175,11 @@ async def _body(request: Request) -> bytes:
 
 def _decoded(body: bytes) -> list[Any]:
     """Return the JSON values that follow each other in a body."""
-    values, decoder = [], json.JSONDecoder()
+    values = []
+    decoder = json.JSONDecoder()
     try:
-        text, position = body.decode().rstrip(), 0
+        text = body.decode().rstrip()
+        position = 0
         while position < len(text):
             space = _SPACE.match(text, position)
             assert space is not None
@@ -200,7 +205,8 @@ class _Chunks(Response):
         self._needs_leader = needs_leader
         self._unsent: deque[bytes] = deque()
         self._unsent_bytes = 0
-        self._has_news, self._has_room = asyncio.Event(), asyncio.Event()
+        self._has_news = asyncio.Event()
+        self._has_room = asyncio.Event()
         for value in values[:1]:
             from_json(method.request, value)  # A malformed first request gets the status 400.
 

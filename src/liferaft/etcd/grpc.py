@@ -155,8 +155,12 @@ class _Call:
     """One stream of HTTP/2. For a streaming method, it is the `Stream`."""
 
     # These are class attributes until they change, because most calls never change them.
-    is_request_complete = has_sent_headers = is_running = False
-    held_bytes = granted_bytes = request_bytes = 0
+    is_request_complete = False
+    has_sent_headers = False
+    is_running = False
+    held_bytes = 0
+    granted_bytes = 0
+    request_bytes = 0
     written_at = 0.0
     outcome: Problem | None = None
     task: asyncio.Task[None] | None = None
@@ -166,7 +170,9 @@ class _Call:
         self, connection: "GrpcConnection", number: int, method: Method, *, needs_leader: bool
     ) -> None:
         self._connection = connection
-        self.number, self.method, self.needs_leader = number, method, needs_leader
+        self.number = number
+        self.method = method
+        self.needs_leader = needs_leader
         self.began = time.perf_counter()
         self.received = bytearray()
         self.unsent = bytearray()
@@ -187,7 +193,8 @@ class _Call:
         """Return the request of a unary call. Raises `EtcdError`."""
         if self.message_bytes() != len(self.received):
             raise invalid("the call must have one complete request")
-        data, self.received = bytes(self.received[_PREFIX.size :]), bytearray()
+        data = bytes(self.received[_PREFIX.size :])
+        self.received = bytearray()
         return from_bytes(self.method.request, data)
 
     async def receive(self) -> list[Message]:
@@ -197,7 +204,8 @@ class _Call:
                     raise invalid("the request is incomplete")
                 return []
             await self._wait()
-        requests, start = [], 0
+        requests = []
+        start = 0
         while (end := start + self.message_bytes(start)) <= len(self.received):
             data = bytes(self.received[start + _PREFIX.size : end])
             requests.append(from_bytes(self.method.request, data))
@@ -233,20 +241,27 @@ class GrpcConnection(asyncio.Protocol):
     def __init__(
         self, backend: Backend, methods: dict[bytes, Method], transport: asyncio.Transport
     ) -> None:
-        self._backend, self._methods, self._transport = backend, methods, transport
+        self._backend = backend
+        self._methods = methods
+        self._transport = transport
         self._loop = asyncio.get_running_loop()
         self._http = _Http2()
         self._input = bytearray()
         self._calls: dict[int, _Call] = {}
-        self._stream_count = self._running_count = 0
-        self._held_bytes = self._granted_bytes = self._unsent_bytes = 0
+        self._stream_count = 0
+        self._running_count = 0
+        self._held_bytes = 0
+        self._granted_bytes = 0
+        self._unsent_bytes = 0
         # Calls that wait, each in order: to begin, for a grant, to be written, for the connection
         # to have room. A call whose own window is closed is in none of them.
         self._queued = OrderedDict[_Call, None]()
         self._awaiting_grant = OrderedDict[_Call, None]()
         self._writable = OrderedDict[_Call, None]()
         self.awaiting_room: Final = OrderedDict[_Call, None]()
-        self._is_flush_scheduled = self._is_reading_paused = self._is_writing_paused = False
+        self._is_flush_scheduled = False
+        self._is_reading_paused = False
+        self._is_writing_paused = False
         self._is_leaving = False
         self._timers: dict[str, asyncio.TimerHandle] = {}
         transport.set_write_buffer_limits(MIB)
@@ -342,7 +357,8 @@ class GrpcConnection(asyncio.Protocol):
             self._http.send_headers(number, [(b":status", b"415")], end_stream=True)
             self._end_request(number)
             return
-        path, needs_leader = headers.get(b":path", b""), headers.get(b"hasleader") == b"true"
+        path = headers.get(b":path", b"")
+        needs_leader = headers.get(b"hasleader") == b"true"
         try:
             method = self._admit(path, needs_leader=needs_leader)
         except EtcdError as error:
@@ -351,7 +367,8 @@ class GrpcConnection(asyncio.Protocol):
             self._http.send_headers(number, _HEADERS + _trailers(problem_of(error)), True)
             self._end_request(number)
             return
-        call = self._calls[number] = _Call(self, number, method, needs_leader=needs_leader)
+        call = _Call(self, number, method, needs_leader=needs_leader)
+        self._calls[number] = call
         if method.may_wait:
             self._stream_count += 1
             call.changed = asyncio.Event()
@@ -568,7 +585,9 @@ class GrpcConnection(asyncio.Protocol):
 
     def _write(self, call: _Call) -> int:
         """Send one frame of a call, and its trailers after the last one. Return its size."""
-        http, unsent, size = self._http, call.unsent, 0
+        http = self._http
+        unsent = call.unsent
+        size = 0
         if unsent:
             window = http.local_flow_control_window(call.number)
             size = min(len(unsent), window, http.max_outbound_frame_size, _WRITE_BYTES)

@@ -54,8 +54,10 @@ class Joiner(Generic[ItemT, ResultT]):
         timeout: float,
         items_max: int,
     ) -> None:
-        self._together, self._alone = together, alone
-        self._timeout, self._items_max = timeout, items_max
+        self._together = together
+        self._alone = alone
+        self._timeout = timeout
+        self._items_max = items_max
         self._loop = asyncio.get_running_loop()
         # A call must not inherit the deadline of the request that happens to start it.
         self._context = contextvars.copy_context()
@@ -85,7 +87,9 @@ class Joiner(Generic[ItemT, ResultT]):
             self._start()
 
     def _next_batch(self) -> list[_Waiting[ItemT, ResultT]]:
-        queue, batch, size_bytes = self._queue, list[_Waiting[ItemT, ResultT]](), 0
+        queue = self._queue
+        batch: list[_Waiting[ItemT, ResultT]] = []
+        size_bytes = 0
         while queue and len(batch) < self._items_max and size_bytes < CALL_BYTES_MAX:
             if batch and queue[0].end > batch[0].end + SPREAD_MAX:
                 break

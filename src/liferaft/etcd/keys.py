@@ -59,8 +59,10 @@ class Keys:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._store, self._call = backend.store, backend.call
-        timeout, most = backend.timeout, JOINED_MAX
+        self._store = backend.store
+        self._call = backend.call
+        timeout = backend.timeout
+        most = JOINED_MAX
         self._finds = Joiner(self._find_each, self._find, timeout=timeout, items_max=most)
         self._puts = Joiner(self._put_each, self._put, timeout=timeout, items_max=most)
         self._transactions = Joiner(self._txn_each, self._txn, timeout=timeout, items_max=most)
@@ -101,7 +103,8 @@ class Keys:
 
     def put(self, request: Message) -> Awaitable[Message]:
         """Set a key."""
-        put, size_bytes = _put(request), _checked_size(request)
+        put = _put(request)
+        size_bytes = _checked_size(request)
         if put.value is None or put.lease is None or put.with_previous:
             return self._put_in_transaction(request)
         return self._puts.submit((put.key, put.value, put.lease), size_bytes)
@@ -126,7 +129,8 @@ class Keys:
         """Delete a range. One that is too large for a transaction takes several revisions."""
         whole = _delete(request)
         _checked_size(request)
-        response, parts = pb.DeleteRangeResponse(), [whole]
+        response = pb.DeleteRangeResponse()
+        parts = [whole]
         while parts:
             part = parts.pop()
             try:
@@ -142,7 +146,8 @@ class Keys:
 
     def txn(self, request: Message) -> Awaitable[Message]:
         """Execute a transaction."""
-        transaction, size_bytes = _transaction(request, OPERATIONS_MAX), _checked_size(request)
+        transaction = _transaction(request, OPERATIONS_MAX)
+        size_bytes = _checked_size(request)
         for branch in (transaction.success, transaction.failure):
             _checked_writes(branch)
         joiner = self._scans if _has_range(transaction) else self._transactions
@@ -162,13 +167,14 @@ class Keys:
         return await self._txn_response(item[0], await self._call(self._store.transact, item[1]))
 
     async def _txn_response(self, request: Message, outcome: Outcome) -> Message:
-        response, size_bytes = pb.TxnResponse(), 0
+        response = pb.TxnResponse()
+        size_bytes = 0
         steps = list(_steps(request, outcome, response))
         changes = [at for at, (step, result, _) in enumerate(steps) if _has_changed(step, result)]
         for position, (step, result, target) in enumerate(steps):
             # The header of a step has the new revision only from the first change on.
             is_before = bool(changes) and position < changes[0]
-            header = pb.Header(revision=outcome.revision - is_before)
+            header = pb.Header(revision=outcome.revision - 1 if is_before else outcome.revision)
             if isinstance(result, Page):
                 # No revision shows the state between two changes, so it cannot be read again.
                 is_between = bool(changes) and changes[0] < position < changes[-1]
@@ -206,7 +212,8 @@ class Keys:
         entries = (await self._call(self._store.range, delete.start, delete.end)).entries
         if len(entries) < 2:
             return [delete]  # Another client has deleted the keys meanwhile.
-        middle, with_previous = entries[len(entries) * 7 // 8].key, delete.with_previous
+        middle = entries[len(entries) * 7 // 8].key
+        with_previous = delete.with_previous
         return [
             Delete(delete.start, middle, with_previous),
             Delete(middle, delete.end, with_previous),
@@ -254,7 +261,8 @@ class Keys:
             field = attrgetter(_SORT_FIELDS[request.sort_target])
             entries.sort(key=field, reverse=request.sort_order == _DESCEND)
         if 0 < request.limit < len(entries):
-            entries, response.more = entries[: request.limit], True
+            entries = entries[: request.limit]
+            response.more = True
         has_value = not request.keys_only
         response.kvs.extend(key_value(each, has_value=has_value) for each in entries)
         return response
@@ -342,7 +350,8 @@ def _compare(compare: Message) -> Compare:
     key = _key(compare)
     if not (0 <= compare.result < len(_RELATIONS) and 0 <= compare.target < len(_COMPARED_FIELDS)):
         raise invalid("a comparison has an unknown result or target")
-    field, relation = _COMPARED_FIELDS[compare.target], _RELATIONS[compare.result]
+    field = _COMPARED_FIELDS[compare.target]
+    relation = _RELATIONS[compare.result]
     return Compare(key, field, relation, getattr(compare, field), end_of(compare.range_end))
 
 
@@ -382,8 +391,10 @@ def _checked_writes(branch: list[Operation]) -> tuple[list[Put], list[Delete]]:
         new_deletes = [operation] if isinstance(operation, Delete) else []
         if isinstance(operation, Transaction):
             # The two branches of a nested transaction exclude each other.
-            first, second = map(_checked_writes, (operation.success, operation.failure))
-            new_puts, new_deletes = first[0] + second[0], first[1] + second[1]
+            success_puts, success_deletes = _checked_writes(operation.success)
+            failure_puts, failure_deletes = _checked_writes(operation.failure)
+            new_puts = success_puts + failure_puts
+            new_deletes = success_deletes + failure_deletes
         if any(put.key in puts or _is_deleted(put.key, deletes) for put in new_puts) or (
             new_deletes and any(_is_deleted(key, new_deletes) for key in puts)
         ):

@@ -38,8 +38,9 @@ class Leases:
         """Create a lease."""
         if request.TTL > TTL_MAX:
             raise EtcdError(*errors.TTL_TOO_LARGE)
+        ttl = max(TTL_MIN, request.TTL)
         # The store would count from 1, and soon meet the ids that clients choose themselves.
-        ttl, lease = max(TTL_MIN, request.TTL), request.ID or 1 + secrets.randbelow(ID_MAX)
+        lease = request.ID or 1 + secrets.randbelow(ID_MAX)
         try:
             await self._backend.call(self._store.grant, float(ttl), lease)
         except BadInput as error:  # The arguments are in range, so the id is in use.
@@ -57,7 +58,8 @@ class Leases:
             # Clients repeat a request that is not answered soon, so a backlog has duplicates.
             leases = dict.fromkeys(each.ID for each in requests)
             found = await asyncio.gather(*map(self._renewals.submit, leases))
-            ttls, header = dict(zip(leases, found, strict=True)), self._backend.header()
+            ttls = dict(zip(leases, found, strict=True))
+            header = self._backend.header()
             for request in requests:
                 stream.send(
                     pb.LeaseResponse(header=header, ID=request.ID, TTL=int(ttls[request.ID]))
@@ -77,13 +79,15 @@ class Leases:
             lease = await self._backend.call(self._store.lease, request.ID)
         except NoSuchLease:
             return response
-        response.TTL, response.grantedTTL = int(lease.seconds_left), int(lease.ttl)
+        response.TTL = int(lease.seconds_left)
+        response.grantedTTL = int(lease.ttl)
         response.keys.extend(lease.keys if request.keys else ())
         return response
 
     async def leases(self, _: Message) -> Message:
         """List the ids of all leases."""
-        ids = page = await self._backend.call(self._store.leases)
+        page = await self._backend.call(self._store.leases)
+        ids = page
         while len(page) == KEYS_MAX and page[-1] < ID_MAX:
             page = await self._backend.call(self._store.leases, page[-1] + 1)
             ids = ids + page

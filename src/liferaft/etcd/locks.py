@@ -60,7 +60,10 @@ class Locks:
     """The methods of both services."""
 
     def __init__(self, backend: Backend, keys: Keys, leases: Leases, feed: Feed) -> None:
-        self._backend, self._keys, self._leases, self._feed = backend, keys, leases, feed
+        self._backend = backend
+        self._keys = keys
+        self._leases = leases
+        self._feed = feed
         self._reads: dict[bytes, asyncio.Task[_Queue]] = {}
         self._withdrawals: set[asyncio.Task[None]] = set()
 
@@ -104,7 +107,8 @@ class Locks:
         """Send the leader of an election, and then each new leader and each new value."""
         if not (requests := await stream.receive()):
             raise invalid("the call has no request")
-        name, sent = requests[0].name, (b"", 0)
+        name = requests[0].name
+        sent = (b"", 0)
 
         def send(header: Message, leader: Message) -> None:
             nonlocal sent
@@ -264,10 +268,12 @@ class _OwnStream:
         outer: Stream | None = None,
     ) -> None:
         self._requests = [pb.WatchRequest(create_request=each) for each in creates]
-        self._send, self._outer = send, outer
+        self._send = send
+        self._outer = outer
 
     async def receive(self) -> list[Message]:
-        requests, self._requests = self._requests, []
+        requests = self._requests
+        self._requests = []
         return requests
 
     def send(self, response: Message) -> None:

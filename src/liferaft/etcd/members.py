@@ -53,7 +53,8 @@ class Members:
 
     async def status(self, _: Message) -> Message:
         """Describe this front's node."""
-        found, backend = await self._status(), self._backend
+        found = await self._status()
+        backend = self._backend
         if (own := found.nodes.get(self._node)) is None:
             raise EtcdError(Status.UNAVAILABLE, f"liferaft: the node {self._node} does not answer")
         if found.leader is not None:

@@ -120,9 +120,11 @@ def _build() -> SimpleNamespace:
             if suffix == "?":
                 field.oneof_index = 0
             if kind in _ENUMS:
-                field.type, field.type_name = field.TYPE_ENUM, f".{kind}.Enum"
+                field.type = field.TYPE_ENUM
+                field.type_name = f".{kind}.Enum"
             elif kind in _MESSAGES:
-                field.type, field.type_name = field.TYPE_MESSAGE, f".{kind}"
+                field.type = field.TYPE_MESSAGE
+                field.type_name = f".{kind}"
             else:
                 field.type = FieldDescriptorProto.Type.Value(f"TYPE_{kind.upper()}")
     types = DescriptorPool().AddSerializedFile(file.SerializeToString()).message_types_by_name

@@ -65,7 +65,9 @@ Method: TypeAlias = Unary | Streaming
 
 def methods_of(backend: Backend, members: Members) -> list[Method]:
     """Return the implemented methods."""
-    keys, leases, feed = Keys(backend), Leases(backend), Feed(backend)
+    keys = Keys(backend)
+    leases = Leases(backend)
+    feed = Feed(backend)
     locks = Locks(backend, keys, leases, feed)
     return [
         Unary("KV/Range", "kv/range", pb.RangeRequest, keys.range),

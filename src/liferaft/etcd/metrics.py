@@ -16,7 +16,8 @@ class Counts:
     """Plain numbers, because the library's counters would take a tenth of the time of a call."""
 
     def __init__(self) -> None:
-        self.connections = self.watchers = 0
+        self.connections = 0
+        self.watchers = 0
         self._calls = Counter[tuple[str, Status]]()
         self._seconds = defaultdict[str, float](float)
 

@@ -148,8 +148,10 @@ class _Front:
     def __init__(
         self, backend: Backend, refusals: Refusals, accept_http: _Accept, grpc: GrpcServer
     ) -> None:
-        self.backend, self.refusals = backend, refusals
-        self.accept_http, self.grpc = accept_http, grpc
+        self.backend = backend
+        self.refusals = refusals
+        self.accept_http = accept_http
+        self.grpc = grpc
         self._connections: set[_Connection] = set()
         self._has_closed = asyncio.Event()
 
@@ -191,7 +193,8 @@ def _http_acceptor(app: Any) -> _Accept:
         timeout_keep_alive=KEEP_ALIVE_TIMEOUT,
     )
     config.load()
-    state, make = ServerState(), cast("Any", config.http_protocol_class)
+    state = ServerState()
+    make = cast("Any", config.http_protocol_class)
 
     def accept(connection: _Connection) -> Any:
         protocol = make(config=config, server_state=state, app_state={"connection": connection})
@@ -257,10 +260,12 @@ class _Connection(asyncio.Protocol):
         if self.transport.is_closing():
             return  # TLS may still deliver the data that a refused client has sent already.
         if self._chosen is None:
-            data = self._first = self._first + data
+            self._first += data
+            data = self._first
             if len(data) < len(_HTTP2):
                 return
-            self._first, self._is_grpc = b"", data.startswith(_HTTP2)
+            self._first = b""
+            self._is_grpc = data.startswith(_HTTP2)
             if self._is_grpc:
                 self._stop_clock()
                 self._chosen = self._front.grpc.accept(self.transport)

@@ -79,7 +79,9 @@ async def _next_revisions(
 
     It continues after an outage. Raises `Compacted`.
     """
-    first, position, events = revision, 0, list[KeyEvent]()
+    first = revision
+    position = 0
+    events: list[KeyEvent] = []
     while revision == first:
         try:
             page = await acall(
@@ -90,7 +92,9 @@ async def _next_revisions(
         except OUTAGE as error:
             await RETRIES.asleep(error)
             continue
-        events, revision, position = events + page.events, page.revision, page.position
+        events = events + page.events
+        revision = page.revision
+        position = page.position
         if not position:
             break
     # The beginning of an incomplete revision is read again with its rest.
@@ -125,7 +129,8 @@ class Feed:
             self._streams.remove(watchers)
             if not self._streams and self._reading is not None:
                 self._reading.cancel()
-                self._reading, self.revision = None, 0
+                self._reading = None
+                self.revision = 0
 
     def ensure_reading(self, present: int) -> None:
         """Start the feed after the revision `present`, unless it runs."""
@@ -165,7 +170,8 @@ class Feed:
                         watcher.stream.fall_behind(watcher, self.revision)
                     self.revision = max(self.revision + 1, error.oldest)
         except Exception as error:  # noqa: BLE001 - each stream raises it
-            self._reading, self.revision = None, 0
+            self._reading = None
+            self.revision = 0
             for stream in self._streams:
                 stream.end(error)
 
@@ -263,7 +269,8 @@ class _Watchers:
             added_bytes = sum(each.ByteSize() for each in added)
             if messages and size_bytes + added_bytes > RESPONSE_BYTES_MAX:
                 self._send_messages(watcher, messages, revision - 1)
-                messages, size_bytes = [], 0
+                messages = []
+                size_bytes = 0
                 if not is_forced and self._stream.is_full:
                     return revision
             messages += added
@@ -274,11 +281,13 @@ class _Watchers:
 
     def _send_messages(self, watcher: _Watcher, messages: list[Message], revision: int) -> None:
         watcher.is_idle = False
-        first = size_bytes = 0
+        first = 0
+        size_bytes = 0
         for place, message in enumerate(messages if watcher.takes_fragments else ()):
             if size_bytes and size_bytes + message.ByteSize() > REQUEST_BYTES_MAX:
                 self._send(watcher.id, revision, events=messages[first:place], fragment=True)
-                first, size_bytes = place, 0
+                first = place
+                size_bytes = 0
             size_bytes += message.ByteSize()
         self._send(watcher.id, revision, events=messages[first:])
 
@@ -306,7 +315,8 @@ class _Watchers:
         self.answer_progress()
 
     def _create(self, request: Message, status: Status) -> None:
-        start, end = request.key or b"\0", end_of(request.range_end)
+        start = request.key or b"\0"
+        end = end_of(request.range_end)
         refusal = ""
         if end and start >= end:
             refusal = "mvcc: watcher range is empty"
@@ -322,7 +332,7 @@ class _Watchers:
             return
         number = request.watch_id or next(n for n in self._ids if n not in self._watchers)
         revision = request.start_revision or status.revision + 1
-        watcher = self._watchers[number] = _Watcher(
+        watcher = _Watcher(
             self,
             number,
             start,
@@ -333,6 +343,7 @@ class _Watchers:
             takes_fragments=request.fragment,
             wants_progress=request.progress_notify,
         )
+        self._watchers[number] = watcher
         self._backend.counts.watchers += 1
         self._send(number, status.revision, created=True)
         self._feed.ensure_reading(status.revision)
