@@ -18,7 +18,7 @@ from liferaft.cli import main, shell
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
-from liferaft.cli.shell import Session, completions
+from liferaft.cli.shell import Interpreter, completions
 
 
 @dataclasses.dataclass
@@ -211,12 +211,12 @@ def test_shell_stops_at_the_first_error_in_a_pipe(
     assert "! NoItem: no item 3\n" == capsys.readouterr().out
 
 
-async def session_at(
+async def interpreter_at(
     address: str, shown: list[str]
-) -> tuple[RemoteServer, Session, dict[str, Any]]:
+) -> tuple[RemoteServer, Interpreter, dict[str, Any]]:
     host = RemoteServer(ConnectionOptions(address=address))
     objects = {name: await host.object(name) for name in await host.names()}
-    return host, Session(objects, timeout=10, show=shown.append), objects
+    return host, Interpreter(objects, timeout=10, show=shown.append), objects
 
 
 @pytest.mark.parametrize(
@@ -237,11 +237,11 @@ async def session_at(
         ("help nobody", "there is no object 'nobody'"),
     ],
 )
-async def test_a_session_can_continue_after_an_error(
+async def test_the_shell_can_continue_after_an_error(
     line: str, message: str, two_objects: str
 ) -> None:
     shown: list[str] = []
-    host, session, _ = await session_at(two_objects, shown)
+    host, interpreter, _ = await interpreter_at(two_objects, shown)
     lines = iter([line, "todo.items()"])
 
     async def next_line() -> str:
@@ -251,7 +251,7 @@ async def test_a_session_can_continue_after_an_error(
             raise EOFError from None
 
     async with host:
-        assert not await session.run(next_line, ignore_errors=True)
+        assert not await interpreter.run(next_line, ignore_errors=True)
     assert message in shown[0]
 
     assert "[]" == shown[1]
@@ -259,10 +259,10 @@ async def test_a_session_can_continue_after_an_error(
 
 async def test_help_describes_objects_and_methods(two_objects: str) -> None:
     shown: list[str] = []
-    host, session, _ = await session_at(two_objects, shown)
+    host, interpreter, _ = await interpreter_at(two_objects, shown)
     async with host:
         for topic in ("help", "help todo", "help todo.add"):
-            await session.execute(topic)
+            await interpreter.execute(topic)
 
     assert "other: add, items, clear, upwards, total, get, fail" in shown[0]
     assert "A list of things to do." in shown[1]
@@ -280,7 +280,7 @@ async def test_completion_of_objects_methods_and_parameters(two_objects: str) ->
         "no.": [],
         "f(": [],
     }
-    host, _, objects = await session_at(two_objects, [])
+    host, _, objects = await interpreter_at(two_objects, [])
     async with host:
         given = {
             line: [text for _, text, _ in completions(line, objects)]
@@ -300,7 +300,7 @@ async def test_completion_of_objects_methods_and_parameters(two_objects: str) ->
 
 
 async def test_the_prompt_reads_lines_and_completes_them(two_objects: str) -> None:
-    host, _, objects = await session_at(two_objects, [])
+    host, _, objects = await interpreter_at(two_objects, [])
     async with host:
         with create_pipe_input() as keys, create_app_session(input=keys, output=DummyOutput()):
             keys.send_text("todo.clear()\r")

@@ -64,7 +64,7 @@ async def test_each_tab_has_its_own_playground_and_the_oldest_is_closed(
         {"type": "Advance", "seconds": -1},
         {"type": "Act", "action": {"type": "SetLeak", "loss": 2}},
         {"type": "Open", "run": "1.damaged"},
-        {"type": "Turn", "by": 1},
+        {"type": "TurnPage", "by": 1},
         [],
     ],
 )

@@ -3,12 +3,12 @@
 import pytest
 
 from liferaft.replicated import sessions as sessions_module
-from liferaft.replicated.sessions import REPLIES_MAX, SESSION_IDLE_MAX, Session, SessionTable
+from liferaft.replicated.sessions import REPLIES_MAX, SESSION_IDLE_MAX, ClientSession, SessionTable
 from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN
 
 
 def test_an_acknowledged_reply_is_forgotten_and_others_are_kept() -> None:
-    session = Session(last_active=0.0, replies={1: b"a", 2: b"b", 3: b"c"})
+    session = ClientSession(last_active=0.0, replies={1: b"a", 2: b"b", 3: b"c"})
 
     SessionTable().acknowledge(session, 3)
 
@@ -16,7 +16,7 @@ def test_an_acknowledged_reply_is_forgotten_and_others_are_kept() -> None:
 
 
 def test_an_outdated_acknowledgement_is_ignored() -> None:
-    session = Session(last_active=0.0, acked_below=5)
+    session = ClientSession(last_active=0.0, acked_below=5)
 
     SessionTable().acknowledge(session, 3)
 
@@ -25,7 +25,7 @@ def test_an_outdated_acknowledgement_is_ignored() -> None:
 
 def test_the_cost_of_an_acknowledgement_depends_on_the_stored_replies_only() -> None:
     """A client chooses the number: it must not be possible to make all replicas count up to it."""
-    session = Session(last_active=0.0, replies={7: b"a"})
+    session = ClientSession(last_active=0.0, replies={7: b"a"})
 
     SessionTable().acknowledge(session, 2**62)
 
@@ -33,7 +33,7 @@ def test_the_cost_of_an_acknowledgement_depends_on_the_stored_replies_only() -> 
 
 
 def test_replies_just_below_a_far_acknowledgement_are_forgotten_too() -> None:
-    session = Session(last_active=0.0, replies={REPLIES_MAX + 5: b"a", 10**6: b"b"})
+    session = ClientSession(last_active=0.0, replies={REPLIES_MAX + 5: b"a", 10**6: b"b"})
 
     SessionTable().acknowledge(session, 10**6)
 

@@ -46,13 +46,13 @@ def shell(*, connection: ConnectionOptions = UNSET, reads: str = "linearizable")
 async def _shell(server: RemoteServer) -> int:
     async with server:
         objects = {name: await server.object(name) for name in await server.names()}
-        session = Session(objects, timeout=server.timeout, show=print)
+        interpreter = Interpreter(objects, timeout=server.timeout, show=print)
         if sys.stdin.isatty():
             names = ", ".join(objects) or "no objects"
             print(f"{server.address}: {names}. Type help for help, Ctrl-D to exit.")
-            await session.run(prompt(objects).prompt_async, ignore_errors=True)
+            await interpreter.run(prompt(objects).prompt_async, ignore_errors=True)
             return ExitStatus.OK
-        has_succeeded = await session.run(_piped_line, ignore_errors=False)
+        has_succeeded = await interpreter.run(_piped_line, ignore_errors=False)
         return ExitStatus.OK if has_succeeded else ExitStatus.NEGATIVE
 
 
@@ -83,7 +83,7 @@ def prompt(objects: dict[str, RemoteObject]) -> "PromptSession[str]":
     return PromptSession("> ", completer=Names())
 
 
-class Session:
+class Interpreter:
     """Executes lines, and shows their results or errors."""
 
     def __init__(
@@ -96,7 +96,7 @@ class Session:
     async def run(self, next_line: Callable[[], Awaitable[str]], *, ignore_errors: bool) -> bool:
         """Execute lines until the input ends, or until one fails unless `ignore_errors` is true.
 
-        Returns whether all lines succeeded. Ctrl-C cancels the current line, not the session.
+        Returns whether all lines succeeded. Ctrl-C cancels the current line, not the shell.
         """
         has_succeeded = True
         while has_succeeded or ignore_errors:

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from liferaft.cluster.status.observer import Turn
+from liferaft.cluster.status.observer import DriverTurn
 from liferaft.errors import ConfigurationError
 from liferaft.playground.actions import Call, ClientName
 from liferaft.playground.story import Story
@@ -78,7 +78,7 @@ class Writes:
 
         hosted.execute = counted  # type: ignore[method-assign] # the engine has no hook for this
 
-    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
         """See `TurnObserver`."""
         del node_id, now
         for effect in turn.effects:

@@ -8,7 +8,7 @@ from typing import Final, Literal
 import msgspec
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.status.observer import Turn
+from liferaft.cluster.status.observer import DriverTurn
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Persist
 from liferaft.raft.log import RaftLog
@@ -86,7 +86,7 @@ class Logs:
         del core, now
         self._nodes[node_id] = _Life(self._world.nodes[node_id].driver)
 
-    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
         """See `TurnObserver`."""
         del now
         for effect in turn.effects:

@@ -47,7 +47,7 @@ class Seek(_Request, frozen=True):
     time: Time
 
 
-class Turn(_Request, frozen=True):
+class TurnPage(_Request, frozen=True):
     """See `Playground.turn_page`."""
 
     by: Literal[-1, 1]
@@ -62,7 +62,7 @@ class Export(_Request, frozen=True):
 
 
 _decode: Final = msgspec.json.Decoder(
-    Open | Act | Advance | Step | Seek | Turn | Leave | Export
+    Open | Act | Advance | Step | Seek | TurnPage | Leave | Export
 ).decode
 
 
@@ -118,7 +118,7 @@ class Tab:
                 playground.step(request.until)
             case Seek():
                 playground.seek(request.time)
-            case Turn():
+            case TurnPage():
                 playground.turn_page(request.by)
             case Leave():
                 playground.leave_lesson()

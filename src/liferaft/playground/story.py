@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.status.observer import Turn
+from liferaft.cluster.status.observer import DriverTurn
 from liferaft.playground.logs import Logs
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Apply, Persist, RestoreSnapshot, RoleChanged, Send
@@ -59,7 +59,7 @@ class Story:
         self._before[node_id] = (core.role, core.current_term, core.last_index)
         self._note_role("Restart", node_id, now(), core)
 
-    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
         """See `TurnObserver`."""
         core = turn.core
         role, term, last_index = self._before.get(node_id, ("follower", 0, 0))

@@ -88,7 +88,7 @@ class _Name(Struct):
     waiters: dict[tuple[int, int], Claim] = {}
 
 
-class _Session(Struct):
+class _SessionRecord(Struct):
     owner: str
     ttl: float
     names: dict[int, str] = {}
@@ -102,7 +102,7 @@ class Coordination:
     liferaft_version = 2
 
     def __init__(self) -> None:
-        self._sessions: dict[int, _Session] = {}
+        self._sessions: dict[int, _SessionRecord] = {}
         self._names: table.Table[_Name] = []
         self._last_token: int = 0
         self._quota: Quota = Quota(QUOTA_BYTES)
@@ -115,7 +115,7 @@ class Coordination:
         check_room("sessions", len(self._sessions), SESSIONS_MAX)
         session = self._next_token()
         after(ttl, self.close, session)
-        self._sessions[session] = _Session(owner, ttl)
+        self._sessions[session] = _SessionRecord(owner, ttl)
         return session
 
     @raises(LockLost)
@@ -276,7 +276,7 @@ class Coordination:
         self._quota.check("Coordination", added_bytes)
         self._quota.used_bytes += added_bytes
 
-    def _living(self, session: int) -> _Session:
+    def _living(self, session: int) -> _SessionRecord:
         # A session from before a restore must end: its client believes in claims that the restored
         # state does not have.
         if session not in self._sessions or session < generation():

@@ -45,7 +45,7 @@ DROPPED: Final = b""
 """Replaces a reply that was dropped to save space, and records that the call was executed."""
 
 
-class Session(msgspec.Struct):
+class ClientSession(msgspec.Struct):
     """The state of one client session.
 
     `last_active` is in seconds of log time. `replies` maps call numbers to replies; no number is
@@ -66,17 +66,17 @@ class SessionTable:
     """All client sessions, ordered from least recently used to most recently used."""
 
     def __init__(self) -> None:
-        self._sessions: dict[bytes, Session] = {}
+        self._sessions: dict[bytes, ClientSession] = {}
         self._reply_bytes = 0
 
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def get(self, session_id: bytes) -> Session | None:
+    def get(self, session_id: bytes) -> ClientSession | None:
         """Return a session without changing it, None if it is unknown or was removed."""
         return self._sessions.get(session_id)
 
-    def touch(self, session_id: bytes, log_time: float) -> Session | None:
+    def touch(self, session_id: bytes, log_time: float) -> ClientSession | None:
         """Return a session and mark it as active."""
         session = self._sessions.pop(session_id, None)
         if session is not None:
@@ -91,10 +91,10 @@ class SessionTable:
         self._expire_idle(log_time)
         if len(self._sessions) >= SESSIONS_MAX:
             return False
-        self._sessions[session_id] = Session(log_time)
+        self._sessions[session_id] = ClientSession(log_time)
         return True
 
-    def acknowledge(self, session: Session, acked_below: int) -> None:
+    def acknowledge(self, session: ClientSession, acked_below: int) -> None:
         """Remove the replies of a session below `acked_below`, which never decreases."""
         if acked_below <= session.acked_below:
             return
@@ -107,18 +107,18 @@ class SessionTable:
             self._reply_bytes -= len(replies.pop(number, DROPPED))
         session.acked_below = acked_below
 
-    def keep_reply(self, session: Session, number: int, reply: bytes) -> None:
+    def keep_reply(self, session: ClientSession, number: int, reply: bytes) -> None:
         """Store the reply to an executed call, and drop old replies if there are too many."""
         session.replies[number] = reply
         self._reply_bytes += len(reply)
         if self._reply_bytes > REPLY_BYTES_MAX:
             self._drop_replies(session, number)
 
-    def state(self) -> dict[bytes, Session]:
+    def state(self) -> dict[bytes, ClientSession]:
         """Return all sessions for a digest or a snapshot. Do not change them."""
         return self._sessions
 
-    def replace(self, sessions: dict[bytes, Session]) -> None:
+    def replace(self, sessions: dict[bytes, ClientSession]) -> None:
         """Replace all sessions by the decoded result of `state`, in the same order."""
         self._sessions = sessions
         self._reply_bytes = sum(session.reply_bytes for session in sessions.values())
@@ -133,7 +133,7 @@ class SessionTable:
             del self._sessions[oldest_id]
             self._reply_bytes -= oldest.reply_bytes
 
-    def _drop_replies(self, newest: Session, newest_number: int) -> None:
+    def _drop_replies(self, newest: ClientSession, newest_number: int) -> None:
         """Drop old replies to free space, but keep the newest reply.
 
         The old replies that remain fill at most half of the space not used by the newest reply.

@@ -40,7 +40,7 @@ import msgspec
 from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.replicated.log_time import LogTime
-from liferaft.replicated.sessions import Session
+from liferaft.replicated.sessions import ClientSession
 from liferaft.replicated.state.encoding import ObjectState, Pieces
 from liferaft.replicated.state.encoding_check import EncodingCheck
 from liferaft.replicated.state.field_check import default_digest
@@ -211,7 +211,7 @@ class Piece(msgspec.Struct, frozen=True):
     body: bytes
 
 
-Part: TypeAlias = MachineHead | dict[bytes, Session] | list[StoredTimer] | ObjectHead | Piece
+Part: TypeAlias = MachineHead | dict[bytes, ClientSession] | list[StoredTimer] | ObjectHead | Piece
 """The contents of one section."""
 
 
@@ -219,14 +219,14 @@ class Contents(msgspec.Struct, frozen=True):
     """The decoded contents of a snapshot."""
 
     machine: MachineHead
-    sessions: dict[bytes, Session]
+    sessions: dict[bytes, ClientSession]
     timers: list[StoredTimer]
     objects: dict[str, Pieces]
 
 
 def write_snapshot(
     machine: MachineHead,
-    sessions: Mapping[bytes, Session],
+    sessions: Mapping[bytes, ClientSession],
     timers: TimerQueue,
     objects: Mapping[str, ObjectState],
 ) -> Iterator[bytes]:
@@ -290,7 +290,7 @@ def read_parts(chunks: Iterable[bytes]) -> Iterator[Part]:
     missing: deque[str] = deque()  # the names of the present object's remaining pieces
     for kind, body in sections:
         if kind == SectionKind.SESSIONS and not has_objects:
-            yield dict(_decoded(body, list[tuple[bytes, Session]]))
+            yield dict(_decoded(body, list[tuple[bytes, ClientSession]]))
         elif kind == SectionKind.TIMERS and not has_objects:
             yield _decoded(body, list[StoredTimer])
         elif kind == SectionKind.OBJECT and not missing:
@@ -318,7 +318,7 @@ def _machine_head(parts: Iterator[Part]) -> MachineHead:
 
 def _sections(
     machine: MachineHead,
-    sessions: Mapping[bytes, Session],
+    sessions: Mapping[bytes, ClientSession],
     timers: TimerQueue,
     objects: Mapping[str, ObjectState],
 ) -> Iterator[tuple[SectionKind, bytes]]:

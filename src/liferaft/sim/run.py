@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.status.observer import Turn
+from liferaft.cluster.status.observer import DriverTurn
 from liferaft.errors import InvariantViolated, LiferaftError, Removed
 from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
@@ -108,7 +108,7 @@ class TraceDigest:
         del now
         self.add((node_id, core.current_term, core.last_index))
 
-    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
         """Add a batch of events that a node processed, and its effects, to the digest."""
         self.add((now, node_id, turn.core.state.role.name, turn.events, turn.effects))
 

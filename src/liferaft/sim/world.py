@@ -25,7 +25,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.cluster.members.exclusion import exclusion_for, exclusion_path
 from liferaft.cluster.node import ClusterNode
-from liferaft.cluster.status.observer import Observation, Turn
+from liferaft.cluster.status.observer import DriverTurn, Observation
 from liferaft.errors import (
     DataDirectoryError,
     DiskFailed,
@@ -625,7 +625,7 @@ class World:
         life: int,
         turn: Observation,
     ) -> None:
-        if type(turn) is not Turn:
+        if type(turn) is not DriverTurn:
             return
         if self._start_counts[node_id] != life or node_id not in self.nodes:
             return  # ignore a task that is left over from before the node crashed

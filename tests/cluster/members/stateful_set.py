@@ -19,7 +19,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.startup import with_auto_join
-from liferaft.cluster.status.observer import Observation, Turn
+from liferaft.cluster.status.observer import DriverTurn, Observation
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import (
     DiskFailed,
@@ -249,7 +249,7 @@ class StatefulSet(World):
         (config, random), machine = self._chosen.pop(node_id), self.machines[node_id]
 
         def observe(turn: Observation) -> None:
-            if type(turn) is Turn and self.nodes.get(node_id) is node and node.is_in_cluster:
+            if type(turn) is DriverTurn and self.nodes.get(node_id) is node and node.is_in_cluster:
                 self._check_turn(node, node.driver, turn.events, turn.effects)
                 self.triggers.turn(node_id, turn.events, turn.effects)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from liferaft.cluster.status.events import BURST, INTERVAL, EventLog
-from liferaft.cluster.status.observer import Observation, Turn
+from liferaft.cluster.status.observer import DriverTurn, Observation
 from liferaft.cluster.status.report import NodeEvent
 from liferaft.errors import DiskFailed, DiskFull
 from liferaft.raft.effects import ConfigurationChanged, RoleChanged
@@ -223,6 +223,6 @@ def test_an_observer_gets_each_turn_each_new_role_and_each_event_with_its_facts(
     cluster.sleep(1)
     [event] = [each for each in seen if isinstance(each, NodeEvent)]
 
-    assert {Turn, RoleChanged, NodeEvent} == set(map(type, seen))
+    assert {DriverTurn, RoleChanged, NodeEvent} == set(map(type, seen))
     assert "leader_found" == event.kind
     assert {"leader": cluster.leader, "term": 2, "has_handed_over": True} == event.facts

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from liferaft.cluster.status.observer import Turn
+from liferaft.cluster.status.observer import DriverTurn
 from liferaft.cluster.status.recorder import Recorder
 from liferaft.cluster.status.report import Histogram, NodeStatus
 from liferaft.raft.effects import Accepted, Effect, RoleChanged
@@ -15,7 +15,7 @@ def test_each_appended_command_counts_as_pending_and_then_as_applied_or_lost() -
     recorder = Recorder()
 
     def turn(applied_index: int, *effects: Effect, commands: int = 0) -> NodeStatus:
-        recorder(Turn(Mock(), [], effects, applied_index, 0.001, [commands]))
+        recorder(DriverTurn(Mock(), [], effects, applied_index, 0.001, [commands]))
         return recorder.complete(leader())
 
     turn(0, RoleChanged("leader", 1, "n1"), Accepted(1, 3, 1), commands=3)

@@ -62,7 +62,7 @@ MUTANTS = (
         Edit(
             "ReplicatedMachine._execute_once",
             "return encode_expired(call.number)",
-            "session = Session(0.0)",
+            "session = ClientSession(0.0)",
         ),
         failure=42,
         test="test_a_forgotten_session_gets_an_error_and_never_a_second_execution",

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from liferaft.errors import ConfigurationError
-from liferaft.replicated.sessions import Session
+from liferaft.replicated.sessions import ClientSession
 from liferaft.replicated.state.digest import (
     PIECE_ITEMS,
     encoded_pieces,
@@ -180,7 +180,7 @@ def test_the_contents_of_replies_are_not_compared() -> None:
 
     def sessions(**replies: bytes) -> list[bytes]:
         numbered = {int(number[1:]): reply for number, reply in replies.items()}
-        return list(encoded_sessions({b"a" * 16: Session(1.0, 1, numbered)}))
+        return list(encoded_sessions({b"a" * 16: ClientSession(1.0, 1, numbered)}))
 
     assert sessions(n1=b"x") == sessions(n1=b"y")
     assert sessions(n1=b"x") != sessions(n2=b"x")

@@ -23,7 +23,7 @@ from liferaft.cluster.engine.executor import CommandMachine, Deliver, Executor
 from liferaft.cluster.engine.pending import Changes, Proposal, Read, ReadKind
 from liferaft.cluster.engine.snapshots import Position, SnapshotMachine, Snapshots
 from liferaft.cluster.status.events import EventLog
-from liferaft.cluster.status.observer import Observer, Turn
+from liferaft.cluster.status.observer import DriverTurn, Observer
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, LiferaftError, StorageError
 from liferaft.raft.core import RaftCore
@@ -422,7 +422,7 @@ class Driver:
         self._arm_timer(self.core.deadline)
         self.event_log.turn_ended(self.core)
         counts = self._proposals.accepted_counts
-        turn = Turn(self.core, events, effects, applied_index, applying.slice_seconds, counts)
+        turn = DriverTurn(self.core, events, effects, applied_index, applying.slice_seconds, counts)
         for observer in self._observers:
             observer(turn)
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
-from liferaft.cluster.status.observer import Observation, Observer, Turn
+from liferaft.cluster.status.observer import DriverTurn, Observation, Observer
 from liferaft.cluster.status.problems import ProblemKind, fill
 from liferaft.cluster.status.report import Fact, NodeEvent
 from liferaft.errors import DiskFull
@@ -449,7 +449,7 @@ class ElectionLog:
 
     def __call__(self, turn: Observation) -> None:
         """Log the steps of an election that a turn contains."""
-        if type(turn) is not Turn:
+        if type(turn) is not DriverTurn:
             return
         for event in turn.events:
             if type(event) is Received and type(vote := event.message) is RequestVoteReply:

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from liferaft.cluster.status.observer import Observation, Turn
+from liferaft.cluster.status.observer import DriverTurn, Observation
 from liferaft.cluster.status.report import Histogram, NodeEvent, NodeStatus
 from liferaft.raft.effects import Accepted, RoleChanged
 
@@ -42,7 +42,7 @@ class Recorder:
         """Count the work of a turn, or keep an event."""
         if type(observation) is NodeEvent:
             self._events.append(observation)
-        if type(observation) is not Turn:
+        if type(observation) is not DriverTurn:
             return
         batches, counts = self._batches, iter(observation.command_counts)
         for effect in observation.effects:

@@ -107,7 +107,7 @@ class Player {
   async turn(by) {
     const { speed } = this.answer.lesson.text;
     this.isPlaying = false;
-    const answer = await this.request({ type: "Turn", by });
+    const answer = await this.request({ type: "TurnPage", by });
     if (!answer || answer.lesson.is_waiting) return;
     // With reduced motion, a lesson goes from one still picture to the next.
     if (isStill.matches) return this.request({ type: "Advance", seconds: 5 });

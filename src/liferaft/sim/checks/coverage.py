@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from liferaft.cluster.status.observer import Turn
+from liferaft.cluster.status.observer import DriverTurn
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import (
     Accepted,
@@ -230,7 +230,7 @@ class Coverage:
         if before.last_term < before.term and before.last_index:
             self.hit("a node starts with entries of an earlier term")
 
-    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
         """Count the coverage marks that a node hit while it processed one batch of events."""
         del now
         core = turn.core

@@ -22,7 +22,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from liferaft.cluster.status.observer import Turn
+from liferaft.cluster.status.observer import DriverTurn
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Persist, Send
 from liferaft.raft.events import Event, Proposed, ReadAsked, Received, Stored, TimePassed
@@ -50,7 +50,7 @@ class TurnObserver(Protocol):
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Observe the start of a node, before its first event. `now` reads the loop's clock."""
 
-    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
         """Observe one turn of a node, after the safety checks.
 
         `now` is the time in seconds on the event loop's clock, not on the node's clock.
@@ -105,7 +105,7 @@ class TransitionRecorder:
         self._write(name, node_id, core)
         core.on_step = lambda event: self._stepped(node_id, core, event)
 
-    def turn(self, node_id: NodeId, now: float, turn: Turn) -> None:
+    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
         """Record the messages and entries that a node sends or persists after a batch of events."""
         del now
         for effect in turn.effects:
