@@ -51,7 +51,8 @@ class Exchange(AsyncHelper[ActorStore]):
         register = partial(acall, store.add_worker, name, codes, descriptions)
         while True:
             try:
-                worker_id = self.worker_id = await persist(register)
+                worker_id: int = await persist(register)
+                self.worker_id = worker_id
                 log.info("worker %s runs %s", name, ", ".join(codes))
                 await run_together(
                     self._take_turns(store, worker_id), self._commit(store, worker_id)
