@@ -60,6 +60,29 @@ asyncio.run(main())
 print(*sys.modules)
 """
 
+ACTORS = """
+import sys
+
+import liferaft
+
+
+class Visits:
+    count: int = 0
+
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+
+visits = liferaft.Actors(Visits, cluster=sys.argv[1])
+with liferaft.Worker([Visits], cluster=sys.argv[1]):
+    liferaft.send(visits["home"].add)
+    print(visits["home"].add())
+visits.status()
+visits.state("home")
+print(*sys.modules)
+"""
+
 PACKAGES_OF_A_NODE = {"liferaft.raft", "liferaft.storage", "liferaft.cluster", "liferaft.node"}
 
 
@@ -85,4 +108,18 @@ def test_a_client_imports_no_package_of_a_node(local_cluster: LocalClusterFactor
 
     assert "4" == visits
     assert "liferaft.rpc" in modules
+    assert set() == PACKAGES_OF_A_NODE & set(modules)
+
+
+@pytest.mark.slow
+@pytest.mark.sample
+@pytest.mark.processes
+def test_actors_and_workers_import_no_package_of_a_node(local_cluster: LocalClusterFactory) -> None:
+    cluster = local_cluster(RECIPES, size=1)
+
+    with running(sys.executable, "-c", ACTORS, cluster.address) as program:
+        count, *modules = output_of(program).read().split()
+
+    assert "2" == count
+    assert "liferaft.actors" in modules
     assert set() == PACKAGES_OF_A_NODE & set(modules)
