@@ -14,7 +14,7 @@ import asyncio
 import sys
 
 import liferaft
-from liferaft import after, changed, now, query, version  # as the module of a replicated class does
+from liferaft import after, changed, now, query  # as the module of a replicated class does
 from liferaft.recipes import *
 from liferaft.recipes.counter import Counter
 
