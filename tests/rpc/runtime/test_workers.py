@@ -10,9 +10,11 @@ import pytest
 
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.context.cancellation import cancelled
 from liferaft.rpc.runtime.workers import Job, Workers
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
+from tests.clock import stopped_clock
 
 LOOPTIME = pytest.mark.looptime(noop_cycles=0)
 
@@ -71,6 +73,30 @@ async def test_jobs_queued_behind_an_expired_job_still_run() -> None:
 
     assert [3] == begun
     assert all(isinstance(job.outcome.result(), DeadlineExceeded) for job in late)
+
+
+@pytest.mark.parametrize("threads", [0, 1])
+async def test_the_result_of_a_blocking_job_that_stopped_at_its_deadline_is_dropped(
+    threads: int,
+) -> None:
+    """A busy client can read the reply before its own timer fires."""
+    begun = threading.Event()
+
+    def search() -> str:
+        begun.set()
+        while not cancelled():
+            pass
+        return "incomplete"
+
+    workers = Workers(threads=threads, is_serial=False)
+    async with stopped_clock(until=begun):
+        job = RecordingJob(search, asyncio.get_running_loop().time() + 0.001)
+        workers.start(job, is_async=False)
+        outcome = await job.outcome
+    await workers.stop()
+
+    assert isinstance(outcome, DeadlineExceeded)
+    assert "during the call" in str(outcome)
 
 
 async def test_the_deadline_of_a_blocking_job_is_checked_when_a_thread_becomes_free() -> None:

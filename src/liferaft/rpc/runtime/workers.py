@@ -25,6 +25,8 @@ ResultT = TypeVar("ResultT")
 
 TOO_LATE: Final = "the deadline passed before the method was started; nothing was executed"
 
+TOO_SLOW: Final = "the deadline passed during the call"
+
 STOPPING: Final = "the server was stopped while it executed the call"
 
 NESTED_MAX: Final = 256
@@ -392,7 +394,7 @@ class Workers:
         ]
         for job in running:
             if job.deadline is not None and job.deadline <= now:
-                self.interrupt(job, DeadlineExceeded("the deadline passed during the call"))
+                self.interrupt(job, DeadlineExceeded(TOO_SLOW))
         later = [j.deadline for j in running if j.deadline is not None and j.deadline > now]
         if later:
             self._watch(min(later), loop)
@@ -414,6 +416,11 @@ def _run_blocking(job: Job, loop: asyncio.AbstractEventLoop) -> _Outcome:
         result = job.function()
         if hasattr(type(result), "__await__"):
             return _Unfinished(result)
+        if job.deadline is not None and job.deadline <= loop.time():
+            # `cancelled` may have ended the method in the middle of its work, and a busy client can
+            # read the reply before its own timer fires.
+            job.interruption = job.interruption or DeadlineExceeded(TOO_SLOW)
+            return job.interruption
         return job.encode(result)
     except BaseException as error:  # noqa: BLE001 - a method must not end a worker or the loop
         return error
