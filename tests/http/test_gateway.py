@@ -413,6 +413,7 @@ async def test_a_remote_object_is_called_over_a_leaky_socket() -> None:
         await liferaft.aclose(stub)
 
 
+@pytest.mark.looptime
 async def test_a_stopped_server_causes_status_502() -> None:
     class Items(Protocol):
         async def items(self) -> list[Item]: ...

@@ -215,8 +215,21 @@ def test_threads_can_share_the_stub_and_other_clients_are_served(scene: Scene) -
     assert list(range(300)) == sorted(scene.tally.numbers)
 
 
-def test_a_call_after_the_server_has_stopped_is_known_not_to_be_executed(scene: Scene) -> None:
+def test_a_call_after_the_server_has_stopped_is_known_not_to_be_executed(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The loop takes the idle socket back, and reads the server's `Goodbye`."""
+    connection = connection_of(scene.stub)
+    handle_change = connection._connection_changed
+    has_changed = threading.Event()
+
+    def changed(effect: Any) -> None:
+        handle_change(effect)
+        has_changed.set()
+
+    monkeypatch.setattr(connection, "_connection_changed", changed)
     scene.server.stop()
+    assert has_changed.wait(30)
 
     with pytest.raises(Unreachable), liferaft.deadline(0.3):
         scene.stub.add(1)
