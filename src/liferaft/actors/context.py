@@ -66,7 +66,7 @@ class Attempt:
 
     def now(self) -> float:
         """Return the worker's wall time."""
-        return self.owner.client.now() if self.owner else time.time()
+        return self.owner.client.process.now() if self.owner else time.time()
 
     def send(self, actor: str, method: str, arguments: bytes) -> None:
         """Add a message."""

@@ -123,7 +123,7 @@ class MailSession(AsyncHelper[ActorStore]):
         self._received = 0
         self._users = 0
         self._last_use = self._clock()
-        self._main = client.start(self._run())
+        self._main = client.process.start(self._run())
         # Each blocking call holds the background loop only for its own duration.
         if Bridge.is_running_here():
             bridge = Bridge.acquire()

@@ -427,7 +427,7 @@ class _Runner(LoopRunner):
     @override
     def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         try:
-            threads = threads_for(self.client)
+            threads = threads_for(self.client.process)
         except BaseException:
             work.close()
             raise

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
-from liferaft.client.client import Client
+from liferaft.client.process import Process
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.threads import ThreadPool
 
@@ -123,8 +123,9 @@ class Threads:
 
 
 @functools.singledispatch
-def threads_for(_client: Client) -> Threads:
-    """Return new threads for a user of this client. The simulator registers its own class."""
+def threads_for(_process: Process) -> Threads:
+    """Return new threads in a process. Each subclass of `Process` registers its own kind."""
+    # This is not a method of `Process`, which is public and in a package below the actors.
     return Threads()
 
 

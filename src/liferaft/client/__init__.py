@@ -1,6 +1,7 @@
 """The classes with which a program uses, observes and changes a cluster.
 
 - `client`: `Client`: the address and the credentials, from the configuration
+- `process`: `Process`: the clocks, tasks and signals that a helper uses, and a simulation replaces
 - `termination`: one handler of SIGTERM for all workers of the process
 - `monitor`: `status` and `AsyncMonitor` ask all nodes for their status
 - `health`: judges these answers: the health, the problems, and what to do

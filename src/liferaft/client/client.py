@@ -1,26 +1,16 @@
 """`Client`: access to the cluster that the configuration names. The recipes' helpers use it."""
 
-import asyncio
-import contextlib
-import contextvars
 import os
-import secrets
-import socket
-import time
-import traceback
-from collections.abc import Callable, Coroutine, Hashable
-from contextlib import AbstractContextManager, closing
+from collections.abc import Hashable
+from contextlib import closing
 from dataclasses import asdict
-from itertools import dropwhile
-from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.client.termination import catching_sigterm
-from liferaft.operating_system import exit_with_descendants, lease_clock
+from liferaft.client.process import Process
 from liferaft.rpc.client.stub_creator import CallerStubCreator
-from liferaft.rpc.context import deadline, replica
+from liferaft.rpc.context import replica
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.rpc.runtime.stub import core_of
@@ -29,10 +19,7 @@ from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, rea
 from liferaft.settings import ClientSettings, ConfigPath, find_config, read_client_settings
 from liferaft.transport.tls import Tls
 
-ResultT = TypeVar("ResultT")
 InterfaceT = TypeVar("InterfaceT")
-
-_OWN_CODE: Final = (f"{Path(__file__).parents[1]}{os.sep}", contextlib.__file__)
 
 
 class Client:
@@ -41,10 +28,6 @@ class Client:
     A setting that is not given comes from its variable, such as LIFERAFT_ADDRESS, or else from the
     configuration file. Without any, the client finds the cluster of `liferaft up`. Raises
     `ConfigurationError` for an invalid setting, and `UsageError` in a replicated class.
-
-    A helper also takes its clocks and its name from the client. The simulator has a subclass that
-    replaces them, so the same helper runs in virtual time. See
-    docs/guides/replicated/helpers-for-your-own-class.md.
 
     Args:
         address: the addresses of the nodes, separated by commas.
@@ -62,6 +45,8 @@ class Client:
         chosen = ClientSettings(**found)
         self.address = chosen.address
         self.timeout = chosen.timeout
+        self.process = Process()
+        """The process in which the helpers of this client run."""
         self._options: dict[str, Any] = {
             "timeout": chosen.timeout,
             "tls": chosen.credentials(),
@@ -102,55 +87,6 @@ class Client:
     async def aclose(self, stub: object) -> None:
         """Close a stub from `aconnect`."""
         await core_of(stub).aclose()
-
-    def monotonic(self) -> float:
-        """Return the seconds of a clock for leases, which also counts suspended time."""
-        return lease_clock()
-
-    def now(self) -> float:
-        """Return the wall time in seconds since 1970."""
-        return time.time()
-
-    def new_name(self) -> str:
-        """Return a unique name that shows the host and the process, such as web-1:4711:9f3a1c07."""
-        # Containers can have equal host names and process ids, so the name has a random part.
-        return f"{socket.gethostname()[:200]}:{os.getpid()}:{secrets.token_hex(4)}"
-
-    def start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
-        """Start a task to which the caller's `liferaft.deadline` does not apply."""
-        # A renewal must continue after the deadline of the call that took the lease.
-        context = contextvars.copy_context()
-        context.run(deadline.clear)
-        return asyncio.create_task(work, context=context)
-
-    def format_traceback(self, error: BaseException) -> str:
-        """Return the traceback of an exception, without the frames that called the user's code."""
-        part: traceback.TracebackException | None
-        whole = part = traceback.TracebackException.from_exception(error)
-        while part is not None:
-            part.stack[:] = dropwhile(
-                lambda frame: frame.filename.startswith(_OWN_CODE), part.stack
-            )
-            part = part.__cause__ or part.__context__
-        # A message can contain surrogates, for example from a file name. UTF-8 cannot encode them.
-        return "".join(whole.format()).encode(errors="replace").decode()
-
-    def catching_sigterm(self, callback: Callable[[int], object]) -> AbstractContextManager[None]:
-        """Call `callback(1)` for the first SIGTERM during a block, `callback(2)` for the second.
-
-        The third ends the process, and a forked child has the default handler. The callback runs in
-        a signal handler. It is never called if the program has its own handler for SIGTERM, or if
-        the main thread is not in such a block.
-        """
-        return catching_sigterm(callback)
-
-    def process_id(self) -> int:
-        """Return the id of the process that `exit` ends."""
-        return os.getpid()
-
-    def exit(self, status: int) -> NoReturn:
-        """End this process and its descendants at once, without `finally` blocks or `atexit`."""
-        exit_with_descendants(status)
 
 
 def identity_of(client: Client) -> Hashable:

@@ -64,4 +64,4 @@ after_fork(_listeners.forget)
 block_during_fork(signal.SIGTERM)
 
 catching_sigterm: Final = _listeners.listening
-"""See `Client.catching_sigterm`."""
+"""See `Process.catching_sigterm`."""

@@ -9,6 +9,7 @@ from typing_extensions import TypeForm, override
 
 from liferaft.actors.threads import Threads, threads_for
 from liferaft.client.client import Client
+from liferaft.client.process import Process
 from liferaft.errors import LiferaftError
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
@@ -33,14 +34,13 @@ class SimulatedClient(Client):
         """The open connections, by the `id` of their stub."""
         self._world = world
         self.timeout = timeout
-        self._count = 0
-        self._threads = SimulatedThreads(Random(f"{world.seed} {name}"))
+        self.process: Process = _SimulatedProcess(self, Random(f"{world.seed} {name}"))
 
     @override
     async def aconnect(self, interface: TypeForm[Any], name: str = "") -> Any:
         reflected = Interface.of(interface)
         connection = self._world.connection(
-            self.new_name(),
+            self.process.new_name(),
             reflected,
             object_name=name or reflected.name,
             timeout=self.timeout,
@@ -56,18 +56,28 @@ class SimulatedClient(Client):
         if connection := self.connections.pop(id(stub), None):
             await connection.aclose()
 
+
+class _SimulatedProcess(Process):
+    """The only process on the machine of a `SimulatedClient`."""
+
+    def __init__(self, client: SimulatedClient, generator: Random) -> None:
+        self.threads: Final = SimulatedThreads(generator)
+        self._client = client
+        self._machine = client.machine
+        self._count = 0
+
     @override
     def monotonic(self) -> float:
-        return self.machine.clock.read(running_loop().true_time)
+        return self._machine.clock.read(running_loop().true_time)
 
     @override
     def now(self) -> float:
-        return self.machine.clock.wall(running_loop().true_time)
+        return self._machine.clock.wall(running_loop().true_time)
 
     @override
     def new_name(self) -> str:
         self._count += 1
-        return f"{self.machine.name}:{self._count}"
+        return f"{self._machine.name}:{self._count}"
 
     @override
     def format_traceback(self, error: BaseException) -> str:
@@ -79,13 +89,18 @@ class SimulatedClient(Client):
         return nullcontext()
 
     @override
-    def process_id(self) -> int:
-        return id(self.machine)
+    def id(self) -> int:
+        return id(self._machine)
 
     @override
     def exit(self, status: int) -> NoReturn:
-        kill_machine(self, running_loop())
-        raise LiferaftError(f"the process of {self.machine.name} has exited with status {status}")
+        kill_machine(self._client, running_loop())
+        raise LiferaftError(f"the process of {self._machine.name} has exited with status {status}")
+
+
+@threads_for.register
+def _simulated_threads(process: _SimulatedProcess) -> Threads:
+    return process.threads
 
 
 def kill_machine(client: SimulatedClient, loop: VirtualLoop) -> None:
@@ -108,8 +123,3 @@ def hosts_of(client: SimulatedClient) -> list[str]:
     """Return the names that the network has for a client, one for each of its connections."""
     hosts = client._world.client_hosts  # noqa: SLF001 - the class of this module
     return [each for each in hosts if each.startswith(f"{client.machine.name}:")]
-
-
-@threads_for.register
-def _simulated_threads(client: SimulatedClient) -> Threads:
-    return client._threads  # noqa: SLF001 - the class of this module

@@ -160,7 +160,7 @@ class Keys(Scenario):
             while True:
                 await self._work()
                 with suppress(Lost, BadInput, *TEMPORARY), self._counting_refusals():
-                    await self._write(store, client.new_name())
+                    await self._write(store, client.process.new_name())
 
     async def _write(self, store: AsyncStore, value: str) -> None:
         key, other = self._random.sample("abcdef", 2)
@@ -244,7 +244,7 @@ class Queue(Scenario):
             while True:
                 await asyncio.sleep(self._random.expovariate(4))
                 with self._counting_refusals():
-                    await self._put(jobs, client.new_name())
+                    await self._put(jobs, client.process.new_name())
 
     async def _put(self, jobs: AsyncJobs, name: str) -> None:
         unique, attempts = self._random.choice((None, None, "a", "b")), self._random.choice((1, 3))
@@ -287,7 +287,7 @@ class Queue(Scenario):
                 count = await jobs.retry_dead()
                 self._outcomes["retried jobs"] += count
                 # Only a queue that no other call changes has a known number of dead letters.
-                async with AsyncJobs(client.new_name(), cluster=client) as own:
+                async with AsyncJobs(client.process.new_name(), cluster=client) as own:
                     await self._clear(own)
 
     async def _clear(self, jobs: AsyncJobs) -> None:

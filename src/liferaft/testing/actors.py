@@ -34,6 +34,7 @@ from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Threads, threads_for
 from liferaft.actors.worker.worker import Worker
 from liferaft.client.client import Client
+from liferaft.client.process import Process
 from liferaft.errors import NotYet, UsageError
 from liferaft.recipes.errors import check_seconds
 from liferaft.replicated.log_time import MICROSECONDS
@@ -76,7 +77,7 @@ class LocalActors:
         client, threads = self._client, Threads()
         with ExitStack() as stack:
             stack.enter_context(threads.background_loop())
-            stack.callback(lambda: threads.wait(client.end_tasks()))
+            stack.callback(lambda: threads.wait(client.process.end_tasks()))
             default_clients.append(client)
             stack.callback(default_clients.remove, client)
             stack.enter_context(self._worker)
@@ -96,7 +97,7 @@ class LocalActors:
     @property
     def now(self) -> float:
         """The value of `liferaft.now()` in the actors."""
-        return self._client.now()
+        return self._client.process.now()
 
     @property
     def failures(self) -> list[str]:
@@ -127,11 +128,11 @@ class LocalActors:
             raise UsageError("these actors do not run: use `with LocalActors(...) as world:`")
         check_seconds("the time to advance", seconds)
         client, store = self._client, self._client.store
-        end, before = round(client.monotonic() + seconds, 6), store.completed
+        end, before = round(client.process.monotonic() + seconds, 6), store.completed
 
         def step() -> str:
             while not store.is_busy():
-                if (problem := self._new_failures()) or client.monotonic() >= end:
+                if (problem := self._new_failures()) or client.process.monotonic() >= end:
                     return problem
                 client.move_clock(end)
             if store.completed - before <= mails_max:
@@ -250,33 +251,17 @@ class _ObservedStore:
             self.failures.append((f"{subject}: {report.error}", report.traceback))
 
 
-class _LocalClient(Client):
-    """A client whose cluster is one `_LocalStore`."""
+class _LocalProcess(Process):
+    """The test's process, with clocks that the test advances and tasks that end with the test."""
 
     def __init__(self, start_wall: float) -> None:
-        # The base class would read the configuration, which describes another cluster.
-        self.address, self.timeout = "local_actors", ClientSettings.timeout
+        self.microseconds = 0
         self._start_wall = start_wall
-        self._microseconds = 0
-        self._clock = ManualClock(_LocalStore(), start_wall=start_wall)
-        self.store: Final = _ObservedStore(self._clock.stub)
-        self._lock = threading.Lock()
-        self._waiters: list[Future[None]] = []
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @override
-    async def aconnect(self, interface: object, name: str = "") -> Any:
-        methods = Interface.of(ActorStore).methods.values()
-        calls = {each.name: partial(self._call, each.name, each.is_query) for each in methods}
-        return SimpleNamespace(**calls)
-
-    @override
-    async def aclose(self, stub: object) -> None:
-        pass
-
-    @override
     def monotonic(self) -> float:
-        return self._microseconds / MICROSECONDS
+        return self.microseconds / MICROSECONDS
 
     @override
     def now(self) -> float:
@@ -298,6 +283,29 @@ class _LocalClient(Client):
         if own := [each for each in tasks if each.get_loop() is asyncio.get_running_loop()]:
             await asyncio.wait(own)
 
+
+class _LocalClient(Client):
+    """A client whose cluster is one `_LocalStore`."""
+
+    def __init__(self, start_wall: float) -> None:
+        # The base class would read the configuration, which describes another cluster.
+        self.address, self.timeout = "local_actors", ClientSettings.timeout
+        self.process: _LocalProcess = _LocalProcess(start_wall)
+        self._clock = ManualClock(_LocalStore(), start_wall=start_wall)
+        self.store: Final = _ObservedStore(self._clock.stub)
+        self._lock = threading.Lock()
+        self._waiters: list[Future[None]] = []
+
+    @override
+    async def aconnect(self, interface: object, name: str = "") -> Any:
+        methods = Interface.of(ActorStore).methods.values()
+        calls = {each.name: partial(self._call, each.name, each.is_query) for each in methods}
+        return SimpleNamespace(**calls)
+
+    @override
+    async def aclose(self, stub: object) -> None:
+        pass
+
     async def wait_for(self, function: Callable[[], ResultT]) -> ResultT:
         """Call a function under the lock, and again after each change while it raises `NotYet`."""
         while True:
@@ -309,9 +317,9 @@ class _LocalClient(Client):
 
     def move_clock(self, end: float) -> None:
         """Move to the store's next timer, but at most to `end`. The caller holds the lock."""
-        seconds = min(end - self.monotonic(), self._clock.next_timer_delay)
+        seconds = min(end - self.process.monotonic(), self._clock.next_timer_delay)
         microseconds = round(seconds * MICROSECONDS)
-        self._microseconds += microseconds
+        self.process.microseconds += microseconds
         self._clock.advance(microseconds / MICROSECONDS)
         self._note_change()
 
@@ -341,4 +349,4 @@ class _JoinedThreads(Threads):
         self._pool.join()
 
 
-threads_for.register(_LocalClient, lambda _: _JoinedThreads())
+threads_for.register(_LocalProcess, lambda _: _JoinedThreads())

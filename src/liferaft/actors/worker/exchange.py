@@ -45,7 +45,7 @@ class Exchange(AsyncHelper[ActorStore]):
     async def run(self) -> None:
         """Work until a cancellation, and register again whenever the lease has ended."""
         store = await self._connected(None)
-        name = self._client.new_name()
+        name = self._client.process.new_name()
         codes = {each.name: each.code for each in self._classes.values()}
         descriptions = {each.name: each.description for each in self._classes.values()}
         register = partial(acall, store.add_worker, name, codes, descriptions)
@@ -81,7 +81,7 @@ class Exchange(AsyncHelper[ActorStore]):
         while True:
             turns = await poll(store.turns, worker_id, last_number)
             last_number = turns[-1].number
-            received = self._client.monotonic()
+            received = self._client.process.monotonic()
             for turn in turns:
                 self._turns.begin(turn, received)
             # A poll takes longer than a quick method, so it follows the commit of that method.

@@ -58,7 +58,7 @@ class Executor:
         # The commands that still run after their lease has ended, by actor.
         self._lost: dict[str, set[RunningTurn]] = {}
         self._has_turn_ended = asyncio.Event()
-        self.pool: Final = Pool(setup.client, setup.time_limit, self._without_task)
+        self.pool: Final = Pool(setup.client.process, setup.time_limit, self._without_task)
 
     def start(self, turn: RunningTurn) -> None:
         """Begin to run a turn."""

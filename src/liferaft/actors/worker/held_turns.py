@@ -94,7 +94,7 @@ class HeldTurns:
             return
         expiry = None
         if turn.is_query and turn.late_at < math.inf:
-            seconds = max(turn.late_at - self._setup.client.monotonic(), 0) + OVERTIME
+            seconds = max(turn.late_at - self._setup.client.process.monotonic(), 0) + OVERTIME
             expiry = asyncio.get_running_loop().call_later(seconds, self._abandon_query, turn)
         self._turns[turn] = expiry
         self._late_calls.watch(turn)
@@ -194,7 +194,7 @@ class _LateCalls:
     """
 
     def __init__(self, setup: WorkerSetup, outbox: Outbox, turns: Collection[RunningTurn]) -> None:
-        self._clock = setup.client.monotonic
+        self._clock = setup.client.process.monotonic
         self._outbox = outbox
         self._turns = turns
         self._timer: asyncio.TimerHandle | None = None

@@ -121,5 +121,5 @@ class LifeCycle:
             exchange.forget_lease()
             return
         log.warning("waiting for the cluster to commit finished methods; a signal ends this")
-        with self._setup.client.catching_sigterm(on_sigterm):
+        with self._setup.client.process.catching_sigterm(on_sigterm):
             await is_committed.wait()

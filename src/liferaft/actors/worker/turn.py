@@ -94,7 +94,7 @@ class Host(Struct, frozen=True):
 
 
 class RunningTurn:
-    """A turn that its worker has `received` at that time of `Client.monotonic`."""
+    """A turn that its worker has `received` at that time of `Process.monotonic`."""
 
     def __init__(self, turn: Turn, code: ActorClass, host: Host, received: float) -> None:
         self.number = turn.number
@@ -144,7 +144,7 @@ class RunningTurn:
         if self.is_stopping or self._position == len(self._mails):
             return None
         # An overdue timer runs before the next mail. Only the store can tell whether it is due.
-        if self._position and self.client.monotonic() >= self._first_timer_due:
+        if self._position and self.client.process.monotonic() >= self._first_timer_due:
             return None
         return self._mails[self._position]
 
@@ -233,7 +233,7 @@ class RunningTurn:
         self._position += 1
         if self._unbegun.pop(mail.call_id, None) is None:
             return None
-        seconds = self._deadline_of(mail) - self.client.monotonic()
+        seconds = self._deadline_of(mail) - self.client.process.monotonic()
         if seconds <= 0:
             self._on_report(self, Late(self.number, mail.call_id))
             return None
@@ -339,7 +339,7 @@ class RunningTurn:
         timer_bytes = sum(len(each.arguments) for each in timers.values()) if timers else 0
         _check_limit("the bytes of the state", len(state) + timer_bytes, VALUE_BYTES_MAX)
         if effects is not None and effects.timers:
-            due = self.client.monotonic() + min(each.delay for each in effects.timers)
+            due = self.client.process.monotonic() + min(each.delay for each in effects.timers)
             self._first_timer_due = min(self._first_timer_due, due)
         is_changed = state != self._state or self._version != self.code.version
         self._state = state
@@ -377,7 +377,7 @@ class RunningTurn:
     def failure(self, mail: TurnMail, error: Exception, outcome: type[Failed | Stuck]) -> Report:
         """Log an exception that undoes a mail, and return its report."""
         log.error("the %s %s failed, and is undone", mail.kind, self.subject(mail), exc_info=error)
-        traceback = self.client.format_traceback(error)[-TRACEBACK_CHARACTERS_MAX:]
+        traceback = self.client.process.format_traceback(error)[-TRACEBACK_CHARACTERS_MAX:]
         if mail.kind in ("message", "timer"):
             return outcome(self.number, mail.call_id, Raised(b""), describe(error), traceback)
         if mail.kind == "query" and isinstance(error, DeadlineExceeded):

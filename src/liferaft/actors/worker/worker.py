@@ -99,7 +99,7 @@ class Worker:
         """Do the same as `run` on this event loop. A cancellation counts like a signal."""
         client = client_of(self._cluster)
         # The pool runs on the background thread, which cannot set the handler of a signal.
-        with client.catching_sigterm(lambda _: None):
+        with client.process.catching_sigterm(lambda _: None):
             await self._work(client)
 
     def stop(self) -> None:
@@ -136,7 +136,7 @@ class Worker:
     async def _work(self, client: Client) -> None:
         if self._life_cycle is not None:
             raise UsageError("this worker is running already: make another Worker")
-        threads = threads_for(client)
+        threads = threads_for(client.process)
         with threads.background_loop() as loop:
             # A deadline around `run` must not apply to the methods or to the calls of the store.
             context = contextvars.copy_context()

@@ -189,7 +189,7 @@ class AsyncHelper(Generic[ObjectT]):
 
     def _start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
         """Run `work` in the background until it ends or the helper is closed."""
-        task = self._client.start(work)
+        task = self._client.process.start(work)
         self._tasks[task] = None
         task.add_done_callback(self._forget)
         return task
@@ -219,7 +219,7 @@ class AsyncHelper(Generic[ObjectT]):
         self, seconds: float, began: float, renew: Callable[[], Awaitable[object]]
     ) -> Renewal:
         """Start to renew a lease that was requested at the time `began`."""
-        renewal = Renewal(self._client.monotonic, seconds, began, lambda: persist(renew))
+        renewal = Renewal(self._client.process.monotonic, seconds, began, lambda: persist(renew))
         renewal.task = self._start(renewal.run())
         return renewal
 

@@ -141,7 +141,7 @@ class AsyncCron(AsyncWorker[Schedule]):
             BadInput: if `count` is out of range.
         """
         check_range("count", count, 0, 100_000)
-        times = islice(self._times(self._client.now()), count)
+        times = islice(self._times(self._client.process.now()), count)
         return [datetime.fromtimestamp(each, self._zone) for each in times]
 
     async def run(
@@ -184,7 +184,7 @@ class AsyncCron(AsyncWorker[Schedule]):
     async def _work(self, function: Callable[[Firing], Awaitable[object]], pool: Pool) -> None:
         # The cluster gives the same token to a repeated claim with the same name, so each `run`
         # needs its own name.
-        worker = _Worker(await self._connected(None), self._client.new_name())
+        worker = _Worker(await self._connected(None), self._client.process.new_name())
         await self._join(worker)
         keeping = self._start(self._keep_definition(worker))
         try:
@@ -236,7 +236,7 @@ class AsyncCron(AsyncWorker[Schedule]):
                 await asyncio.sleep(POLL_INTERVAL)
                 await self._join(worker)
                 continue
-            now, last = self._client.now(), worker.last_wall
+            now, last = self._client.process.now(), worker.last_wall
             if (first := next(self._times(last))) > now:
                 await asyncio.sleep(min(first - now, CLOCK_INTERVAL))
                 continue
@@ -269,7 +269,7 @@ class AsyncCron(AsyncWorker[Schedule]):
         """Report this worker's definition, and the first run time if the definition is new."""
         stub, name, definition = worker.stub, self._name, self._definition
         answer = await persist(
-            lambda: acall(stub.join, name, definition, worker.name, self._client.now())
+            lambda: acall(stub.join, name, definition, worker.name, self._client.process.now())
         )
         self._learn(worker, answer)
         if answer.status is not None and not worker.is_outdated and not answer.status.next_wall:
@@ -293,7 +293,7 @@ class AsyncCron(AsyncWorker[Schedule]):
         await asyncio.sleep(CLAIM_WAIT)
         while True:
             await asyncio.sleep(POLL_INTERVAL)
-            now = self._client.now() - CLAIM_WAIT
+            now = self._client.process.now() - CLAIM_WAIT
             if worker.is_outdated or next(self._times(worker.last_wall)) > now:
                 continue
             skipped, due = self._apply_policy(worker, now, reason)

@@ -448,7 +448,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         else:
             # Only a dead letter keeps its traceback.
             is_last = job.attempt >= job.attempts_max
-            text = self._client.format_traceback(error) if is_last else ""
+            text = self._client.process.format_traceback(error) if is_last else ""
             texts = describe(error), text[-TRACEBACK_CHARACTERS_MAX:]
             call = partial(acall, stub.fail, job.id, job.token, *texts, pause)
         await self._report(attempt, call)
@@ -472,11 +472,11 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
     ) -> AsyncIterator[_Attempt[ValueT]]:
         """Wait for a job, and hold it."""
         check_seconds("timeout", timeout or 0)
-        end = self._client.monotonic() + (math.inf if timeout is None else timeout)
+        end = self._client.process.monotonic() + (math.inf if timeout is None else timeout)
         stub = await self._connected(timeout)
         while True:
             async with isolation.sharing():
-                began = self._client.monotonic()
+                began = self._client.process.monotonic()
                 wait = max(0.0, min(TICKET_SECONDS, end - began))
                 try:
                     answer = await self._take(stub, wait)
@@ -524,7 +524,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             if not taking.exception() and isinstance(job := taking.result(), Job):
                 await acall(stub.give_back, job.id, job.token)
 
-        began = self._client.monotonic()
+        began = self._client.process.monotonic()
         taking = asyncio.ensure_future(acall(stub.take, self._queue, self._visibility, wait))
         # After `close` nothing awaits the call, and asyncio would log its `StubClosed`.
         taking.add_done_callback(lambda _: taking.cancelled() or taking.exception())
@@ -537,7 +537,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             raise
         answer = taking.result()
         # The lease counts from `began`, so this job would be lost before its handler starts.
-        if self._client.monotonic() >= began + VALID_PART * self._visibility:
+        if self._client.process.monotonic() >= began + VALID_PART * self._visibility:
             await self._deliver(give_back)
             raise DeadlineExceeded("the cluster answered after the visibility timeout")
         return answer

@@ -119,7 +119,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
 
     async def _try(self, key: str) -> float:
         """Use a permit and return 0, or return the seconds after which to try again."""
-        stub, clock = await self._connected(), self._client.monotonic
+        stub, clock = await self._connected(), self._client.process.monotonic
         self._forget_idle_keys()
         share = self._shares.get(key) or self._shares.setdefault(key, _Share())
         # Concurrent requests wait for one call, and then use its share. Otherwise each would write
@@ -134,7 +134,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
 
     async def _take(self, stub: RateLimiter, key: str, share: _Share) -> None:
         """Replace a share that is used up or has lapsed."""
-        clock = self._client.monotonic
+        clock = self._client.process.monotonic
         began, used = clock(), share.granted - share.left
         wanted = min(self._share_max, max(1, 2 * used if began < share.ends else used))
         within = self._delay + (self._share_seconds if wanted > 1 else 0.0)
@@ -156,7 +156,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
     def _forget_idle_keys(self) -> None:
         # Keys such as user names have no bound, so their shares must not stay for ever. The scan
         # visits all keys, and therefore runs only now and then.
-        now = self._client.monotonic()
+        now = self._client.process.monotonic()
         if now > self._cleaned_at + 10 * SHARE_SECONDS:
             self._cleaned_at = now
             self._shares = {

@@ -552,8 +552,8 @@ class AsyncSession(AsyncHelper[Coordination]):
                     # After a pause, the old renewal may not have noticed its end yet. Its loss must
                     # be reported before the new session is "connected".
                     self._session.renewal.set_state("lost")
-                began = self._client.monotonic()
-                opened = await acall(stub.open, self._client.new_name(), self._ttl)
+                began = self._client.process.monotonic()
+                opened = await acall(stub.open, self._client.process.new_name(), self._ttl)
                 session = _Open(opened, stub)
                 session.renewal = self._keep(self._ttl, began, partial(self._renew, stub, session))
                 session.renewal.on_state = partial(self._report, session)

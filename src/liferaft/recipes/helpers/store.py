@@ -296,7 +296,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 # A background task may end with `Lost`. Any other error is logged as a failure.
                 raise LeaseLost(str(error)) from error
 
-        stub, began = await self._connected(), self._client.monotonic()
+        stub, began = await self._connected(), self._client.process.monotonic()
         lease = await acall(stub.grant, ttl)
         renewal = self._keep(ttl, began, partial(call, stub.renew))
         grant = Grant(lease, renewal, f"lease {lease}", LeaseLost)

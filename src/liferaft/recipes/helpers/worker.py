@@ -20,7 +20,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from msgspec import Struct
 from typing_extensions import override
 
-from liferaft.client.client import Client
+from liferaft.client.process import Process
 from liferaft.recipes.errors import TimeLimitExceeded, check_seconds
 from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, Cluster, ObjectT, log
 from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread
@@ -64,10 +64,10 @@ class Pool:
     `other_work` has the handlers that the owner runs without a task.
     """
 
-    def __init__(self, client: Client, time_limit: float | None, other_work: Sized = ()) -> None:
+    def __init__(self, process: Process, time_limit: float | None, other_work: Sized = ()) -> None:
         if time_limit is not None:
             check_seconds("time_limit", time_limit, 0.001)
-        self._client = client
+        self._process = process
         self._loop = asyncio.get_running_loop()
         self._time_limit = time_limit
         self._other_work = other_work
@@ -85,11 +85,11 @@ class Pool:
     async def run(self, loop: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
         """Run `count` copies of an endless loop until the pool ends. Raises what one raises."""
         call_soon = self._loop.call_soon_threadsafe
-        with self._client.catching_sigterm(lambda count: call_soon(self._terminate, count)):
+        with self._process.catching_sigterm(lambda count: call_soon(self._terminate, count)):
             self._tasks = {asyncio.create_task(loop()): None for _ in range(count)}
             for task in self._tasks:
                 task.add_done_callback(lambda _: self.stop())
-            _pools[self] = self._client.process_id()
+            _pools[self] = self._process.id()
             try:
                 cancellation = await self._wait_for_end()
             finally:
@@ -262,7 +262,7 @@ class Pool:
         return all(task.done() or self._is_stuck(task) for task in self._tasks.copy())
 
     def _other_pools(self) -> list["Pool"]:
-        own = self._client.process_id()
+        own = self._process.id()
         return [each for each, pid in _pools.copy().items() if pid == own and each != self]
 
     def _stuck_pools(self) -> list["Pool"]:
@@ -291,7 +291,7 @@ class Pool:
                 await asyncio.sleep(RELEASE_WAIT)  # The others report their jobs now.
         finally:
             # The jobs are no longer renewed, so not even a cancellation may prevent the exit.
-            self._client.exit(1 if any(errors.values()) else self._abort_status)
+            self._process.exit(1 if any(errors.values()) else self._abort_status)
 
     def _current_task(self) -> asyncio.Task[Any]:
         task = asyncio.current_task(self._loop)  # Finding the loop costs a system call in 3.11.
@@ -326,7 +326,7 @@ class AsyncWorker(AsyncHelper[ObjectT]):
         count: int = 1,
     ) -> None:
         self._check_open()
-        pool = Pool(self._client, time_limit)
+        pool = Pool(self._client.process, time_limit)
         if not self._is_stopped:
             self._pools.append(pool)
             try:
@@ -353,5 +353,5 @@ class BlockingWorker(Blocking[WorkerT]):
                 raise SystemExit(TERMINATED)
 
         # The pool runs on the background thread, which cannot set the handler of a signal.
-        with self._helper._client.catching_sigterm(interrupt):  # noqa: SLF001 - the same helper
+        with self._helper._client.process.catching_sigterm(interrupt):  # noqa: SLF001 - the same helper
             self._call_back(start, handler, threads, is_attempt=True)
