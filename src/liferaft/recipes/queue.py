@@ -183,7 +183,7 @@ class _Due(Struct, frozen=True, gc=False, array_like=True):
 class JobQueue:
     """Queues with priorities, delays, retries and dead letters. A queue needs no creation."""
 
-    liferaft_version = 2
+    liferaft_version = 3
 
     def __init__(self) -> None:
         self._jobs: table.Table[Job] = []

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import Any
+from typing import Any, get_type_hints
 from uuid import UUID
 
 import liferaft
@@ -91,7 +91,7 @@ class Shop:
         return self.expired
 
 
-CLASSES: dict[str, type] = {"Shop": Shop, **recipes.CLASSES}
+CLASSES: dict[str, type] = {"Shop": Shop, **liferaft.RECIPES}
 
 
 class Basket:
@@ -109,26 +109,32 @@ class Basket:
         return liferaft.cancel_timer(self.remove, sale), self.sales
 
 
+def recipe(node: liferaft.Node, name: str) -> Any:
+    """Return a stub of a recipe. A helper would release its locks and jobs when it closes."""
+    return node.stub(liferaft.RECIPES[name])
+
+
 def write(node: liferaft.Node, name: str) -> None:
     """Change each object. The last receipt goes into the key-value store, for `check`."""
     shop, store = node.stub(Shop), node.stub(recipes.KeyValue)
     store.put(b"receipt", shop.sell(Sale(name, Decimal("1.10"), Size.LARGE)).encode())
     store.put(name.encode(), b"old")
     store.put(name.encode(), b"new", store.grant(DAY))
-    coordination = node.stub(recipes.Coordination)
+    coordination = recipe(node, "Coordination")
     coordination.claim(coordination.open("holder", 3600), 1, name)
     coordination.claim(coordination.open("waiter", 3600), 1, name)
-    queue = node.stub(recipes.JobQueue)
+    queue = recipe(node, "JobQueue")
     queue.put(name, "taken", key="once")
     queue.take(name, 3600)
     queue.put(name, "ready")
     queue.put(name, "delayed", delay=DAY)
-    schedule = node.stub(recipes.Schedule)
-    schedule.join(name, recipes.Definition("@daily", "UTC", "key"), "worker", 1_000)
+    schedule = recipe(node, "Schedule")
+    definition = get_type_hints(liferaft.RECIPES["Schedule"].join)["definition"]  # type: ignore[attr-defined] # the class is private
+    schedule.join(name, definition("@daily", "UTC", "key"), "worker", 1_000)
     claimed = schedule.claim(name, "key", recipes.Run(2_000, "worker", 0), 3_000, [])
     schedule.finish(name, claimed.token, "ok")
-    node.stub(recipes.RateLimiter).take(name, 5, DAY, 3)
-    node.stub(recipes.Counter).add(name, 42)
+    recipe(node, "RateLimiter").take(name, 5, DAY, 3)
+    recipe(node, "Counter").add(name, 42)
     baskets = liferaft.Actors(Basket, cluster=node.address)
     with liferaft.Worker([Basket], cluster=node.address):
         baskets[name].add(Sale("called", Decimal(1), Size.LARGE))
@@ -140,7 +146,7 @@ def write(node: liferaft.Node, name: str) -> None:
 def check(node: liferaft.Node, names: list[str]) -> None:
     """Check the effects of `write` for each name, and that the objects continue from there."""
     shop, store = node.stub(Shop), node.stub(recipes.KeyValue)
-    coordination, queue = node.stub(recipes.Coordination), node.stub(recipes.JobQueue)
+    coordination, queue = recipe(node, "Coordination"), recipe(node, "JobQueue")
     assert [Sale(name, Decimal("1.10"), Size.LARGE) for name in names] == shop.all_sales()
     assert store.get(b"receipt") == shop.last_receipt().encode()
     for name in names:
@@ -162,10 +168,10 @@ def check(node: liferaft.Node, names: list[str]) -> None:
         assert (taken.id, False) == queue.put(name, "again", key="once")
         queue.complete(taken.id, taken.token)
 
-        (run,) = node.stub(recipes.Schedule).runs(name)
+        (run,) = recipe(node, "Schedule").runs(name)
         assert (2_000, "worker", "ok") == (run.time_wall, run.worker, run.result)
-        assert 2 == node.stub(recipes.RateLimiter).take(name, 5, DAY, 5).permits
-        assert 43 == node.stub(recipes.Counter).add(name)
+        assert 2 == recipe(node, "RateLimiter").take(name, 5, DAY, 5).permits
+        assert 43 == recipe(node, "Counter").add(name)
 
         baskets = liferaft.Actors(Basket, cluster=node.address)
         called, sent = Sale("called", Decimal(1), Size.LARGE), Sale("sent", Decimal(2), Size.LARGE)

@@ -1,7 +1,7 @@
 """`ActorStore`: the replicated class that holds the states and the mail of all actors.
 
-    client  --submit-->  mailbox  --turns-->   worker
-            <-answers--           <--commit--
+    client ---submit--> mailbox ---turns--> worker
+           <--answers--         <--commit--
 
 The store never runs an actor's code. It gives a mailbox to one worker at a time, as a *turn*, and
 accepts reports only for a turn that still exists. So safety depends on no clock.

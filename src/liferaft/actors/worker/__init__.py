@@ -1,7 +1,7 @@
 """The worker: runs the methods of actors, as an ordinary client of the cluster.
 
-    store  -->  exchange  -->  held_turns  -->  executor  -->  turn
-           <--            <--  outbox      <-------------------
+    store --> exchange --> held_turns --> executor --> turn
+          <--          <-- outbox <--------------------
 
     worker       `Worker`, the public class
     life_cycle   one run of a worker: leads it through its phases, and handles stops and signals
