@@ -34,7 +34,8 @@ class SimulatedClient(Client):
         """The open connections, by the `id` of their stub."""
         self._world = world
         self.timeout = timeout
-        self.process: Process = _SimulatedProcess(self, Random(f"{world.seed} {name}"))
+        process = _SimulatedProcess(self, Random(f"{world.seed} {name}"))
+        self.process: Process = process  # The subclass is not public.
 
     @override
     async def aconnect(self, interface: TypeForm[Any], name: str = "") -> Any:
