@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.rpc.runtime import workers
 from liferaft.rpc.runtime.stub import core_of
 from tools.memory_network import MemoryNetwork
 
@@ -70,3 +71,42 @@ def test_a_blocking_stub_has_the_timeout_of_its_cluster(
         stub = liferaft.connect(Slow, cluster=cluster, **options)
         assert seconds == core_of(stub).connection.timeout
         liferaft.close(stub)
+
+
+class Search:
+    """Each method uses up its time on the server, while the client's timer has not fired."""
+
+    def __init__(self) -> None:
+        self.jobs: list[workers.Job] = []
+
+    @liferaft.raises(KeyError, TimeoutError)
+    def find(self, is_found: bool) -> str:
+        self.jobs[-1].deadline = -1.0
+        if not is_found:
+            raise KeyError("not found so far")
+        return "incomplete"
+
+    @liferaft.raises(KeyError, TimeoutError)
+    async def afind(self, is_found: bool) -> str:
+        return self.find(is_found)
+
+
+@pytest.mark.looptime(noop_cycles=0)
+@pytest.mark.parametrize("is_found", [True, False])
+@pytest.mark.parametrize("method", ["find", "afind"])
+async def test_no_outcome_of_a_method_that_ends_after_its_deadline_reaches_the_client(
+    method: str, is_found: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def note_job(pool: workers.Workers, job: workers.Job, *, is_async: bool) -> None:
+        search.jobs.append(job)
+        start(pool, job, is_async=is_async)
+
+    search = Search()
+    start = workers.Workers.start
+    monkeypatch.setattr(workers.Workers, "start", note_job)
+    network = MemoryNetwork()
+    async with await liferaft.aserve(search, ADDRESS, threads=0, network=network):
+        stub = await liferaft.aconnect(Search, ADDRESS, network=network)
+        with pytest.raises(liferaft.CommandTimedOut, match="during the call"):
+            await getattr(stub, method)(is_found)
+        await liferaft.aclose(stub)

@@ -118,6 +118,8 @@ class _Execution(Job, eq=False, kw_only=True):
                     self.request.peer,
                     exc_info=outcome,
                 )
+            if isinstance(self.interruption, DeadlineExceeded):
+                outcome = self.interruption  # The method may have raised because it was cut short.
             # With `@raises(TimeoutError)`, the deadline would pass for an exception of the method.
             declared = () if outcome is self.interruption else self.signature.declared
             outcome = encode_raised(self.number, outcome, declared)

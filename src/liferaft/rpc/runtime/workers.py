@@ -264,13 +264,15 @@ class Workers:
             # Most calls return a coroutine, which needs no `awaited` wrapper.
             if type(result) is not types.CoroutineType:
                 result = awaited(result)
-            outcome: CallFrame | BaseException = job.encode(await result)
+            result = await result
+            outcome: CallFrame | BaseException = _interrupt_if_late(job, loop) or job.encode(result)
         except asyncio.CancelledError as error:
             # Do not re-raise the cancellation: the task ends here, and no other task awaits it.
             outcome = job.interruption or error
         except BaseException as error:
             if asyncio.current_task(loop) is not job.handle:
                 raise  # the garbage collector closes the coroutine of a loop that has ended
+            _interrupt_if_late(job, loop)
             outcome = error  # also SystemExit, which would otherwise end the event loop
         self._finish(job, outcome)
 
@@ -416,14 +418,20 @@ def _run_blocking(job: Job, loop: asyncio.AbstractEventLoop) -> _Outcome:
         result = job.function()
         if hasattr(type(result), "__await__"):
             return _Unfinished(result)
-        if job.deadline is not None and job.deadline <= loop.time():
-            # `cancelled` may have ended the method in the middle of its work, and a busy client can
-            # read the reply before its own timer fires.
-            job.interruption = job.interruption or DeadlineExceeded(TOO_SLOW)
-            return job.interruption
-        return job.encode(result)
+        return _interrupt_if_late(job, loop) or job.encode(result)
     except BaseException as error:  # noqa: BLE001 - a method must not end a worker or the loop
+        _interrupt_if_late(job, loop)
         return error
+
+
+def _interrupt_if_late(job: Job, loop: asyncio.AbstractEventLoop) -> BaseException | None:
+    """Return the error for the client if the job's method has ended after its deadline."""
+    # `cancelled` may have ended the method in the middle of its work, and a busy client can read
+    # the reply before its own timer fires.
+    if job.deadline is None or job.deadline > loop.time():
+        return None
+    job.interruption = job.interruption or DeadlineExceeded(TOO_SLOW)
+    return job.interruption
 
 
 def _call_on_loop(loop: asyncio.AbstractEventLoop, *call: Any) -> None:
