@@ -1,6 +1,8 @@
 """Slots, leases, time limits and the end of a worker."""
 
 import asyncio
+import gc
+import logging
 from contextlib import suppress
 from typing import Any
 from unittest import mock
@@ -11,6 +13,7 @@ import liferaft
 from liferaft import acall, asend
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Threads
+from liferaft.actors.worker.turn import RunningTurn
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
 
@@ -237,6 +240,33 @@ async def test_the_query_of_a_cancelled_watch_is_cancelled(cluster: SimulatedClu
         await asyncio.wait_for(anext(liferaft.watch(liferaft.Actors(Hanging)["a"].wait)), 1)
 
     assert [] == await notes()
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_worker_keeps_no_turn_that_has_ended(cluster: SimulatedCluster) -> None:
+    worker = cluster.worker([Probe, Hanging])
+    hanging = liferaft.Actors(Hanging)["kept?"]
+    await notes("kept?")
+    with pytest.raises(liferaft.DeadlineExceeded), liferaft.deadline(1):
+        await hanging.wait()
+    with liferaft.deadline(15):
+        lost = asyncio.ensure_future(hanging.wait())
+    await asyncio.sleep(2)
+    worker.pause()
+    await asyncio.sleep(6)
+    worker.resume()
+    with pytest.raises(liferaft.DeadlineExceeded):
+        await lost
+    await asyncio.sleep(20)
+    await notes("other")
+    # pytest keeps the records of the log, whose tracebacks refer to the turns.
+    for handler in logging.getLogger().handlers:
+        getattr(handler, "records", []).clear()
+    gc.collect()
+
+    turns = [each.actor for each in gc.get_objects() if type(each) is RunningTurn]
+    assert [] == [actor for actor in turns if actor.endswith("/kept?")]
 
 
 def wait_and_look(probe: Probe) -> None:
