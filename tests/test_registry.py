@@ -13,6 +13,7 @@ import liferaft
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.recipes import Session
 from liferaft.recipes.coordination import Coordination
+from liferaft.rpc.runtime.stub import core_of
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.testing.processes import free_addresses
 from tests.docs.pages import wait_until
@@ -59,6 +60,18 @@ def test_stubs_follow_the_servers_of_a_name_and_lose_no_call(
     liferaft.close(one)
     liferaft.close(every)
     assert "keeps its servers" not in caplog.text
+
+
+async def test_a_stub_of_a_name_has_the_timeout_of_its_cluster(session: Session) -> None:
+    cluster = liferaft.Client(timeout=77)
+    async with await liferaft.aserve(Model("a"), ANY_PORT, register="model"):
+        blocking = await asyncio.to_thread(liferaft.connect, Model, "name:model", cluster=cluster)
+        awaited = await liferaft.aconnect(Model, "name:model", cluster=cluster)
+        timeouts = [core_of(each).connection.timeout for each in (blocking, awaited)]
+        await liferaft.aclose(awaited)
+        await asyncio.to_thread(liferaft.close, blocking)
+
+    assert [77, 77] == timeouts
 
 
 async def test_a_stub_waits_for_the_first_server_and_ignores_other_members(

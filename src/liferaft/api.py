@@ -239,7 +239,7 @@ def connect(
         cluster: the addresses of a cluster, or a `Client`. By default it is the configured one, or
             else that of `liferaft up` or `liferaft serve`.
         timeout: seconds for connecting, and for each call outside of a `deadline`. None means no
-            limit. "auto" is 10 with an `address`, and otherwise the `timeout` of `cluster`. Looking
+            limit. "auto" is the `timeout` of `cluster`, or 10 with the address of a server. Looking
             up a name may take as long again.
         balance: with several addresses, "failover" uses one server until it fails. For stateless
             services, "round-robin" uses the servers in turn for each call, and "least-pending" uses
@@ -274,7 +274,10 @@ def connect(
         client = _client_of(cluster)
         address, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
         default_timeout = client.timeout
-    elif cluster and not address.startswith(NAME_PREFIX):
+    elif address.startswith(NAME_PREFIX):
+        cluster = _client_of(cluster)
+        default_timeout = cluster.timeout
+    elif cluster:
         raise ConfigurationError(_UNUSED_CLUSTER)
     if timeout == "auto":
         timeout = default_timeout
@@ -325,7 +328,10 @@ async def aconnect(
         client = _client_of(cluster)
         address, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
         default_timeout = client.timeout
-    elif cluster and not address.startswith(NAME_PREFIX):
+    elif address.startswith(NAME_PREFIX):
+        cluster = _client_of(cluster)
+        default_timeout = cluster.timeout
+    elif cluster:
         raise ConfigurationError(_UNUSED_CLUSTER)
     if timeout == "auto":
         timeout = default_timeout
