@@ -269,13 +269,13 @@ class Interrupted(Struct, frozen=True, gc=False, array_like=True, tag=6):
     call_id: str
 
 
-class Returned(Struct, frozen=True, gc=False, array_like=True, tag=7):
+class GivenBack(Struct, frozen=True, gc=False, array_like=True, tag=7):
     """The worker has not begun the mails that have no report. The turn ends."""
 
     turn: int
 
 
-Report: TypeAlias = Done | Failed | Unfit | Stuck | Late | Interrupted | Returned
+Report: TypeAlias = Done | Failed | Unfit | Stuck | Late | Interrupted | GivenBack
 
 
 # Mail as the store keeps it, and shows it to operators.

@@ -15,7 +15,7 @@ asyncio, such as `AsyncSession`. Of the classes, only `KeyValue` has a public na
 
 The helpers are in the package `helpers`. `errors` has the exceptions, `table` the sorted tables
 that hold large states, `quota` the limit on their memory, and `todo` the to-do list of the
-documentation. Read `counter` first: it is the shortest.
+documentation. `liferaft.catalog` lists the classes. Read `counter` first: it is the shortest.
 """
 
 import importlib

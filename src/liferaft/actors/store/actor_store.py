@@ -25,7 +25,7 @@ from liferaft.actors.mail import (
     check_request,
 )
 from liferaft.actors.status import ActorCode, ActorsStatus
-from liferaft.actors.store.admission import Admission
+from liferaft.actors.store.admission import MailAdmission
 from liferaft.actors.store.alarms import Alarms, RetryAlarm
 from liferaft.actors.store.clients import CLIENTS_MAX, Clients, response_bytes
 from liferaft.actors.store.failed import FailedMail, failed_bytes
@@ -65,7 +65,7 @@ class ActorStore:
         failed = self._failed = FailedMail(ledger, sweep, alarms, clients, mailboxes)
         placement = self._placement = Placement(ledger, sweep, alarms, rows, mailboxes)
         reports = self._reports = Reports(ledger, clients, rows, mailboxes, failed, placement)
-        self._admission = Admission(ledger, sweep, clients, rows, mailboxes, placement, reports)
+        self._admission = MailAdmission(ledger, sweep, clients, rows, mailboxes, placement, reports)
         self._overview = Overview(ledger, rows, mailboxes, failed, placement)
 
     @raises(LimitReached)
@@ -73,7 +73,7 @@ class ActorStore:
         """Return the id of a new client. Each `submit` renews its lease."""
         check_room("clients of actors", len(self._clients.by_id), CLIENTS_MAX)
         client_id = new_holder_id()
-        # The timer comes first, because the cluster may have too many.
+        # This comes first, because it raises if the cluster has too many timers.
         after(self.CLIENT_LEASE, self._remove_client, client_id)
         self._clients.add(client_id)
         return client_id
@@ -133,7 +133,7 @@ class ActorStore:
         if not self._ledger.make_room_for(classes):
             raise LimitReached(f"at most {CLASSES_MAX} classes of actors are possible")
         worker_id = new_holder_id()
-        after(self.WORKER_LEASE, self._remove_worker, worker_id, True)
+        after(self.WORKER_LEASE, self._expire_worker, worker_id)
         self._placement.register(worker_id, name, classes, descriptions)
         self._end_command()
         return worker_id
@@ -164,7 +164,7 @@ class ActorStore:
                 for timer in report.effects.timers:
                     check_seconds("the delay of a timer", timer.delay)
         if worker.lease.renew(self.WORKER_LEASE):
-            after(self.WORKER_LEASE, self._remove_worker, worker_id, True)
+            after(self.WORKER_LEASE, self._expire_worker, worker_id)
         worker.slots = slots
         for report in reports:
             self._reports.apply(worker, report)
@@ -176,7 +176,7 @@ class ActorStore:
     def remove_worker(self, worker_id: int) -> None:
         """Remove a worker that has reported all mails that it has begun."""
         self._placement.present(worker_id).lease.check_generation()
-        cancel_timer(self._remove_worker, worker_id, True)
+        cancel_timer(self._expire_worker, worker_id)
         self._remove_worker(worker_id, has_crashed=False)
 
     def delete(self, actor: str) -> bool:
@@ -245,6 +245,9 @@ class ActorStore:
     def _remove_client(self, client_id: int) -> None:
         if not self._clients.expire(client_id):
             after(0, self._remove_client, client_id)
+
+    def _expire_worker(self, worker_id: int) -> None:
+        self._remove_worker(worker_id, has_crashed=True)
 
     def _remove_worker(self, worker_id: int, has_crashed: bool) -> None:
         worker = self._placement.workers[worker_id]

@@ -1,4 +1,4 @@
-"""`Admission`: accepts or refuses each request of a client, and remembers idempotency keys."""
+"""`MailAdmission`: accepts or refuses each request of a client, and remembers idempotency keys."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -53,7 +53,7 @@ class _KeyEnd(Struct, frozen=True, gc=False, array_like=True):
     key: tuple[float, str, str]
 
 
-class Admission(StatePart):
+class MailAdmission(StatePart):
     """Invariant: a refused request adds nothing, and each key has one entry in `_key_ends`."""
 
     def __init__(

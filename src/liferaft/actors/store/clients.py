@@ -16,7 +16,7 @@ from liferaft.actors.mail import (
     Withdrawal,
     answer_bytes,
 )
-from liferaft.actors.store.leases import Lease, new_lease
+from liferaft.actors.store.leases import HolderLease, new_lease
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.sweep import SLICE, Sweep
 from liferaft.recipes.errors import Lost
@@ -40,7 +40,7 @@ class StoredClient(Struct):
     """
 
     id: int
-    lease: Lease
+    lease: HolderLease
     batch: int = 0
     batch_responses: list[Response] = []
     received: int = 0

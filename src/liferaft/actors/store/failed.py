@@ -26,7 +26,7 @@ from liferaft.replicated.object_api import now, random
 from liferaft.replicated.state.parts import StatePart
 
 ATTEMPTS_MAX: Final = 10
-"""The back-off begins with a second and doubles, so the attempts span about ten minutes."""
+"""The limit for failures. The back-off begins with a second and doubles: ten minutes in all."""
 CRASHES_MAX: Final = 5
 
 MAY_HAVE_RUN: Final = "The actor is unchanged, but the method may have had outside effects"
@@ -80,7 +80,7 @@ class FailedMail(StatePart):
 
     def count_failure(self, mailbox: Mailbox, report: Undone) -> None:
         """Answer the caller of a failed mail, plan its next attempt, or make it a dead letter."""
-        is_in_row = report.call_id not in mailbox.mails
+        is_pending_timer = report.call_id not in mailbox.mails
         mail = self._mailboxes.take(mailbox, report.call_id)
         self._ledger.classes[mailbox.class_name].failures += 1
         if mail.crashes and mail.kind == "call" and isinstance(report, Unfit):
@@ -97,7 +97,7 @@ class FailedMail(StatePart):
             return
         pause = 2.0 ** (mail.failures - 1) * (1 + _JITTER * random())
         mail = replace(mail, ready_wall=now() + pause)
-        if is_in_row:
+        if is_pending_timer:
             # It stays a timer, so that a command can still cancel it.
             self._mailboxes.put_timer(Timer(due_after(pause), self._ledger.next_id(), mail))
         else:
@@ -114,11 +114,12 @@ class FailedMail(StatePart):
                 continue
             self._mailboxes.take(mailbox, call_id)
             error = f"{CRASHES_MAX} workers died or lost their lease while they had this mail"
-            text = f"{error}. The actor is unchanged"
+            text = f"{error}. {MAY_HAVE_RUN}"
             if mail.kind == "query":
                 # A watch would repeat its query after an unknown outcome, and kill further workers.
                 self._clients.respond(mail, MailError("limit", text))
             else:
+                text += ". The call is now a dead letter, and runs again if that is retried"
                 self._clients.respond(mail, MailError("unknown", text))
                 self._give_up(replace(mail, error=error), traceback="")
 

@@ -11,7 +11,7 @@ _RENEWAL_PART: Final = 0.05
 """Moving a timer costs as much as a mail, so a lease is renewed only after this part of it."""
 
 
-class Lease(Struct, gc=False):
+class HolderLease(Struct, gc=False):
     """The right to call the store. After its end, the holder is removed in slices."""
 
     generation: int
@@ -32,9 +32,9 @@ class Lease(Struct, gc=False):
         return True
 
 
-def new_lease() -> Lease:
+def new_lease() -> HolderLease:
     """Return a lease that begins now."""
-    return Lease(generation(), monotonic())
+    return HolderLease(generation(), monotonic())
 
 
 def new_holder_id() -> int:

@@ -23,7 +23,8 @@ from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.state.parts import StatePart
 
 SUSPECT_CRASHES: Final = 2
-"""After one crash, all mails of a worker are equally likely to be its cause."""
+"""A mail with this many crashes is a *suspect*, and a worker holds at most one. The first crash
+proves little, because it counts for all mails of its worker."""
 
 
 class MailboxKey(Struct, frozen=True, gc=False, array_like=True):

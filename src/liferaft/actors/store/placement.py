@@ -14,7 +14,7 @@ from msgspec import Struct
 from liferaft.actors.mail import Mail, Slots, Stuck, Turn, TurnMail, class_of
 from liferaft.actors.status import ActorCode
 from liferaft.actors.store.alarms import Alarms
-from liferaft.actors.store.leases import Lease, new_lease
+from liferaft.actors.store.leases import HolderLease, new_lease
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Line, Mailbox, Mailboxes, MailboxKey
 from liferaft.actors.store.rows import Row, Rows
@@ -56,7 +56,7 @@ class StoredWorker(Struct):
     id: int
     name: str
     classes: dict[str, ActorCode]
-    lease: Lease
+    lease: HolderLease
     slots: Slots
     turns: dict[int, None] = {}
     queries: int = 0
@@ -168,8 +168,9 @@ class Placement(StatePart):
         """Return a turn as its worker gets it."""
         turn = self.assignments[number]
         actor = turn.mailbox.actor
-        # A query may get a newer state than its revision names, which wakes its watch once more.
-        # But the revision None returns with a deletion, which the watch would then miss.
+        # The actor may have changed since the turn of a query began. Its watch then waits with an
+        # old revision, and is woken at once. But if the actor was created, is read now, and is then
+        # deleted, its revision is None again, and the watch would keep the deleted state.
         row = Row(actor) if turn.is_query and turn.revision is None else self._rows.read(actor)
         mails: tuple[TurnMail, ...] = ()
         if not turn.is_void:
@@ -199,7 +200,9 @@ class Placement(StatePart):
         self._mailboxes.end_turn(self._mailboxes.by_key[turn.mailbox])
 
     def waiting_timers(self, class_name: str) -> int:
-        """Count the due timers in lines. After a rollback, those of newer actors hold back none."""
+        """Count the due timers of a class that wait in lines."""
+        # After a rollback, no worker can run the actors that the newer version has written. If
+        # their timers counted, they would hold the alarms of all other actors for ever.
         return sum(
             len(waiting)
             for line, waiting in self._mailboxes.lines.items()
@@ -235,7 +238,7 @@ class Placement(StatePart):
                 break
         else:
             return
-        # If the workers with other code have left, an unfit one lets the mail fail.
+        # If only workers that have reported `Unfit` remain, one gets the mail again, and it fails.
         able = self.able_workers(name, line.version, line.unfit)
         able = able or self.able_workers(name, line.version)
         # Iterate only once: each iteration of a dict first skips all entries that were deleted.
@@ -244,6 +247,7 @@ class Placement(StatePart):
             if worker is None:
                 return
             mails = self._give(self._mailboxes.by_key[key], line, worker)
+            # The unit is a plain turn. Visiting 16 mails, or 64 workers, counts as one more.
             yield 1 + mails // 16 + len(able) // 64
 
     def _give(self, mailbox: Mailbox, line: Line, worker: StoredWorker) -> int:

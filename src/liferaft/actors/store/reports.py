@@ -3,7 +3,7 @@
 A turn ends in the store
 
 - when each of its mails has a report other than `Stuck`, or a mail has deleted its actor (`apply`);
-- with the report `Returned`, `Unfit` or `Interrupted` (`apply`);
+- with the report `GivenBack`, `Unfit` or `Interrupted` (`apply`);
 - when its worker leaves, or loses its lease (`end_turns_of`).
 
 A deletion from outside and the withdrawal of a query do not end a turn, but make it *void*: its
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from liferaft.actors.mail import (
     Done,
     Failed,
+    GivenBack,
     Interrupted,
     Late,
     Mail,
@@ -26,7 +27,6 @@ from liferaft.actors.mail import (
     MailKind,
     Raised,
     Report,
-    Returned,
     SentMail,
     Stuck,
     Unfit,
@@ -76,7 +76,7 @@ class Reports(StatePart):
         if report.turn not in worker.turns:
             return
         turn = self._placement.assignments[report.turn]
-        if isinstance(report, Returned):
+        if isinstance(report, GivenBack):
             self._placement.end_turn(turn)
             return
         if report.call_id not in turn.call_ids:

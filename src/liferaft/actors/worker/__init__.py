@@ -1,13 +1,13 @@
 """The worker: runs the methods of actors, as an ordinary client of the cluster.
 
-    store --> exchange --> held_turns --> executor --> turn
-          <--          <-- outbox <--------------------
+    store --> exchange --> held_turns --> runner --> turn
+          <--          <-- outbox <------------------
 
     worker       `Worker`, the public class
     life_cycle   one run of a worker: leads it through its phases, and handles stops and signals
     exchange     all calls of the store: registers, takes turns, commits, and renews the lease
-    held_turns   the turns of the present lease, the free slots, and all that ends a turn
-    executor     runs the methods of a turn on a thread or on the application's event loop
+    held_turns   the turns of the present lease and the free slots; lists what ends a turn
+    runner       runs the methods of a turn on a thread or on the application's event loop
     turn         loads the actor, calls each method, and undoes those that fail
     outbox       the reports that wait for a commit
 

@@ -12,9 +12,9 @@ from typing import Final
 from liferaft.actors.mail import BATCH_ITEMS_MAX
 from liferaft.actors.session import RETRIES, poll, run_together
 from liferaft.actors.store import ActorStore
-from liferaft.actors.worker.executor import WorkerSetup
 from liferaft.actors.worker.held_turns import HeldTurns
 from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.runner import WorkerSetup
 from liferaft.actors.worker.turn import log
 from liferaft.errors import ClusterReplaced, PermissionDenied
 from liferaft.recipes.errors import Lost

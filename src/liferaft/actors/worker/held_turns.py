@@ -5,9 +5,10 @@ back to the store. These events end a turn before its last mail:
 
     event                                              running method     see
     a timer of the actor may be due                    has ended          `RunningTurn.next_mail`
-    a mail has deleted the actor, or does not fit      has ended          `RunningTurn`
+    a mail has deleted the actor                       has ended          `RunningTurn._keep`
+    a mail does not fit the class                      has not begun      `RunningTurn._report_of`
     the worker stops                                   is committed       `finish`
-    the method reaches the time limit                  fails              `Executor`
+    the method reaches the time limit                  fails              `TurnRunner._run_turn`
     the caller of a query has left                     fails              `_abandon_query`
     the worker is interrupted by a second signal       counts as a crash  `interrupt`
     the actor was deleted from outside                 is ignored         `cancel_void`
@@ -24,9 +25,9 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
-from liferaft.actors.mail import Report, Returned, Slots, Turn, class_of
-from liferaft.actors.worker.executor import Executor, WorkerSetup
+from liferaft.actors.mail import GivenBack, Report, Slots, Turn, class_of
 from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.runner import TurnRunner, WorkerSetup
 from liferaft.actors.worker.turn import Host, RunningTurn, log
 from liferaft.errors import DeadlineExceeded
 
@@ -59,7 +60,7 @@ class HeldTurns:
             partial(setup.background.post, self._note_report),
             partial(setup.background.post, self._note_waiting),
         )
-        self.executor: Final = Executor(setup, outbox, self._note_report, self._end)
+        self.runner: Final = TurnRunner(setup, outbox, self._note_report, self._end)
         self._phase = Phase.WORKING
         # A query has the timer that abandons it.
         self._turns: dict[RunningTurn, asyncio.TimerHandle | None] = {}
@@ -90,7 +91,7 @@ class HeldTurns:
         """Run a turn that has arrived at this time, or give it back if the worker stops."""
         turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
         if self._phase is not Phase.WORKING and not (turn.is_query and self._slots().queries):
-            self._outbox.add(turn, Returned(turn.number))
+            self._outbox.add(turn, GivenBack(turn.number))
             return
         expiry = None
         if turn.is_query and turn.late_at < math.inf:
@@ -98,7 +99,7 @@ class HeldTurns:
             expiry = asyncio.get_running_loop().call_later(seconds, self._abandon_query, turn)
         self._turns[turn] = expiry
         self._late_calls.watch(turn)
-        self.executor.start(turn)
+        self.runner.start(turn)
 
     async def finish(self) -> None:
         """Enter the phase FINISHING: let the running methods end, and begin no further mail."""
@@ -107,9 +108,9 @@ class HeldTurns:
         if actors := [turn.actor for turn in self._last_turns]:
             log.info("waiting for %d running methods, such as of %r", len(actors), actors[0])
         for turn in self._turns:
-            turn.is_stopping = True
+            turn.takes_no_more_mail = True
         self._outbox.needs_commit.set()
-        await self.executor.join_threads()
+        await self.runner.join_threads()
 
     def leave(self) -> None:
         """Enter the phase LEAVING: give back each turn that still arrives."""
@@ -130,14 +131,14 @@ class HeldTurns:
             if turn.is_query:
                 self._abandon_query(turn)
             else:
-                self.executor.cancel(turn)
+                self.runner.cancel(turn)
 
     def forget_all(self) -> None:
         """Cancel all turns and drop their reports, because the lease has ended."""
         for turn, expiry in self._turns.items():
-            turn.is_stopping = True
-            self.executor.cancel(turn)
-            self.executor.note_lost(turn)
+            turn.takes_no_more_mail = True
+            self.runner.cancel(turn)
+            self.runner.note_lost(turn)
             if expiry is not None:
                 expiry.cancel()
         self._turns.clear()
@@ -147,13 +148,13 @@ class HeldTurns:
     def _abandon_query(self, turn: RunningTurn) -> None:
         """End a query whose caller has left. A thread may continue, but without its slot."""
         turn.interrupt(DeadlineExceeded("the caller no longer waits for this query"))
-        self.executor.cancel(turn)
+        self.runner.cancel(turn)
         self._abandoned.add(turn)
         self._note_free_slot()
 
     def _end(self, turn: RunningTurn) -> None:
         if turn.needs_return:
-            self._note_report(turn, Returned(turn.number))
+            self._note_report(turn, GivenBack(turn.number))
         self._abandoned.discard(turn)
         if expiry := self._turns.pop(turn, None):
             expiry.cancel()

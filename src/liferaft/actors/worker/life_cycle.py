@@ -10,7 +10,13 @@ A worker ends in one of two ways:
   signal or cancellation.
 
 A thread cannot be cancelled. If a `def` method continues after the second signal or after its time
-limit, the executor's `Pool` ends the process.
+limit, the runner's `Pool` ends the process.
+
+    event                             first time            second time
+    `Worker.stop`, end of a block     `stop`                nothing more
+    cancellation of `Worker.arun`     `_stop_with_notice`   `_interrupt`
+    Ctrl-C in `Worker.run`            `_stop_with_notice`   `abort`
+    SIGTERM                           `Pool.stop`           `Pool.abort`
 """
 
 import asyncio
@@ -18,9 +24,9 @@ import signal
 from contextlib import suppress
 
 from liferaft.actors.worker.exchange import Exchange
-from liferaft.actors.worker.executor import WorkerSetup
 from liferaft.actors.worker.held_turns import HeldTurns
 from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.runner import WorkerSetup
 from liferaft.actors.worker.turn import log
 from liferaft.recipes.helpers.base import RELEASE_WAIT
 
@@ -66,7 +72,7 @@ class LifeCycle:
         """Interrupt the worker after the second Ctrl-C, and exit if a `def` method continues."""
         # Mark the methods on this thread: it cancels their tasks next, which is not their failure.
         if self._turns is not None and self._turns.interrupt():
-            self._setup.background.post(self._turns.executor.pool.abort, 128 + signal.SIGINT)
+            self._setup.background.post(self._turns.runner.pool.abort, 128 + signal.SIGINT)
 
     def _stop_with_notice(self) -> None:
         if self._turns is not None and self._turns.is_busy:
@@ -78,11 +84,12 @@ class LifeCycle:
 
     async def _work(self) -> None:
         turns = self._turns = HeldTurns(self._setup, self._outbox)
-        pool = turns.executor.pool
+        pool = turns.runner.pool
         exchange = Exchange(self._setup, turns, self._outbox)
         exchanging = asyncio.create_task(exchange.run())
         exchanging.add_done_callback(lambda _: self._is_stop_requested.set())
         try:
+            # This returns when its one task has seen the stop, and all turns have ended.
             await pool.run(lambda: self._finish_at_stop(turns), 1)
         finally:
             turns.leave()

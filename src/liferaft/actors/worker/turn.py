@@ -4,7 +4,7 @@ The state is encoded after each command. If a command fails, its instance is dro
 mail loads the last encoded state. That undoes the command, and keeps the earlier ones.
 
 One thread or task at a time runs the methods. The worker's loop may meanwhile call `drop_late` and
-`interrupt`, and set `is_stopping`.
+`interrupt`, and set `takes_no_more_mail`.
 """
 
 import inspect
@@ -103,7 +103,7 @@ class RunningTurn:
         self.client = host.client
         self.generator = host.generator
         self.is_query: Final = bool(turn.mails) and turn.mails[0].kind == "query"
-        self.is_stopping = False
+        self.takes_no_more_mail = False
         """Whether no further mail may begin."""
         self.interruption: BaseException | None = None
         """Set if the running method should end; `liferaft.cancelled` reads it."""
@@ -141,7 +141,7 @@ class RunningTurn:
 
     def next_mail(self) -> TurnMail | None:
         """Return the mail to run next, or None if the turn must end."""
-        if self.is_stopping or self._position == len(self._mails):
+        if self.takes_no_more_mail or self._position == len(self._mails):
             return None
         # An overdue timer runs before the next mail. Only the store can tell whether it is due.
         if self._position and self.client.process.monotonic() >= self._first_timer_due:
@@ -153,7 +153,7 @@ class RunningTurn:
 
         With an `Exception`, the attempt has failed. With a cancellation, it counts as a crash.
         """
-        self.is_stopping = True
+        self.takes_no_more_mail = True
         self.interruption = self.interruption or reason
 
     def stack(self) -> str:
@@ -228,7 +228,7 @@ class RunningTurn:
         return self._received + mail.time_left
 
     def _begin(self, mail: TurnMail) -> Attempt | None:
-        if self.is_stopping:
+        if self.takes_no_more_mail:
             return None
         self._position += 1
         if self._unbegun.pop(mail.call_id, None) is None:
@@ -324,7 +324,7 @@ class RunningTurn:
                 text = f"ActorStore is far beyond its quota. {_UNDONE}"
                 raise _Rejected(Failed, "limit", f"{text}. See `liferaft quota ActorStore`")
             if effects.is_deleted:
-                self.is_stopping = True
+                self.takes_no_more_mail = True
                 return None
             timers = timers | {each.call_id: each for each in effects.timers}
             for call_id in effects.cancelled:
@@ -363,7 +363,7 @@ class RunningTurn:
             return self.failure(mail, as_failure(error), Failed)
         text = str(error)[:TRACEBACK_CHARACTERS_MAX].encode(errors="replace").decode()
         if error.outcome is Unfit:
-            self.is_stopping = True
+            self.takes_no_more_mail = True
             log.warning("handing back %s: %s", self.subject(mail), text)
         else:
             log.error("%s failed: %s", self.subject(mail), text)

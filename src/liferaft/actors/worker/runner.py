@@ -1,4 +1,4 @@
-"""`Executor`: runs `def` methods on threads, and `async def` methods on the application's loop.
+"""`TurnRunner`: runs `def` methods on threads, and `async def` methods on the application's loop.
 
 A `Pool`, which also serves jobs, enforces the time limit and handles SIGTERM. A turn is a task of
 that pool, except while it only needs a thread: a task would then cost more than a typical method.
@@ -35,7 +35,7 @@ class WorkerSetup(Struct, frozen=True):
     application: Inbox
 
 
-class Executor:
+class TurnRunner:
     """Runs each turn until it has no next mail, and then calls `on_end`.
 
     Invariant: `on_end` is called once, and only when no method of the turn runs any more. Two
