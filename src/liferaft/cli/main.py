@@ -36,7 +36,7 @@ COMMANDS: Final = {
     "cron": (RECIPES, "Run a command on a schedule, on one of several machines."),
     "locks": (RECIPES, "List the holders and waiters of all locks, or release one."),
     "kv": (RECIPES, "Read, write and watch the key-value store."),
-    "queue": (RECIPES, "Put jobs into queues, work on them, and list them."),
+    "queue": (RECIPES, "Put jobs into queues, work on them, and handle dead letters."),
     "quota": (RECIPES, "Show or change the limits on the memory of the recipes."),
     "worker": (ACTORS, "Run the methods of actors."),
     "actors": (ACTORS, "Inspect and delete actors, send messages, and handle dead letters."),
