@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from liferaft.actors.status import ActorClassStatus as ActorClassStatus
 from liferaft.actors.status import ActorCode as ActorCode
 from liferaft.actors.status import ActorsStatus as ActorsStatus
+from liferaft.actors.status import Deleted as Deleted
 from liferaft.actors.status import FailingMail as FailingMail
 from liferaft.actors.status import RunningMethod as RunningMethod
 from liferaft.actors.status import WorkerStatus as WorkerStatus

@@ -1,16 +1,13 @@
 """The store of actors, with clients and workers that the tests play by hand."""
 
-import itertools
 from collections import Counter
 from contextlib import suppress
 from random import Random
-from typing import Any
 
 import pytest
 
 from liferaft import BadInput, LimitReached, NotYet
 from liferaft.actors.mail import (
-    Answer,
     Done,
     Failed,
     GivenBack,
@@ -20,138 +17,19 @@ from liferaft.actors.mail import (
     MailError,
     MailRequest,
     Raised,
-    Report,
     Request,
     Result,
     Revised,
-    SentMail,
-    Slots,
     Stored,
     Stuck,
     Turn,
     Unfit,
-    Wait,
-    Withdrawal,
 )
-from liferaft.actors.status import ActorClassStatus, ActorCode
-from liferaft.actors.store import ActorStore, admission, clients
+from liferaft.actors.store import admission, clients
 from liferaft.recipes import Lost
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.checks.actors import check_store, unfinished_work
-from liferaft.testing import ManualClock
-
-numbers = itertools.count(1)
-
-
-class Bench:
-    """A store, one client, and the workers whose leases `advance` renews."""
-
-    def __init__(self) -> None:
-        self.instance = ActorStore()
-        self.clock = ManualClock(self.instance)
-        self.store = self.clock.stub
-        self.client, self.received = self.store.add_client(), 0
-        self.workers: list[Hand] = []
-
-    def submit(self, *requests: Request) -> list[object]:
-        refusals = self.store.submit(self.client, next(numbers), self.received, list(requests))
-        return kinds([each.answer for each in refusals])
-
-    def answers(self) -> list[Answer]:
-        try:
-            found = self.store.answers(self.client, self.received)
-        except NotYet:
-            return []
-        self.received += len(found)
-        return [each.answer for each in found]
-
-    def advance(self, seconds: float) -> None:
-        while seconds > 0:
-            self.submit()
-            for worker in self.workers:
-                worker.commit()
-            self.clock.advance(min(seconds, 4))
-            seconds -= 4
-
-    def restore(self) -> None:
-        self.clock._commands.generation = 10**15
-
-    @property
-    def figures(self) -> ActorClassStatus:
-        return self.store.status("A").classes[0]
-
-
-class Hand:
-    """A worker of the class A."""
-
-    def __init__(self, bench: Bench, slots: int = 8, version: int = 1, code: str = "one") -> None:
-        self.bench, self.slots, self.last = bench, slots, 0
-        codes = {"A": ActorCode(version, code)}
-        self.id = bench.store.add_worker("worker", codes, {"A": code.encode()})
-        bench.workers.append(self)
-        self.commit()
-
-    def turns(self) -> list[Turn]:
-        try:
-            found = self.bench.store.turns(self.id, self.last)
-        except NotYet:
-            return []
-        self.last = found[-1].number
-        return found
-
-    def turn(self) -> Turn:
-        (found,) = self.turns()
-        return found
-
-    def commit(self, *reports: Report) -> list[int]:
-        return self.bench.store.commit(self.id, Slots(self.slots, self.slots), list(reports))
-
-    def run(self, key: str = "a", **fields: Any) -> None:
-        """Let one message change the actor."""
-        self.bench.submit(mail(key, "message"))
-        self.commit(report(self.turn(), **{"state": b"state"} | fields))
-
-    def die(self) -> None:
-        self.bench.workers.remove(self)
-        self.bench.advance(5.1)
-
-
-def mail(key: str = "a", kind: Any = "call", method: str = "m", **fields: Any) -> MailRequest:
-    return MailRequest(next(numbers), kind, f"A/{key}", method, **fields)
-
-
-def wait(key: str = "a") -> Wait:
-    return Wait(next(numbers), f"A/{key}", None)
-
-
-def report(turn: Turn, outcome: Any = Done, place: int = 0, **fields: Any) -> Report:
-    """Return a report with those of the fields that its class has."""
-    answer = Result(b"") if outcome is Done else Raised(b"")
-    fields = {"turn": turn.number, "call_id": turn.mails[place].call_id, "answer": answer} | fields
-    made: Report = outcome(**{n: fields[n] for n in outcome.__struct_fields__ if n in fields})
-    return made
-
-
-def kinds(answers: list[Answer]) -> list[object]:
-    """Return the answers, with the kind of each error in its place."""
-    return [each.kind if isinstance(each, MailError) else each for each in answers]
-
-
-def sent(key: str = "a", delay: float = 0) -> SentMail:
-    return SentMail(f"id{next(numbers)}", f"A/{key}", "later", b"", delay)
-
-
-def timer(delay: float, key: str = "a") -> MailEffects:
-    return MailEffects(timers=(sent(key, delay),))
-
-
-def methods(turn: Turn) -> list[str]:
-    return [each.method for each in turn.mails]
-
-
-@pytest.fixture
-def bench() -> Bench:
-    return Bench()
+from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report, sent, timer, wait
 
 
 def test_a_repeated_batch_adds_no_mail(bench: Bench) -> None:
@@ -217,10 +95,13 @@ def test_a_revision_from_after_the_backup_is_not_given_out_again() -> None:
 
 
 def test_after_a_crash_a_turn_has_one_mail(bench: Bench) -> None:
-    bench.submit(mail(method="first"), mail(method="second"))
+    bench.submit(mail(method="first"), mail(method="second"), mail(method="third"))
     Hand(bench).die()
+    worker = Hand(bench)
 
-    assert ["first"] == methods(Hand(bench).turn())
+    for method in ("first", "second", "third"):
+        assert [method] == methods(turn := worker.turn())
+        worker.commit(report(turn))
 
 
 def test_a_mail_that_has_killed_five_workers_is_a_dead_letter(bench: Bench) -> None:
@@ -232,16 +113,6 @@ def test_a_mail_that_has_killed_five_workers_is_a_dead_letter(bench: Bench) -> N
     assert ["poison"] == [each.mail.method for each in bench.store.dead_letters("A")]
     assert ["unknown"] == kinds(bench.answers())
     assert ["innocent"] == methods(Hand(bench).turn())
-
-
-def test_a_worker_gets_one_turn_that_has_crashed_twice(bench: Bench) -> None:
-    bench.submit(mail("a"), mail("b"), mail("c"))
-    Hand(bench).die()
-    Hand(bench).die()
-    worker = Hand(bench)
-
-    for _ in range(3):
-        worker.commit(report(worker.turn()))
 
 
 def test_a_poison_timer_costs_the_calls_of_its_actor_nothing(bench: Bench) -> None:
@@ -277,7 +148,6 @@ def test_a_timer_that_sets_itself_again_lets_the_mail_run(bench: Bench) -> None:
     worker.run(effects=timer(0))
     bench.submit(mail(method="call"))
     worker.commit(report(worker.turn(), effects=timer(0)))
-    worker.commit(report(worker.turn(), effects=timer(0)))
 
     assert ["call"] == methods(worker.turn())
 
@@ -307,7 +177,7 @@ def test_an_old_worker_gets_no_actor_that_a_new_one_has_written(bench: Bench) ->
     bench.submit(call, mail("b"))
 
     assert "A/b" == old.turn().actor
-    bench.submit(Withdrawal(call.number, call.actor))
+    bench.withdraw(call)
     assert "no worker runs A in version 2" in str(bench.answers())
 
 
@@ -326,7 +196,7 @@ def test_an_unfit_mail_fails_when_the_other_code_has_left(bench: Bench) -> None:
 def test_a_call_whose_worker_died_is_not_reported_as_never_begun(bench: Bench) -> None:
     bench.submit(call := mail())
     Hand(bench).die()
-    bench.submit(Withdrawal(call.number, call.actor))
+    bench.withdraw(call)
 
     assert ["timed_out"] == kinds(bench.answers())
 
@@ -491,7 +361,7 @@ def test_a_worker_of_the_backup_gets_no_new_turn(bench: Bench) -> None:
 
 
 def test_a_deletion_does_not_report_a_crashed_call_as_never_begun(bench: Bench) -> None:
-    bench.submit(call := mail(), call)
+    bench.submit(mail())
     Hand(bench).die()
     bench.store.delete("A/a")
 
@@ -559,7 +429,7 @@ def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) ->
             requests.append(wait(key) if kind == "wait" else mail(key, kind))
             bench.submit(requests[-1])
         elif action < 0.3:
-            bench.submit(Withdrawal(requests[-1].number, requests[-1].actor))
+            bench.withdraw(requests[-1])
         elif action < 0.32:
             bench.store.delete(f"A/{key}")
         elif action < 0.36 and len(bench.workers) < 3:

@@ -92,7 +92,7 @@ async def test_keys_and_states_are_read_without_a_worker(cluster: SimulatedClust
             await do(lambda probe: liferaft.after(60, probe._ring), key)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.store.rows.KEYS_PER_PAGE", 2)
+        patch.setattr("liferaft.actors.store.actor_store.KEYS_PER_PAGE", 2)
         assert ["b/1", "b/2", "b/3"] == [each async for each in probes.akeys("b/")]
         assert ["b/3", "c"] == [each async for each in probes.akeys(after="b/2")]
     state = await probes.astate("a")

@@ -91,13 +91,15 @@ async def test_a_query_stores_nothing(cluster: SimulatedCluster) -> None:
 
 
 @simulated
-async def test_an_overdue_timer_runs_before_the_next_mail(cluster: SimulatedCluster) -> None:
+async def test_timers_and_mail_run_in_the_order_of_their_times(cluster: SimulatedCluster) -> None:
     await asend(probes["a"].do, scripted(lambda probe: liferaft.after(1, probe._ring)))
     await asend(probes["a"].slow, "slow", 2)
-    await asend(probes["a"].note, "last")
+    await asend(probes["a"].note, "early")
     cluster.worker([Probe])
+    await asyncio.sleep(1.7)
+    await asend(probes["a"].note, "late")
 
-    assert ["slow", "ring", "last"] == await notes("a", 3)
+    assert ["slow", "early", "ring", "late"] == await notes("a", 4)
 
 
 @simulated
@@ -180,8 +182,8 @@ async def test_an_actor_deletes_itself_with_its_timers(cluster: SimulatedCluster
     _, behind = await asyncio.gather(*calls, return_exceptions=True)
     await asyncio.sleep(2)
 
-    assert isinstance(behind, liferaft.Refused)
-    assert (["b"], ["changed", "sent"]) == ([each async for each in probes.akeys()], effects)
+    assert ["behind"] == behind
+    assert ["behind", "changed", "sent"] == sorted(effects)
 
 
 @simulated
@@ -226,8 +228,86 @@ async def test_a_flood_of_messages_ends_beyond_the_quota(cluster: SimulatedClust
     await acall(store.set_quota, 50_000)
     cluster.worker([Probe])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.store.placement.EXCESS_BYTES_MAX", 50_000)
+        patch.setattr("liferaft.actors.store.ledger.EXCESS_BYTES_MIN", 50_000)
         await do(flood)
         await asyncio.sleep(5)
 
-    assert 100_000 < (await acall(store.quota)).used_bytes < 120_000
+    assert 85_000 < (await acall(store.quota)).used_bytes < 101_000
+
+
+@simulated
+async def test_states_do_not_grow_beyond_the_excess_but_can_shrink(
+    cluster: SimulatedCluster,
+) -> None:
+    grow = scripted(lambda probe: probe.notes.append("x" * 10_000))
+    store = cluster.stub(ActorStore)
+    await acall(store.set_quota, 50_000)
+    await asyncio.gather(*(asend(probes[str(key)].do, grow) for key in range(30)))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("liferaft.actors.store.ledger.EXCESS_BYTES_MIN", 50_000)
+        cluster.worker([Probe])
+        await asyncio.sleep(2)
+        assert 85_000 < (await acall(store.quota)).used_bytes < 105_000
+
+        await acall(store.set_quota, 10**6)
+        await do(lambda probe: probe.notes.append("x" * 10_000))
+        await do(lambda probe: liferaft.after(2, probe.do, scripted(lambda p: p.notes.clear())))
+        await acall(store.set_quota, 0)
+        await asyncio.sleep(3)
+
+        assert [] == await notes()
+
+
+@simulated
+async def test_a_backlog_does_not_keep_its_slot(cluster: SimulatedCluster) -> None:
+    await asyncio.gather(*(asend(probes["busy"].slow, "backlog", 0.3) for _ in range(20)))
+    cluster.worker([Probe], concurrency=1)
+    await asyncio.sleep(0.5)
+    await acall(probes["a"].note, "call")
+
+    assert effects.index("call") < 5
+
+
+@simulated
+async def test_a_cancelled_call_that_waits_in_a_turn_never_begins(
+    cluster: SimulatedCluster,
+) -> None:
+    await asend(probes["a"].slow, "slow", 0.6)
+    call = asyncio.ensure_future(acall(probes["a"].note, "cancelled"))
+    await asyncio.sleep(0.2)
+    cluster.worker([Probe])
+    await asyncio.sleep(0.3)
+    call.cancel()
+    await asyncio.sleep(2)
+
+    assert ["slow"] == effects
+
+
+@simulated
+async def test_a_method_can_give_up_after_some_attempts(cluster: SimulatedCluster) -> None:
+    def charge(probe: Probe) -> None:
+        probe.note(f"attempt {liferaft.attempt()}")
+        if liferaft.attempt() < 3:
+            raise OSError("down")
+
+    cluster.worker([Probe])
+    await asend(probes["a"].do, scripted(charge))
+
+    assert ["attempt 3"] == await notes("a", 1)
+    assert ["attempt 1", "attempt 2", "attempt 3"] == effects
+
+
+@simulated
+async def test_a_client_confirms_large_replies_before_it_reaches_its_limit(
+    cluster: SimulatedCluster,
+) -> None:
+    large = scripted(lambda _: "x" * 10_000)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("liferaft.actors.session.BATCH_BYTES_MAX", 10_000)
+        patch.setattr("liferaft.actors.store.clients.UNREAD_BYTES_MAX", 30_000)
+        cluster.worker([Probe])
+        calls: list[Any] = []
+        for _ in range(8):
+            calls += [probes["a"].slow("pause", 0.2), acall(probes["a"].do, large)]
+
+        assert 8 == (await asyncio.gather(*calls)).count("x" * 10_000)

@@ -160,7 +160,7 @@ async def test_large_states_are_committed_in_several_calls(cluster: SimulatedClu
     store, sizes = cluster.replica("n1"), []
     commit = ActorStore.commit
 
-    def measured(_: object, *arguments: Any) -> list[int]:
+    def measured(_: object, *arguments: Any) -> object:
         sizes.append(sum(len(each.state) for each in arguments[2]))
         return commit(store, *arguments)
 

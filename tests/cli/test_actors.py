@@ -152,9 +152,11 @@ def test_a_class_that_no_worker_has_described_can_be_managed(run: Command) -> No
 
     assert "Warning: no worker runs Orphan" in run("actors status")
     assert "Orphan" not in run("actors status Cart")
-    assert "" == run("actors keys Orphan")
+    assert "a" == run("actors keys Orphan")
     assert 1 == json.loads(run("actors show Orphan a --json"))["mails"]
-    run("actors delete Orphan a")
+    run("actors delete Orphan", 2)
+    assert "a worker runs Cart" in run("actors delete Cart --all", 2)
+    assert "waiting calls and messages: 1" in " ".join(run("actors delete Orphan --all").split())
     assert "Orphan" not in run("actors status")
 
 

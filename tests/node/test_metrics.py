@@ -13,6 +13,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from liferaft import Actors, Gauge, Worker, send
+from liferaft.actors.mail import ClassOutline, WorkerClass
 from liferaft.actors.status import ActorCode
 from liferaft.actors.store import ActorStore
 from liferaft.cluster.status.tolerance import judge_members
@@ -39,7 +40,9 @@ def test_the_reference_has_every_metric_and_the_shipped_files_use_no_other() -> 
     clock.stub.put("mail", "")
     gauges = {"JobQueue": clock.gauges(), "Schedule": ManualClock(Schedule()).gauges()}
     actors = ManualClock(ActorStore())
-    actors.stub.add_worker("w", {"Cart": ActorCode(1, "")}, {"Cart": b"description"})
+    actors.stub.add_worker(
+        "w", {"Cart": WorkerClass(ActorCode(1, "code"), ClassOutline("shop", (), ()), b"-")}
+    )
     gauges["ActorStore"] = actors.gauges()
     families = text_string_to_metric_families(
         exposition(leader(), judge_members(leader(), {}), gauges).decode()

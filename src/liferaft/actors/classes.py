@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
-from liferaft.actors.mail import MailKind
+from liferaft.actors.mail import ClassOutline, MailKind, WorkerClass
 from liferaft.actors.status import ActorCode
 from liferaft.errors import (
     ConfigurationError,
@@ -171,7 +171,7 @@ class ActorClass:
         self.name: Final = name_of(cls)
         self.version: Final = declared_version(instance)
         self._interface = interface_of(Interface.of(cls))
-        self.description: Final = encode(describe(self.name, self._interface))
+        description = encode(describe(self.name, self._interface))
         try:
             self._state = state_of(instance)
         except ConfigurationError as error:
@@ -189,8 +189,13 @@ class ActorClass:
         self._method_names = {id(inspect.getattr_static(cls, n, None)): n for n in dir(cls)}
         methods = sorted(each.text for each in self._timer_methods.values())
         shapes = sorted(self._state.shapes.items())
-        outline = encode((self.version, self.description, methods, shapes))
-        self.code: Final = ActorCode(self.version, hashlib.sha256(outline).hexdigest()[:12])
+        summary = encode((self.version, description, methods, shapes))
+        code = ActorCode(self.version, hashlib.sha256(summary).hexdigest()[:12])
+        attributes = getattr(instance, "__dict__", ()) if self._is_custom else codecs
+        outline = ClassOutline(
+            cls.__module__, tuple(sorted(attributes)), tuple(sorted(self._interface.methods))
+        )
+        self.registration: Final = WorkerClass(code, outline, description)
 
     def method(self, name: str, kind: MailKind) -> MethodSignature:
         """Return the method of a mail; raises `InterfaceMismatch`."""

@@ -12,7 +12,14 @@ from random import Random
 from typing import Any, Literal, Protocol
 
 from liferaft.actors.classes import ActorClass, encode_arguments, timer_identity
-from liferaft.actors.mail import MailEffects, SentMail, TurnMail, key_of
+from liferaft.actors.mail import (
+    MESSAGE_PREFIX,
+    TIMER_PREFIX,
+    MailEffects,
+    SentMail,
+    TurnMail,
+    key_of,
+)
 from liferaft.client.client import Client
 from liferaft.errors import InvalidArgument, UsageError
 from liferaft.recipes.errors import SECONDS_MAX
@@ -39,8 +46,9 @@ class Owner(Protocol):
 class Attempt:
     """One run of one mail. `owner` is None while a worker checks a class before it starts."""
 
-    def __init__(self, owner: Owner | None, call_id: str) -> None:
+    def __init__(self, owner: Owner | None, call_id: str, number: int = 1) -> None:
         self.owner = owner
+        self.number = number
         self.call_id = call_id
         self.instance: object = None
         self.phase: Literal["__init__", "a query", "a command", "ended"] = "__init__"
@@ -71,7 +79,7 @@ class Attempt:
     def send(self, actor: str, method: str, arguments: bytes) -> None:
         """Add a message."""
         self._command("send")
-        self._messages.append(self._new_mail(actor, method, arguments))
+        self._messages.append(self._new_mail(MESSAGE_PREFIX, actor, method, arguments))
 
     def delete(self) -> None:
         """Delete the actor with the commit."""
@@ -85,7 +93,7 @@ class Attempt:
             raise _invalid_timer(f"the delay must be 0 to {SECONDS_MAX:,} seconds, not {seconds!r}")
         name, encoded, identity = self._timer_call(owner, method, arguments)
         self._remove_timer(name, identity)
-        timer = self._new_mail(owner.actor, name, encoded, float(seconds))
+        timer = self._new_mail(TIMER_PREFIX, owner.actor, name, encoded, float(seconds))
         self._timers[timer.call_id] = timer
         self._timer_ids[name][identity] = timer.call_id
 
@@ -119,12 +127,14 @@ class Attempt:
             self._cancelled[found] = None
         return found is not None
 
-    def _new_mail(self, actor: str, method: str, arguments: bytes, delay: float = 0.0) -> SentMail:
+    def _new_mail(
+        self, prefix: str, actor: str, method: str, arguments: bytes, delay: float = 0.0
+    ) -> SentMail:
         # The id is derived, so a command that runs again after a restore sends the same ids. The
         # arguments are left out, because a timestamp among them would differ.
         self._count += 1
         origin = encode((self.call_id, self._count, actor, method))
-        new_id = hashlib.blake2b(origin, digest_size=12).hexdigest()
+        new_id = prefix + hashlib.blake2b(origin, digest_size=12).hexdigest()
         return SentMail(new_id, actor, method, arguments, delay)
 
     def _command(self, function: str) -> Owner:
@@ -188,10 +198,26 @@ def call_id() -> str:
     return _attempt_for("call_id", "use liferaft.uuid4(), because a call runs only once").call_id
 
 
-def delete_actor() -> None:
-    """Delete the running actor with its timers and its waiting mail, when its command commits.
+def attempt() -> int:
+    """Count the attempts of the running call, message or timer of an actor.
 
-    The reply and the messages of this command are delivered. A later call finds a new actor.
+    Use it to give up a step that keeps failing, before it becomes a dead letter after 10 failures.
+    Compare it with `>=`: a lost worker also counts, even if it had not begun the method.
+
+    Returns:
+        1 in the first attempt, and again after a dead letter was retried.
+
+    Raises:
+        UsageError: outside of an actor.
+    """
+    return _attempt_for("attempt", "a call runs only once").number
+
+
+def delete_actor() -> None:
+    """Delete the running actor with its timers, when its command commits.
+
+    The reply and the messages of this command are delivered. No mail is lost: waiting and later
+    calls and messages run on a new actor, and dead messages stay.
 
     Raises:
         UsageError: in a query or `__init__`, and outside of an actor.

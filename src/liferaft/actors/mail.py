@@ -10,7 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
 
-from liferaft.actors.status import FailingMail
+from liferaft.actors.status import ActorCode, FailingMail
 from liferaft.errors import BadInput
 from liferaft.recipes.errors import check_name, check_range, check_seconds
 from liferaft.recipes.quota import MIB
@@ -27,6 +27,14 @@ MESSAGES_MAX: Final = 500
 BATCH_ITEMS_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 2 * MIB
 """A turn, a `submit`, a `commit` and a page end at these limits, give or take one item."""
+
+MAIL_BYTES: Final = 900
+"""The memory of a stored mail besides its texts, with a mailbox of its own."""
+
+MESSAGE_PREFIX: Final = "m"
+TIMER_PREFIX: Final = "t"
+"""A call id from a worker begins with one of these, and one from a client with a hexadecimal digit.
+So a forged id cannot name a mail of another kind."""
 
 MailKind: TypeAlias = Literal["call", "query", "message", "timer"]
 
@@ -71,20 +79,26 @@ class Wait(Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 
 class Withdrawal(Struct, frozen=True, gc=False, array_like=True, tag=3):
-    """Removes the earlier request with this number, unless a worker may have begun it."""
+    """Removes the request with this number from an earlier `batch`, unless it has begun."""
 
     number: int
     actor: str
+    batch: int
 
 
 Request: TypeAlias = MailRequest | Wait | Withdrawal
 
 
-def check_request(request: Request) -> None:
-    """Raise `BadInput` for a request that no state of the store can accept."""
-    name, _, key = request.actor.partition("/")
+def check_actor(actor: str) -> None:
+    """Raise `BadInput` unless the text is "Class/key"."""
+    name, _, key = actor.partition("/")
     check_name("the name of the class", name)
     check_name("the key of the actor", key)
+
+
+def check_request(request: Request) -> None:
+    """Raise `BadInput` for a request that no state of the store can accept."""
+    check_actor(request.actor)
     if not isinstance(request, MailRequest):
         return
     check_name("the name of the method", request.method)
@@ -168,14 +182,14 @@ class TurnMail(Struct, frozen=True, gc=False, array_like=True):
     method: str
     arguments: bytes
     time_left: float | None
+    attempt: int
 
 
 class Turn(Struct, frozen=True, gc=False, array_like=True):
     """The right to run the next mails of an actor. `number` is the fencing token.
 
-    A new actor has no `state`. `timers` are the pending ones, of which the first is due after
-    `timer_delay` seconds. Unless `may_send`, the store is so full that a command which sends a
-    message must fail.
+    A new actor has no `state`. `timers` are the pending ones and those among the dead letters,
+    which a command can also cancel. Commands may add `room_bytes` to the store.
     """
 
     number: int
@@ -183,12 +197,47 @@ class Turn(Struct, frozen=True, gc=False, array_like=True):
     state: bytes | None
     version: int
     timers: tuple[TurnMail, ...]
-    timer_delay: float | None
     mails: tuple[TurnMail, ...]
-    may_send: bool
+    room_bytes: int
+
+
+class Receipt(Struct, frozen=True, gc=False, array_like=True):
+    """The result of a commit, with `room_bytes` as in `Turn`.
+
+    `void` has the worker's turns whose actors were deleted, or whose queries were withdrawn.
+    `withdrawn` has the call ids of its mails that must not begin, because their callers have left.
+    """
+
+    void: tuple[int, ...]
+    withdrawn: tuple[str, ...]
+    room_bytes: int
 
 
 # From a worker to the store. Each report names its turn by its number.
+
+
+class ClassOutline(Struct, frozen=True):
+    """The names by which the store tells a class that has moved from another of the same name."""
+
+    module: str
+    attributes: tuple[str, ...]
+    methods: tuple[str, ...]
+
+    def is_unrelated_to(self, running: "ClassOutline") -> bool:
+        """Return whether this class cannot be another version of a running one."""
+        if self.module == running.module:
+            return False
+        if running.attributes:
+            return set(running.attributes).isdisjoint(self.attributes)
+        return set(running.methods).isdisjoint(self.methods)
+
+
+class WorkerClass(Struct, frozen=True):
+    """A class as a worker registers it. `description` is an encoded `Description`."""
+
+    code: ActorCode
+    outline: ClassOutline
+    description: bytes
 
 
 class Slots(Struct, frozen=True, gc=False, array_like=True):
@@ -288,12 +337,24 @@ class Sender(Struct, frozen=True, gc=False, array_like=True):
     number: int
 
 
+class Isolation(Struct, frozen=True, gc=False, array_like=True):
+    """Limits the company of a *suspect*: a mail that may be the cause of its workers' crashes.
+
+    Its worker holds at most `suspects_max` suspects. In its last attempt, the mail also waits up to
+    `drain_seconds` until that worker runs no other command.
+    """
+
+    suspects_max: int
+    drain_seconds: float | None = None
+
+
 class Mail(Struct, frozen=True, gc=False, array_like=True):
     """A call, query, message or timer of an actor that has not finished.
 
-    The mail can run from `ready_wall` on, and no attempt may begin after the log time `deadline`.
-    `failures` and `crashes` count its attempts, and `error` describes the last one. `unfit` has the
-    fingerprints of the classes that could not decode the mail or its actor.
+    The mail can run from the log time `ready` on: that of its arrival, or for a timer its due time.
+    No attempt may begin after `deadline`. `failures` and `crashes` count its attempts. The last
+    failure had the `error`, on the worker with the number `failed_on`. `unfit` has the fingerprints
+    of the classes that could not decode the mail or its actor.
     """
 
     actor: str
@@ -301,6 +362,8 @@ class Mail(Struct, frozen=True, gc=False, array_like=True):
     method: str
     arguments: bytes
     call_id: str
+    id: int
+    ready: float
     ready_wall: float
     deadline: float | None = None
     sender: Sender | None = None
@@ -308,6 +371,13 @@ class Mail(Struct, frozen=True, gc=False, array_like=True):
     crashes: int = 0
     unfit: tuple[str, ...] = ()
     error: str = ""
+    failed_on: int | None = None
+    isolation: Isolation | None = None
+
+    @property
+    def order(self) -> tuple[float, int]:
+        """The timers and the other mails of an actor run in the order of this value."""
+        return self.ready, self.id
 
 
 class DeadMail(Struct, frozen=True, gc=False, array_like=True, tag="dead"):

@@ -30,6 +30,8 @@ class OpenRequest(Struct, eq=False):
     waiters: dict[asyncio.Future[Response], None] = {}
     # Whether the store may have the request.
     is_sent: bool = False
+    # The number of the last batch that contained it.
+    batch: int | None = None
 
 
 class OpenRequests:
@@ -73,7 +75,8 @@ class OpenRequests:
         if not pending.is_sent:
             self.outbox.pop(request.number, None)
         elif isinstance(request, Wait) or request.kind != "message":
-            self._queue(Withdrawal(request.number, request.actor))
+            assert pending.batch is not None
+            self._queue(Withdrawal(request.number, request.actor, pending.batch))
 
     def remove(self, pending: OpenRequest) -> None:
         """Forget a request, and so ignore its answer."""

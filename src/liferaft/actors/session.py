@@ -19,12 +19,14 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from liferaft.actors.mail import (
+    BATCH_BYTES_MAX,
     MailError,
     MailRequest,
     Request,
     Response,
     Stored,
     Wait,
+    answer_bytes,
 )
 from liferaft.actors.requests import OpenRequest, OpenRequests
 from liferaft.actors.store import ActorStore
@@ -121,6 +123,7 @@ class MailSession(AsyncHelper[ActorStore]):
         self._requests = OpenRequests()
         self._unreported: ClusterReplaced | None = None
         self._received = 0
+        self._unconfirmed_bytes = 0
         self._users = 0
         self._last_use = self._clock()
         self._main = client.process.start(self._run())
@@ -262,6 +265,10 @@ class MailSession(AsyncHelper[ActorStore]):
             self._received += len(answers)
             for answer in answers:
                 self._requests.resolve(answer)
+                self._unconfirmed_bytes += answer_bytes(answer.answer)
+            if self._unconfirmed_bytes >= BATCH_BYTES_MAX:
+                # The store limits the answers that no `submit` has confirmed.
+                self._requests.needs_submit.set()
         # Leave the error to `_submit`, which may learn that its batch was not accepted.
         self._requests.needs_submit.set()
         await asyncio.Future[None]()
@@ -282,6 +289,7 @@ class MailSession(AsyncHelper[ActorStore]):
     ) -> tuple[list[Request], list[Response]]:
         """Repeat the next batch until it is answered. Return what is left of it, and the result."""
         withdrawals, new = self._requests.take_batch()
+        self._unconfirmed_bytes = 0
         may_be_accepted = False
         while True:
             now = self._clock()
@@ -290,6 +298,7 @@ class MailSession(AsyncHelper[ActorStore]):
             sent: list[Request] = [*withdrawals]
             for pending in new:
                 pending.is_sent = True
+                pending.batch = batch
                 request = pending.request
                 if isinstance(request, MailRequest):
                     seconds = min(max(0.0, pending.begin_by - now), SECONDS_MAX)

@@ -69,3 +69,27 @@ class ActorsStatus(Struct, frozen=True):
     workers: list[WorkerStatus]
     running: list[RunningMethod]
     failing: list[FailingMail]
+
+
+class Deleted(Struct, frozen=True):
+    """The counts of a deletion from outside. It is false if there was nothing to delete.
+
+    `mails` are the calls and messages that were waiting or running. `failed` are the dead letters,
+    and the messages that were waiting for a repetition.
+    """
+
+    actors: int = 0
+    timers: int = 0
+    mails: int = 0
+    failed: int = 0
+
+    def __bool__(self) -> bool:
+        return any((self.actors, self.timers, self.mails, self.failed))
+
+    def __add__(self, other: "Deleted") -> "Deleted":
+        return Deleted(
+            self.actors + other.actors,
+            self.timers + other.timers,
+            self.mails + other.mails,
+            self.failed + other.failed,
+        )

@@ -33,7 +33,7 @@ from liferaft.actors.mail import (
     subject_of,
 )
 from liferaft.actors.session import client_of, close_if_idle, default_clients, session_for
-from liferaft.actors.status import ActorsStatus, FailingMail
+from liferaft.actors.status import ActorsStatus, Deleted, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import threads_for
 from liferaft.client.client import Client
@@ -197,23 +197,26 @@ class Actors(Generic[ActorT]):
     def __contains__(self, key: object) -> bool:
         return next(self.keys(key), None) == key if isinstance(key, str) else False
 
-    def keys(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
+    def keys(self, prefix: str = "", *, after: str = "", with_mail: bool = False) -> Iterator[str]:
         """List the actors of this class, page by page.
 
         Args:
             prefix: list only the keys that begin with this.
             after: list only the keys that follow this one.
+            with_mail: also list the keys that have no actor yet, but waiting or failed mail.
 
         Yields:
             Each key, in order.
         """
-        while page := self._runner.run(self._keys(prefix, after)):
+        while page := self._runner.run(self._keys(prefix, after, with_mail)):
             yield from page
             after = page[-1]
 
-    async def akeys(self, prefix: str = "", *, after: str = "") -> AsyncIterator[str]:
+    async def akeys(
+        self, prefix: str = "", *, after: str = "", with_mail: bool = False
+    ) -> AsyncIterator[str]:
         """See `keys`."""
-        while page := await self._keys(prefix, after):
+        while page := await self._keys(prefix, after, with_mail):
             for key in page:
                 yield key
             after = page[-1]
@@ -246,7 +249,7 @@ class Actors(Generic[ActorT]):
             classes.plain_attributes(found.state), found.version, timers, found.mails, found.failing
         )
 
-    def delete(self, key: str) -> bool:
+    def delete(self, key: str) -> Deleted:
         """Delete an actor with its timers, mail and dead letters.
 
         A running method is not committed.
@@ -255,7 +258,7 @@ class Actors(Generic[ActorT]):
             key: the key of the actor.
 
         Returns:
-            Whether there was anything to delete.
+            The numbers of dropped timers and mails. It is false if there was nothing to delete.
 
         Raises:
             BadInput: if the key is not a `str` of 1 to 256 characters.
@@ -263,11 +266,35 @@ class Actors(Generic[ActorT]):
         """
         return self._runner.run(self.adelete(key))
 
-    async def adelete(self, key: str) -> bool:
+    async def adelete(self, key: str) -> Deleted:
         """See `delete`."""
         actor = self._actor(key)
         _refuse_in_actor("delete an actor", "Send it a message that calls liferaft.delete_actor()")
         return await self._runner.use(lambda store: acall(store.delete, actor))
+
+    def delete_all(self) -> Deleted:
+        """Delete all actors and all mail of a retired or misspelled class, which frees its name.
+
+        Returns:
+            The numbers of deleted actors, timers and mails.
+
+        Raises:
+            BadInput: while a worker runs the class.
+            UsageError: inside an actor.
+        """
+        return self._runner.run(self.adelete_all())
+
+    async def adelete_all(self) -> Deleted:
+        """See `delete_all`."""
+
+        async def delete(store: ActorStore) -> Deleted:
+            total = Deleted()
+            while (deleted := await acall(store.delete_class, self.name)) is not None:
+                total += deleted
+            return total
+
+        _refuse_in_actor("delete a class", "Do it in a client")
+        return await self._runner.use(delete)
 
     def status(self) -> ActorsStatus:
         """Read the status that `liferaft actors status` prints.
@@ -350,8 +377,10 @@ class Actors(Generic[ActorT]):
     def _actor(self, key: str) -> str:
         return f"{self.name}/{_checked_text('the key of an actor', key)}"
 
-    async def _keys(self, prefix: str, after: str) -> list[str]:
-        return await self._runner.use(lambda store: acall(store.keys, self.name, prefix, after))
+    async def _keys(self, prefix: str, after: str, with_mail: bool) -> list[str]:
+        return await self._runner.use(
+            lambda store: acall(store.keys, self.name, prefix, after, with_mail)
+        )
 
     async def _dead_letters(self, after: int) -> list[DeadLetter]:
         mails = await self._runner.use(lambda store: acall(store.dead_letters, self.name, after))
@@ -517,7 +546,9 @@ class _ActorConnection(Connection):
                     answer = await self._first_result(mail, end)
         if isinstance(answer, Raised):
             raise decode_failure(msgspec.msgpack.decode(answer.body, type=Failure), method.declared)
-        assert isinstance(answer, Result)
+        if not isinstance(answer, Result):
+            # Only the worker's version of the method is a query, and it has raised `NotYet`.
+            raise ProtocolError(f"{self._subject(name)} has no result yet: mark it as a query")
         if request.on_reply is not None:
             request.on_reply(msgspec.Raw(answer.body))
         try:

@@ -66,7 +66,7 @@ def keys(
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Print the keys of a class's actors in order, one on each line.
+    """Print the keys that have an actor or mail in order, one on each line.
 
     Parameters
     ----------
@@ -78,7 +78,7 @@ def keys(
         Maximum number of keys. By default all are printed.
     """
     with _stored(name, connection) as stored:
-        for key in islice(stored.keys(prefix, after=after), limit):
+        for key in islice(stored.keys(prefix, after=after, with_mail=True), limit):
             report(json, key, printable(key))
     return ExitStatus.OK
 
@@ -96,13 +96,35 @@ def show(
 
 @actors.command
 def delete(
-    name: ClassName, key: Key, /, *, connection: ConnectionOptions = UNSET, json: Json = False
+    name: ClassName,
+    key: Annotated[str | None, Parameter(help="Key of the actor.")] = None,
+    /,
+    *,
+    is_all: Annotated[bool, Parameter(name="--all", negative="")] = False,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
 ) -> int:
-    """Delete an actor with its timers and mail. The exit status is 1 if it did not exist."""
+    """Delete an actor with its timers and mail. The exit status is 1 if it did not exist.
+
+    Parameters
+    ----------
+    is_all
+        Delete all actors and all mail of a class that no worker runs. That frees its name.
+    """
+    if is_all == (key is not None):
+        raise BadInput("pass either a key or --all. Nothing was changed")
     with _stored(name, connection) as stored:
-        is_done = stored.delete(key)
-    report(json, is_done, f"{name}[{key!r}] {'was deleted' if is_done else 'does not exist'}")
-    return ExitStatus.OK if is_done else ExitStatus.NEGATIVE
+        deleted = stored.delete_all() if key is None else stored.delete(key)
+    subject = name if key is None else f"{name}[{key!r}]"
+    counts = [
+        ("actors:", deleted.actors),
+        ("timers:", deleted.timers),
+        ("waiting calls and messages:", deleted.mails),
+        ("failed messages and dead letters:", deleted.failed),
+    ]
+    text = f"{subject} was deleted\n{table(counts)}" if deleted else f"{subject} does not exist"
+    report(json, deleted, text)
+    return ExitStatus.OK if deleted else ExitStatus.NEGATIVE
 
 
 @actors.command

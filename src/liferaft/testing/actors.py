@@ -19,17 +19,18 @@ from liferaft.actors.mail import (
     Done,
     MailError,
     MailRequest,
+    Receipt,
     Report,
     Request,
     Response,
     Slots,
     Turn,
     Undone,
+    WorkerClass,
     class_of,
     subject_of,
 )
 from liferaft.actors.session import default_clients
-from liferaft.actors.status import ActorCode
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Threads, threads_for
 from liferaft.actors.worker.worker import Worker
@@ -200,11 +201,9 @@ class _ObservedStore:
     def is_busy(self) -> bool:
         return any(each.turns for each in self._store.status().workers)
 
-    def add_worker(
-        self, name: str, classes: dict[str, ActorCode], descriptions: dict[str, bytes]
-    ) -> int:
+    def add_worker(self, name: str, classes: dict[str, WorkerClass]) -> int:
         self._classes = classes.keys()
-        return self._store.add_worker(name, classes, descriptions)
+        return self._store.add_worker(name, classes)
 
     def submit(
         self, client_id: int, batch: int, received: int, requests: list[Request]
@@ -231,10 +230,10 @@ class _ObservedStore:
                     self._subjects[mail.call_id] = subject_of(turn.actor, mail.method)
         return turns
 
-    def commit(self, worker_id: int, slots: Slots, reports: list[Report]) -> list[int]:
+    def commit(self, worker_id: int, slots: Slots, reports: list[Report]) -> Receipt:
         self._has_slots = True
         # The store ignores the reports for actors that were deleted meanwhile.
-        void = self._store.commit(worker_id, slots, [])
+        void = self._store.commit(worker_id, slots, []).void
         for report in reports:
             if isinstance(report, Done | Undone) and report.turn not in void:
                 self._record(report)

@@ -12,7 +12,7 @@ MUTANTS = (
     ),
     Mutant(
         "ignore_the_cancellation_of_an_actor_timer",
-        Edit("Reports._timers_after", "each.mail.call_id not in cancelled", "True"),
+        Edit("Reports._timers_after", "each.call_id not in cancelled", "True"),
         simulation=_OPTIONS,
     ),
     Mutant(

@@ -9,16 +9,18 @@ accepts reports only for a turn that still exists. So safety depends on no clock
 `actor_store` has the commands, the queries and the timers. The state is in its parts. Each part
 changes only its own data and the totals in the ledger, and calls only parts below it in this list:
 
-    overview    computes the status and the metrics
-    admission   accepts or refuses the requests of clients, and remembers idempotency keys
-    reports     applies the reports of workers, and decides when a turn ends
-    placement   the workers and their turns; chooses the worker for a mailbox
-    failed      counts the attempts of a mail; the messages in their back-off; the dead letters
-    mailboxes   the mail that waits or runs, and the lines in which mailboxes wait for a worker
-    rows        the state and the timers of each actor
-    clients     the clients, with their unread answers and their waits for a change
-    alarms      the times at which timers and repetitions are due
-    ledger      the totals of all parts: the quota, the figures of each class, and the last id
+    deletions     deletes actors and classes from outside
+    overview      computes the status and the metrics, and lists keys
+    admission     accepts or refuses the requests of clients
+    idempotency   the keys of `send_once`
+    reports       applies the reports that pass `report_check`, and decides when a turn ends
+    placement     the workers and their turns; chooses the worker for a mailbox
+    failed        counts the attempts of a mail; the messages in their back-off; the dead letters
+    mailboxes     the mail that waits or runs, and the lines in which mailboxes wait for a worker
+    rows          the state and the timers of each actor
+    clients       the clients, with their unread answers and their waits for a change
+    alarms        the times at which timers and repetitions are due
+    ledger        the totals of all parts: the quota, the figures of each class, and the last id
 
 Clients and workers have `leases`. Each command does a bounded amount of work, and leaves the rest
 to the `sweep`. docs/development/actors.md lists the rules, each with the failure that it prevents.

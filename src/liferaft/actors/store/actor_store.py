@@ -5,7 +5,7 @@ A command that raises keeps its earlier changes, so each command checks all of i
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import ClassVar, TypeVar
+from typing import ClassVar, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -15,20 +15,24 @@ from liferaft.actors.mail import (
     VALUE_BYTES_MAX,
     WORKER_ROLE,
     DeadMail,
-    Done,
+    Receipt,
     Report,
     Request,
     Response,
     Slots,
     StoredActor,
     Turn,
+    WorkerClass,
     check_request,
+    key_of,
 )
-from liferaft.actors.status import ActorCode, ActorsStatus
+from liferaft.actors.status import ActorsStatus, Deleted
 from liferaft.actors.store.admission import MailAdmission
 from liferaft.actors.store.alarms import Alarms, RetryAlarm
 from liferaft.actors.store.clients import CLIENTS_MAX, Clients, response_bytes
+from liferaft.actors.store.deletions import Deletions
 from liferaft.actors.store.failed import FailedMail, failed_bytes
+from liferaft.actors.store.idempotency import IdempotencyKeys
 from liferaft.actors.store.leases import new_holder_id
 from liferaft.actors.store.ledger import CLASSES_MAX, Ledger
 from liferaft.actors.store.mailboxes import Mailboxes
@@ -37,19 +41,21 @@ from liferaft.actors.store.placement import WORKERS_MAX, Placement
 from liferaft.actors.store.reports import Reports
 from liferaft.actors.store.rows import Rows
 from liferaft.actors.store.sweep import SLICE, Sweep
-from liferaft.errors import BadInput, LimitReached, NotYet
-from liferaft.recipes.errors import Lost, check_name, check_range, check_room, check_seconds
+from liferaft.errors import BadInput, ConfigurationError, LimitReached, NotYet
+from liferaft.recipes.errors import Lost, check_name, check_range, check_room
 from liferaft.recipes.quota import Quota
 from liferaft.replicated.object_api import Gauge, after, cancel_timer, depends_on, query
 from liferaft.rpc.schema.interface import raises, role
 
 ItemT = TypeVar("ItemT")
 
+KEYS_PER_PAGE: Final = 1000
+
 
 class ActorStore:
     """Stores actors for `liferaft.Actors` and `liferaft.Worker`; programs use those classes."""
 
-    liferaft_version = 2
+    liferaft_version = 3
 
     # The simulator and `LocalActors` derive classes with other leases.
     WORKER_LEASE: ClassVar[float] = 5.0
@@ -63,10 +69,12 @@ class ActorStore:
         rows = self._rows = Rows(ledger, alarms, clients)
         mailboxes = self._mailboxes = Mailboxes(ledger, alarms, rows)
         failed = self._failed = FailedMail(ledger, sweep, alarms, clients, mailboxes)
-        placement = self._placement = Placement(ledger, sweep, alarms, rows, mailboxes)
+        placement = self._placement = Placement(ledger, sweep, alarms, rows, mailboxes, failed)
         reports = self._reports = Reports(ledger, clients, rows, mailboxes, failed, placement)
-        self._admission = MailAdmission(ledger, sweep, clients, rows, mailboxes, placement, reports)
-        self._overview = Overview(ledger, rows, mailboxes, failed, placement)
+        keys = self._keys = IdempotencyKeys(ledger, sweep)
+        self._admission = MailAdmission(ledger, keys, clients, rows, mailboxes, placement, reports)
+        overview = self._overview = Overview(ledger, rows, mailboxes, failed, placement)
+        self._deletions = Deletions(clients, rows, mailboxes, failed, placement, overview)
 
     @raises(LimitReached)
     def add_client(self) -> int:
@@ -95,13 +103,15 @@ class ActorStore:
         check_range("received", received, client.received, client.received + len(client.unread))
         for request in requests:
             check_request(request)
+        if len({each.number for each in requests}) < len(requests):
+            raise BadInput("two requests have the same number. Nothing was changed")
         if client.lease.renew(self.CLIENT_LEASE):
             after(self.CLIENT_LEASE, self._remove_client, client_id)
         self._clients.confirm(client, received)
         responses = [
             Response(request.number, answer)
             for request in requests
-            if (answer := self._admission.accept(client, request)) is not None
+            if (answer := self._admission.accept(client, batch, request)) is not None
         ]
         self._clients.note_batch(client, batch, responses)
         self._end_command()
@@ -118,23 +128,29 @@ class ActorStore:
             raise NotYet
         return _page(client.unread[start : start + BATCH_ITEMS_MAX], response_bytes)
 
+    @raises(Lost)
+    def remove_client(self, client_id: int) -> None:
+        """End the lease of a client now, and forget its answers and waits."""
+        self._clients.present(client_id)
+        cancel_timer(self._remove_client, client_id)
+        self._remove_client(client_id)
+
     @role(WORKER_ROLE)
-    @raises(BadInput, LimitReached)
-    def add_worker(
-        self, name: str, classes: dict[str, ActorCode], descriptions: dict[str, bytes]
-    ) -> int:
+    @raises(BadInput, ConfigurationError, LimitReached)
+    def add_worker(self, name: str, classes: dict[str, WorkerClass]) -> int:
         """Return the id of a new worker. It gets turns once a `commit` has offered slots."""
         check_name("the worker's name", name)
-        for class_name in classes:
+        for class_name, each in classes.items():
             check_name("the name of the class", class_name)
-            size_bytes = len(descriptions.get(class_name, b""))
-            check_range("the size of the description", size_bytes, 1, VALUE_BYTES_MAX)
+            check_name("the fingerprint", each.code.fingerprint)
+            check_range("the size of the description", len(each.description), 1, VALUE_BYTES_MAX)
+            self._placement.check_related(class_name, each.outline)
         check_room("workers", len(self._placement.workers), WORKERS_MAX)
         if not self._ledger.make_room_for(classes):
             raise LimitReached(f"at most {CLASSES_MAX} classes of actors are possible")
         worker_id = new_holder_id()
         after(self.WORKER_LEASE, self._expire_worker, worker_id)
-        self._placement.register(worker_id, name, classes, descriptions)
+        self._placement.register(worker_id, name, classes)
         self._end_command()
         return worker_id
 
@@ -151,39 +167,50 @@ class ActorStore:
 
     @role(WORKER_ROLE)
     @raises(BadInput, Lost)
-    def commit(self, worker_id: int, slots: Slots, reports: list[Report]) -> list[int]:
-        """Apply a worker's reports, and renew its lease. The call may be repeated.
-
-        The result has the worker's turns whose actors were deleted, or whose queries were
-        withdrawn.
-        """
+    def commit(self, worker_id: int, slots: Slots, reports: list[Report]) -> Receipt:
+        """Apply a worker's reports, and renew its lease. The call may be repeated."""
         worker = self._placement.present(worker_id)
         worker.lease.check_generation()
-        for report in reports:
-            if isinstance(report, Done) and report.effects is not None:
-                for timer in report.effects.timers:
-                    check_seconds("the delay of a timer", timer.delay)
+        check_range("the number of reports", len(reports), 0, BATCH_ITEMS_MAX)
         if worker.lease.renew(self.WORKER_LEASE):
             after(self.WORKER_LEASE, self._expire_worker, worker_id)
-        worker.slots = slots
+        worker.note_commit(slots)
         for report in reports:
             self._reports.apply(worker, report)
         self._end_command()
-        return [each for each in worker.turns if self._placement.assignments[each].is_void]
+        return self._placement.receipt(worker)
 
     @role(WORKER_ROLE)
     @raises(Lost)
     def remove_worker(self, worker_id: int) -> None:
         """Remove a worker that has reported all mails that it has begun."""
-        self._placement.present(worker_id).lease.check_generation()
+        worker = self._placement.present(worker_id)
+        worker.lease.check_generation()
         cancel_timer(self._expire_worker, worker_id)
-        self._remove_worker(worker_id, has_crashed=False)
+        self._placement.end_lease(worker, has_crashed=False)
+        self._remove_worker(worker_id)
 
-    def delete(self, actor: str) -> bool:
-        """Delete an actor with its timers, mail and dead letters; return whether it had any."""
-        has_existed = self._reports.delete_actor(actor)
+    def delete(self, actor: str) -> Deleted:
+        """Delete an actor with its timers, mail and dead letters."""
+        deleted = self._deletions.delete_actor(actor)
         self._end_command()
-        return has_existed
+        return deleted
+
+    @raises(BadInput)
+    def delete_class(self, class_name: str) -> Deleted | None:
+        """Delete a slice of the actors and the mail of a class; None if nothing was left."""
+        figures = self._ledger.classes.get(class_name)
+        if figures is None or not figures.is_used:
+            self._ledger.classes.pop(class_name, None)
+            return None
+        if figures.workers:
+            raise BadInput(
+                f"a worker runs {class_name}, so its remaining actors were not deleted. Stop the"
+                " workers of this class first"
+            )
+        deleted = self._deletions.delete_slice(class_name)
+        self._end_command()
+        return deleted
 
     @query
     def dead_letters(self, class_name: str, after_id: int = 0) -> list[DeadMail]:
@@ -207,9 +234,14 @@ class ActorStore:
         return len(letters), last_id
 
     @query
-    def keys(self, class_name: str, prefix: str = "", after_key: str = "") -> list[str]:
+    def keys(
+        self, class_name: str, prefix: str = "", after_key: str = "", with_mail: bool = False
+    ) -> list[str]:
         """Return a page of the keys of a class that begin with `prefix`. The last page is empty."""
-        return self._rows.page_of_keys(class_name, prefix, after_key)
+        names = self._overview.actor_names(
+            f"{class_name}/{prefix}", after=f"{class_name}/{after_key}", with_mail=with_mail
+        )
+        return list(map(key_of, islice(names, KEYS_PER_PAGE)))
 
     @query
     def actor(self, actor: str) -> StoredActor | None:
@@ -247,15 +279,14 @@ class ActorStore:
             after(0, self._remove_client, client_id)
 
     def _expire_worker(self, worker_id: int) -> None:
-        self._remove_worker(worker_id, has_crashed=True)
+        self._placement.end_lease(self._placement.workers[worker_id], has_crashed=True)
+        self._remove_worker(worker_id)
 
-    def _remove_worker(self, worker_id: int, has_crashed: bool) -> None:
+    def _remove_worker(self, worker_id: int) -> None:
         worker = self._placement.workers[worker_id]
-        if not worker.lease.has_ended:
-            self._placement.end_lease(worker)
-        self._reports.end_turns_of(worker, has_crashed=has_crashed)
+        self._reports.end_turns_of(worker)
         if worker.turns:
-            after(0, self._remove_worker, worker_id, has_crashed)
+            after(0, self._remove_worker, worker_id)
         else:
             self._placement.forget(worker)
         self._end_command()
@@ -269,7 +300,7 @@ class ActorStore:
                     self._failed.end_back_off(alarm)
                 else:
                     self._mailboxes.note_due_timer(alarm.actor)
-        self._admission.sweep()
+        self._keys.sweep()
         self._failed.sweep()
         self._clients.sweep()
         self._end_command()

@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from liferaft.actors.mail import (
+    MAIL_BYTES,
     Answer,
     Mail,
     MailError,
@@ -16,21 +17,33 @@ from liferaft.actors.mail import (
     Withdrawal,
     answer_bytes,
 )
-from liferaft.actors.store.leases import HolderLease, new_lease
+from liferaft.actors.store.leases import HolderLease, new_lease, public_name
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.sweep import SLICE, Sweep
 from liferaft.recipes.errors import Lost
-from liferaft.recipes.quota import text_bytes
+from liferaft.recipes.quota import MIB, text_bytes
 from liferaft.replicated.object_api import changed
 from liferaft.replicated.state.parts import StatePart
 
 CLIENTS_MAX: Final = 10_000
 WAITS_MAX: Final = 100_000
 """The actors for whose change one client waits."""
+UNREAD_BYTES_MAX: Final = 32 * MIB
+"""The responses of one client. They do not count for the quota, or a client that reads none would
+let the commands of all others fail."""
 
 _WAIT_BYTES: Final = 450
 _RESPONSE_BYTES: Final = 200
 """The memory of each kind of item besides its texts."""
+
+_SMALL_BYTES: Final = MAIL_BYTES - _RESPONSE_BYTES
+"""An answer of this size needs less memory than its mail did, so it is always kept."""
+
+_UNREAD: Final = (
+    "this client has too many unread replies. Make fewer calls at once, and do not block its event"
+    " loop"
+)
+BEHIND: Final = MailError("overloaded", f"{_UNREAD}. Nothing was changed")
 
 
 class StoredClient(Struct):
@@ -40,12 +53,23 @@ class StoredClient(Struct):
     """
 
     id: int
+    name: str
     lease: HolderLease
     batch: int = 0
     batch_responses: list[Response] = []
     received: int = 0
     unread: list[Response] = []
+    unread_bytes: int = 0
     waits: dict[str, int] = {}
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the client has to read its responses before it gets more."""
+        return self.unread_bytes >= UNREAD_BYTES_MAX
+
+    def call_id(self, batch: int, number: int) -> str:
+        """Return the call id of a request. A client cannot repeat it, because its batches rise."""
+        return f"{self.name}-{batch}-{number}"
 
 
 class Clients(StatePart):
@@ -64,7 +88,7 @@ class Clients(StatePart):
 
     def add(self, client_id: int) -> None:
         """Add a client with a new lease."""
-        self.by_id[client_id] = StoredClient(client_id, new_lease())
+        self.by_id[client_id] = StoredClient(client_id, public_name(client_id), new_lease())
 
     def present(self, client_id: int) -> StoredClient:
         """Return a client; raises `Lost` if its lease has ended."""
@@ -97,8 +121,16 @@ class Clients(StatePart):
 
     def respond(self, mail: Mail, answer: Answer, revision: int | None = None) -> None:
         """Answer a mail, if a client waits for it."""
-        if sender := mail.sender:
-            self._add_response(sender.client, Response(sender.number, answer, revision))
+        if mail.sender is None or (client := self.by_id.get(mail.sender.client)) is None:
+            return
+        if client.is_behind and answer_bytes(answer) > _SMALL_BYTES:
+            if mail.kind == "query":
+                answer = BEHIND
+            else:
+                answer = MailError(
+                    "unknown", f"the method has run, but its reply was dropped: {_UNREAD}"
+                )
+        self._add_response(client.id, Response(mail.sender.number, answer, revision))
 
     def add_wait(self, client: StoredClient, wait: Wait) -> MailError | None:
         """Let a client wait for the next change of an actor, or return why it cannot."""
@@ -137,17 +169,16 @@ class Clients(StatePart):
     def item_sizes(self) -> Iterator[int]:
         """Yield the sizes that this part counts for the quota."""
         for client in self.by_id.values():
-            yield from map(response_bytes, client.unread)
             yield from map(_wait_bytes, client.waits)
 
     def _add_response(self, client_id: int, response: Response) -> None:
         if client := self.by_id.get(client_id):
             client.unread.append(response)
-            self._ledger.quota.used_bytes += response_bytes(response)
+            client.unread_bytes += response_bytes(response)
             changed(client_id)
 
     def _forget_responses(self, client: StoredClient, count: int) -> None:
-        self._ledger.quota.used_bytes -= sum(map(response_bytes, client.unread[:count]))
+        client.unread_bytes -= sum(map(response_bytes, client.unread[:count]))
         del client.unread[:count]
         client.received += count
 
@@ -172,7 +203,7 @@ class Clients(StatePart):
 
 
 def response_bytes(response: Response) -> int:
-    """Return the memory that a response counts for the quota."""
+    """Return the memory of a response."""
     return _RESPONSE_BYTES + answer_bytes(response.answer)
 
 

@@ -3,6 +3,9 @@
 An attempt ends badly in two ways. After a *failure*, which the worker reports, a caller gets the
 error, and a message or a timer is repeated after a back-off. After a *crash*, in which the worker
 is lost or interrupted, any mail runs again at once. Each count has its own limit.
+
+The store cannot see which mail has killed a worker. So from its second crash on, a mail shares its
+worker with fewer and fewer suspects, and only a crash without other commands makes a dead letter.
 """
 
 import math
@@ -13,14 +16,22 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.actors.mail import DeadMail, Mail, MailError, Undone, Unfit, class_of
+from liferaft.actors.mail import (
+    DeadMail,
+    Isolation,
+    Mail,
+    MailError,
+    Undone,
+    Unfit,
+    class_of,
+)
 from liferaft.actors.store.alarms import Alarms, RetryAlarm
 from liferaft.actors.store.clients import Clients
 from liferaft.actors.store.ledger import Ledger, mail_bytes
 from liferaft.actors.store.mailboxes import Mailbox, Mailboxes
-from liferaft.actors.store.rows import Timer
 from liferaft.actors.store.sweep import SLICE, Sweep, due_after
 from liferaft.recipes import table
+from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.recipes.quota import text_bytes
 from liferaft.replicated.object_api import now, random
 from liferaft.replicated.state.parts import StatePart
@@ -28,10 +39,23 @@ from liferaft.replicated.state.parts import StatePart
 ATTEMPTS_MAX: Final = 10
 """The limit for failures. The back-off begins with a second and doubles: ten minutes in all."""
 CRASHES_MAX: Final = 5
+SUSPECT_CRASHES: Final = 2
+"""The first crash proves little: most come from a lost machine or a deployment."""
+DRAIN_SECONDS: Final = 10.0
+"""How long a last attempt waits until its worker has no other command. That time doubles with each
+further crash, up to six times, so that a deadly mail also runs alone among long methods."""
 
 MAY_HAVE_RUN: Final = "The actor is unchanged, but the method may have had outside effects"
 
 _JITTER: Final = 0.25
+_ERROR_CHARACTERS_MAX: Final = 2000
+
+
+class Crash(Struct, frozen=True):
+    """The turns of a lost worker. `repeated_turns` counts those whose mail had crashed before."""
+
+    repeated_turns: int
+    had_one_command: bool
 
 
 class Retry(Struct, frozen=True, gc=False, array_like=True, tag="retry"):
@@ -75,12 +99,13 @@ class FailedMail(StatePart):
         self._mailboxes = mailboxes
         self._table: table.Table[Retry | DeadMail] = []
         self._letters: table.Table[_Letter] = []
+        # The ids of the dead letters that were timers, by actor.
+        self._dead_timers: dict[str, dict[int, None]] = {}
         # For a deleted actor, the mails up to this id still have to be removed.
         self._deleted: dict[str, int] = {}
 
-    def count_failure(self, mailbox: Mailbox, report: Undone) -> None:
+    def count_failure(self, mailbox: Mailbox, report: Undone, worker_number: int) -> None:
         """Answer the caller of a failed mail, plan its next attempt, or make it a dead letter."""
-        is_pending_timer = report.call_id not in mailbox.mails
         mail = self._mailboxes.take(mailbox, report.call_id)
         self._ledger.classes[mailbox.class_name].failures += 1
         if mail.crashes and mail.kind == "call" and isinstance(report, Unfit):
@@ -91,29 +116,31 @@ class FailedMail(StatePart):
         if mail.sender is not None:
             self._clients.respond(mail, report.answer)
             return
-        mail = replace(mail, failures=mail.failures + 1, unfit=(), error=report.error)
+        error = report.error[:_ERROR_CHARACTERS_MAX]
+        mail = replace(mail, failures=mail.failures + 1, unfit=(), error=error, isolation=None)
         if mail.failures >= ATTEMPTS_MAX:
-            self._give_up(mail, report.traceback)
+            self._give_up(mail, report.traceback[-TRACEBACK_CHARACTERS_MAX:])
             return
         pause = 2.0 ** (mail.failures - 1) * (1 + _JITTER * random())
-        mail = replace(mail, ready_wall=now() + pause)
-        if is_pending_timer:
-            # It stays a timer, so that a command can still cancel it.
-            self._mailboxes.put_timer(Timer(due_after(pause), self._ledger.next_id(), mail))
+        mail = self._ready_after(pause, replace(mail, failed_on=worker_number))
+        if mail.kind == "timer":
+            self._mailboxes.put_timer(mail)  # There a command can still cancel it.
         else:
-            self._add(Retry(self._ledger.next_id(), mail, due_after(pause)))
+            self._add(Retry(mail.id, mail, mail.ready))
 
-    def count_crash(self, mailbox: Mailbox, call_ids: Iterable[str]) -> None:
+    def count_crash(self, mailbox: Mailbox, call_ids: Iterable[str], crash: Crash) -> None:
         """Count a crash for each of these mails: the store cannot know which of them has run."""
         self._ledger.classes[mailbox.class_name].crashes += 1
         for call_id in call_ids:
             mail = self._mailboxes.read(mailbox, call_id)
             mail = replace(mail, crashes=mail.crashes + 1)
-            if mail.crashes < CRASHES_MAX:
-                self._mailboxes.rewrite(mailbox, mail)
+            # Beside other commands the mail may be innocent. A query that fails loses nothing.
+            may_be_innocent = not crash.had_one_command and mail.kind != "query"
+            if mail.crashes < CRASHES_MAX or may_be_innocent:
+                self._mailboxes.rewrite(mailbox, replace(mail, isolation=_isolation(mail, crash)))
                 continue
             self._mailboxes.take(mailbox, call_id)
-            error = f"{CRASHES_MAX} workers died or lost their lease while they had this mail"
+            error = f"{mail.crashes} workers died or lost their lease while they had this mail"
             text = f"{error}. {MAY_HAVE_RUN}"
             if mail.kind == "query":
                 # A watch would repeat its query after an unknown outcome, and kill further workers.
@@ -137,9 +164,7 @@ class FailedMail(StatePart):
     def letters(self, class_name: str, first_id: int, last_id: int) -> Iterator[DeadMail]:
         """Yield the dead letters of a class with these ids, the oldest first."""
         for entry in table.rows(self._letters, (class_name, first_id), (class_name, last_id + 1)):
-            letter = table.find(self._table, (entry.actor, entry.id))
-            assert isinstance(letter, DeadMail)
-            yield letter
+            yield self._letter(entry.actor, entry.id)
 
     def remove_letter(self, letter: DeadMail, *, is_retried: bool) -> None:
         """Drop a dead letter, or give it all its attempts again."""
@@ -147,10 +172,27 @@ class FailedMail(StatePart):
         if is_retried:
             self._repeat(letter.id, replace(letter.mail, failures=0, crashes=0))
 
-    def delete_all(self, actor: str) -> bool:
-        """Begin to remove the failed mail of a deleted actor; return whether it had any."""
+    def dead_timers(self, actor: str) -> list[DeadMail]:
+        """Return the dead letters of an actor that were timers."""
+        ids = self._dead_timers.get(actor)
+        return [self._letter(actor, each) for each in ids] if ids else []
+
+    def names_from(self, first: str) -> Iterator[str]:
+        """Yield the names of the actors that have failed mail, in order, from `first` on."""
+        start = first, -math.inf
+        while failed := next(table.rows(self._table, start), None):
+            actor, _ = failed.key
+            yield actor
+            start = actor, math.inf
+
+    def delete_all(self, actor: str) -> int:
+        """Begin to remove the failed mail of a deleted actor, and return its number."""
+        first_id = self._deleted.get(actor, 0) + 1
+        count = table.count(self._table, (actor, first_id), (actor, math.inf))
         self._deleted[actor] = self._ledger.last_id
-        return self._purge(actor) > 0
+        self._dead_timers.pop(actor, None)
+        self._purge(actor)
+        return count
 
     def sweep(self) -> None:
         """Continue with the removals that `delete_all` has begun."""
@@ -162,19 +204,31 @@ class FailedMail(StatePart):
         """Yield the sizes that this part counts for the quota."""
         return map(failed_bytes, table.rows(self._table, ()))
 
+    def _letter(self, actor: str, letter_id: int) -> DeadMail:
+        letter = table.find(self._table, (actor, letter_id))
+        assert isinstance(letter, DeadMail)
+        return letter
+
+    def _ready_after(self, seconds: float, mail: Mail) -> Mail:
+        new_id = self._ledger.next_id()
+        return replace(mail, id=new_id, ready=due_after(seconds), ready_wall=now() + seconds)
+
     def _give_up(self, mail: Mail, traceback: str) -> None:
         # A failure cannot be refused, and the tracebacks of small mails would multiply the state.
         if not self._ledger.quota.has_room(len(traceback)):
             traceback = ""
-        mail = replace(mail, deadline=None, sender=None, unfit=())
+        mail = replace(mail, deadline=None, sender=None, unfit=(), failed_on=None, isolation=None)
         self._add(DeadMail(self._ledger.next_id(), mail, now(), traceback))
 
     def _repeat(self, failed_id: int, mail: Mail) -> None:
-        """Put a mail that has failed at the end of its mailbox, unless its actor was deleted."""
+        """Let a failed mail run after those that wait now, unless its actor was deleted."""
         if mail.actor in self._deleted and failed_id <= self._deleted[mail.actor]:
             return
-        kind = "message" if mail.kind == "call" else mail.kind
-        self._mailboxes.deliver(replace(mail, kind=kind, ready_wall=now()))
+        mail = self._ready_after(0, mail)
+        if mail.kind == "timer":
+            self._mailboxes.put_timer(mail)
+        else:
+            self._mailboxes.deliver(replace(mail, kind="message"))
 
     def _add(self, failed: Retry | DeadMail) -> None:
         actor = failed.mail.actor
@@ -187,6 +241,8 @@ class FailedMail(StatePart):
         else:
             figures.dead_letters += 1
             table.store(self._letters, _Letter(actor, failed.id))
+            if failed.mail.kind == "timer":
+                self._dead_timers.setdefault(actor, {})[failed.id] = None
 
     def _remove(self, failed: Retry | DeadMail) -> None:
         actor = failed.mail.actor
@@ -199,9 +255,13 @@ class FailedMail(StatePart):
         else:
             figures.dead_letters -= 1
             table.remove(self._letters, _Letter(actor, failed.id).key)
+            if timer_ids := self._dead_timers.get(actor):
+                timer_ids.pop(failed.id, None)
+                if not timer_ids:
+                    del self._dead_timers[actor]
 
-    def _purge(self, actor: str) -> int:
-        """Remove a slice of the failed mail of a deleted actor, and return its number."""
+    def _purge(self, actor: str) -> None:
+        """Remove a slice of the failed mail of a deleted actor."""
         end = actor, self._deleted[actor] + 1
         found = list(islice(table.rows(self._table, (actor,), end), SLICE))
         for failed in found:
@@ -210,7 +270,18 @@ class FailedMail(StatePart):
             del self._deleted[actor]
         else:
             self._sweep.plan_now()
-        return len(found)
+
+
+def _isolation(mail: Mail, crash: Crash) -> Isolation | None:
+    """Return the limits for the next attempt of a mail that has just crashed."""
+    if mail.crashes < SUSPECT_CRASHES:
+        return None
+    if mail.crashes < CRASHES_MAX - 1:
+        return Isolation(suspects_max=max(1, math.ceil(crash.repeated_turns / 2)))
+    if mail.kind == "query":
+        return Isolation(suspects_max=1)
+    doublings = min(mail.crashes - (CRASHES_MAX - 1), 6)
+    return Isolation(suspects_max=1, drain_seconds=DRAIN_SECONDS * 2**doublings)
 
 
 def failed_bytes(failed: Retry | DeadMail) -> int:

@@ -1,5 +1,6 @@
 """The leases of clients and workers. The timers that end them are methods of `ActorStore`."""
 
+import hashlib
 from typing import Final
 
 from msgspec import Struct
@@ -38,5 +39,10 @@ def new_lease() -> HolderLease:
 
 
 def new_holder_id() -> int:
-    """Return an id that no other cluster gives out, so that call ids are unique among clusters."""
+    """Return a secret id: it is its holder's only proof of identity."""
     return int(random() * 2**31) << 32 | int(random() * 2**32)
+
+
+def public_name(holder_id: int) -> str:
+    """Return a name that no other cluster gives out, and that does not reveal the id."""
+    return hashlib.blake2b(holder_id.to_bytes(8), digest_size=8).hexdigest()

@@ -5,7 +5,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from liferaft.actors.mail import Mail
+from liferaft.actors.mail import (
+    MAIL_BYTES,
+    Mail,
+)
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import generation
 from liferaft.replicated.state.parts import StatePart
@@ -14,8 +17,9 @@ QUOTA_BYTES: Final = 256 * MIB
 CLASSES_MAX: Final = 80
 """With this many, all gauges fit into the limit of a replicated object."""
 
-_MAIL_BYTES: Final = 900
-"""The memory of a mail besides its texts, with a mailbox of its own."""
+EXCESS_BYTES_MIN: Final = 16 * MIB
+"""Accepted mail may exceed the quota by a quarter, and at least by this much. So a full quota
+refuses new mail before stored mail fails."""
 
 
 class ClassFigures(Struct):
@@ -66,6 +70,11 @@ class Ledger(StatePart):
         self.last_id = max(self.last_id + 1, generation())
         return self.last_id
 
+    def room_bytes(self) -> int:
+        """Return the bytes that the commands of actors may still add."""
+        excess_bytes = max(self.quota.limit_bytes // 4, EXCESS_BYTES_MIN)
+        return self.quota.limit_bytes + excess_bytes - self.quota.used_bytes
+
     def figures(self, class_name: str) -> ClassFigures:
         """Return the figures of a class, and add the class if it is new."""
         return self.classes.get(class_name) or self.classes.setdefault(class_name, ClassFigures())
@@ -82,4 +91,4 @@ def mail_bytes(mail: Mail) -> int:
     """Return the memory that a mail counts for the quota."""
     # After a snapshot, its mailbox and its place in the line have their own copies of the name.
     text = 3 * mail.actor + mail.method + mail.error
-    return _MAIL_BYTES + len(mail.arguments) + (len(text) if text.isascii() else text_bytes(text))
+    return MAIL_BYTES + len(mail.arguments) + (len(text) if text.isascii() else text_bytes(text))

@@ -2,7 +2,7 @@
 
 An actor has one mailbox for its calls and messages. Each query has a mailbox of its own, and so
 waits for no other mail. A timer stays in its actor's row until it has run, so that a command can
-still cancel it. While it is due, it counts as a mail of the actor's mailbox.
+still cancel it. It runs after the mails that arrived before it was due, and before the others.
 
 All mailboxes of a *line* need the same kind of worker, so one that no worker can take blocks no
 other. The lines are served in rotation, so calls do not wait behind many messages or timers.
@@ -10,21 +10,24 @@ other. The lines are served in rotation, so calls do not wait behind many messag
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.actors.mail import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, Mail, MailKind, class_of
+from liferaft.actors.mail import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    Isolation,
+    Mail,
+    MailKind,
+    class_of,
+)
 from liferaft.actors.store.alarms import Alarms
 from liferaft.actors.store.ledger import Ledger, mail_bytes
-from liferaft.actors.store.rows import Row, Rows, Timer, in_order
+from liferaft.actors.store.rows import Row, Rows, in_order
+from liferaft.recipes import table
 from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.state.parts import StatePart
-
-SUSPECT_CRASHES: Final = 2
-"""A mail with this many crashes is a *suspect*, and a worker holds at most one. The first crash
-proves little, because it counts for all mails of its worker."""
 
 
 class MailboxKey(Struct, frozen=True, gc=False, array_like=True):
@@ -41,7 +44,8 @@ class Line(Struct, frozen=True, gc=False, array_like=True):
     kind: MailKind
     version: int
     unfit: tuple[str, ...]
-    is_suspect: bool
+    failed_on: int | None
+    isolation: Isolation | None
 
 
 class Mailbox(Struct, gc=False, array_like=True):
@@ -56,8 +60,15 @@ class Mailbox(Struct, gc=False, array_like=True):
     size_bytes: int = 0
     line: Line | None = None
     turn: int | None = None
-    # If this is set, timers with a greater id run after the next mail.
-    last_timer: int | None = None
+    # A slow actor gives most mails of a full turn back, so its next turns have fewer.
+    turn_mails_max: int = BATCH_ITEMS_MAX
+    is_listed: bool = False
+
+
+class _Listed(Struct, frozen=True, gc=False, array_like=True):
+    """An actor that has a mailbox, but may have no row."""
+
+    key: str
 
 
 class Mailboxes(StatePart):
@@ -73,6 +84,7 @@ class Mailboxes(StatePart):
         self._rows = rows
         self.by_key: dict[MailboxKey, Mailbox] = {}
         self.lines: dict[Line, dict[MailboxKey, float]] = {}
+        self._listed: table.Table[_Listed] = []
 
     def of_actor(self, actor: str) -> Mailbox | None:
         """Return the mailbox for an actor's commands, if it has one."""
@@ -82,8 +94,8 @@ class Mailboxes(StatePart):
         """Put a mail at the end of its mailbox."""
         key = MailboxKey(mail.actor, mail.call_id if mail.kind == "query" else None)
         mailbox = self.by_key.get(key) or self._create(key)
-        if mail.call_id in mailbox.mails:
-            return  # A faulty client has used a number twice.
+        while mail.call_id in mailbox.mails:  # A faulty worker has used an id twice.
+            mail = replace(mail, call_id=f"{mail.call_id}-{mail.id}")
         mailbox.mails[mail.call_id] = mail
         self._count(mailbox, mail, 1)
         if mailbox.turn is None and mailbox.line is None:
@@ -97,22 +109,21 @@ class Mailboxes(StatePart):
 
     def read(self, mailbox: Mailbox, call_id: str) -> Mail:
         """Return a mail of a mailbox, or a timer of its actor."""
-        return mailbox.mails.get(call_id) or self._timer(mailbox, call_id).mail
+        return mailbox.mails.get(call_id) or self._timer(mailbox, call_id)
 
     def rewrite(self, mailbox: Mailbox, mail: Mail) -> None:
         """Replace a mail or a timer of a turn by a changed copy of the same size."""
         if mail.call_id in mailbox.mails:
             mailbox.mails[mail.call_id] = mail
         else:
-            self.put_timer(replace(self._timer(mailbox, mail.call_id), mail=mail))
+            self.put_timer(mail)
 
     def take(self, mailbox: Mailbox, call_id: str) -> Mail:
         """Remove a mail or a timer, and return it."""
         if mail := mailbox.mails.pop(call_id, None):
-            mailbox.last_timer = None
             self._count(mailbox, mail, -1)
         else:
-            mail = self._timer(mailbox, call_id).mail
+            mail = self._timer(mailbox, call_id)
             self._replace_timer(mail, [])
         if mailbox.turn is None:
             self._line_up(mailbox)
@@ -124,13 +135,12 @@ class Mailboxes(StatePart):
         self._ledger.quota.used_bytes -= mailbox.size_bytes
         mailbox.mails = {}
         mailbox.size_bytes = 0
-        mailbox.last_timer = None
         if mailbox.turn is None:
             self._line_up(mailbox)
 
-    def put_timer(self, timer: Timer) -> None:
+    def put_timer(self, timer: Mail) -> None:
         """Add a timer to its actor, in the place of one with the same call id."""
-        self._replace_timer(timer.mail, [timer])
+        self._replace_timer(timer, [timer])
 
     def write_row(self, old: Row, new: Row) -> None:
         """Replace the row of an actor, and the copies in its mailbox."""
@@ -138,31 +148,60 @@ class Mailboxes(StatePart):
         if mailbox := self.by_key.get(MailboxKey(new.key)):
             mailbox.version = new.version
             mailbox.has_timers = bool(new.timers)
+            if new.state is None:
+                self._list(mailbox)
 
-    def confirm_line(self, mailbox: Mailbox, line: Line) -> bool:
-        """Return whether a mailbox still belongs in its line, and otherwise move it."""
-        # While the mailbox waited, a timer may have become due, or the actor was migrated.
-        if line.kind == "query":
-            mailbox.version = self._rows.read(mailbox.key.actor).version
-        if not mailbox.has_timers and mailbox.version == line.version:
+    def confirm_query(self, mailbox: Mailbox, row: Row) -> bool:
+        """Return whether a query is in the right line. If its actor was migrated, move it."""
+        if mailbox.version == row.version:
             return True
+        mailbox.version = row.version
         self._line_up(mailbox)
-        return mailbox.line == line
+        return False
 
-    def begin_turn(self, mailbox: Mailbox, number: int) -> list[str]:
+    def next_mail(self, mailbox: Mailbox) -> Mail | None:
+        """Return the first mail, or a timer that was due before that mail arrived."""
+        mail = next(iter(mailbox.mails.values()), None)
+        if not mailbox.has_timers:
+            return mail
+        timer = self._first_timer(mailbox)
+        if mail is None:
+            return timer if timer.ready <= monotonic() else None
+        return timer if timer.order < mail.order else mail
+
+    def begin_turn(self, mailbox: Mailbox, line: Line, number: int) -> list[str]:
         """Move a mailbox from its line into a turn, and return the call ids for that turn."""
         self._leave_line(mailbox)
         mailbox.turn = number
-        timer = self._overdue_timer(mailbox)
-        if timer is None:
-            return _next_call_ids(mailbox)
-        if mailbox.mails and mailbox.last_timer is None:
-            # Otherwise a timer that sets itself again would keep the mail from ever running.
-            mailbox.last_timer = self._ledger.last_id
-        return [timer.call_id]
+        if line.kind == "timer":
+            return [self._first_timer(mailbox).call_id]
+        # A timer that this turn sets is due after the arrival of all its mails.
+        timer = self._first_timer(mailbox) if mailbox.has_timers else None
+        call_ids: list[str] = []
+        size_bytes = 0
+        for mail in islice(mailbox.mails.values(), mailbox.turn_mails_max):
+            if mail.crashes:
+                return call_ids or [
+                    mail.call_id
+                ]  # It runs alone, to find out whether it is guilty.
+            if timer is not None and timer.order < mail.order:
+                break
+            if size_bytes >= BATCH_BYTES_MAX or mail.failed_on not in (None, line.failed_on):
+                break
+            call_ids.append(mail.call_id)
+            size_bytes += len(mail.arguments)
+        return call_ids
 
-    def end_turn(self, mailbox: Mailbox) -> None:
-        """Put a mailbox back into a line, or remove it if it has nothing to run."""
+    def names_from(self, first: str) -> Iterator[str]:
+        """Yield, in order, names that include those of all actors with mail and without a row."""
+        return (each.key for each in table.rows(self._listed, first))
+
+    def end_turn(self, mailbox: Mailbox, finished: int, unfinished: int) -> None:
+        """Put a mailbox back into a line, or remove it. The numbers count the turn's mails."""
+        if unfinished:
+            mailbox.turn_mails_max = max(1, finished)
+        elif finished == mailbox.turn_mails_max:
+            mailbox.turn_mails_max = min(2 * finished, BATCH_ITEMS_MAX)
         mailbox.turn = None
         self._line_up(mailbox)
 
@@ -176,6 +215,8 @@ class Mailboxes(StatePart):
         has_timers = key.query_id is None and bool(row.timers)
         mailbox = Mailbox(key, class_of(key.actor), row.version, has_timers)
         self.by_key[key] = mailbox
+        if row.state is None and key.query_id is None:
+            self._list(mailbox)
         return mailbox
 
     def _count(self, mailbox: Mailbox, mail: Mail, sign: int) -> None:
@@ -187,34 +228,39 @@ class Mailboxes(StatePart):
         if mail.kind == "query":
             figures.query_bytes += added_bytes
 
-    def _timer(self, mailbox: Mailbox, call_id: str) -> Timer:
+    def _list(self, mailbox: Mailbox) -> None:
+        mailbox.is_listed = True
+        table.store(self._listed, _Listed(mailbox.key.actor))
+
+    def _first_timer(self, mailbox: Mailbox) -> Mail:
+        return self._rows.read(mailbox.key.actor).timers[0]
+
+    def _timer(self, mailbox: Mailbox, call_id: str) -> Mail:
         timers = self._rows.read(mailbox.key.actor).timers
-        return next(each for each in timers if each.mail.call_id == call_id)
+        return next(each for each in timers if each.call_id == call_id)
 
-    def _replace_timer(self, old: Mail, new: list[Timer]) -> None:
+    def _replace_timer(self, old: Mail, new: list[Mail]) -> None:
         row = self._rows.read(old.actor)
-        others = [each for each in row.timers if each.mail.call_id != old.call_id]
+        others = [each for each in row.timers if each.call_id != old.call_id]
         self.write_row(row, replace(row, timers=in_order(others + new)))
-
-    def _overdue_timer(self, mailbox: Mailbox) -> Mail | None:
-        """Return the timer that runs before the next mail, if there is one."""
-        if mailbox.has_timers:
-            for timer in self._rows.read(mailbox.key.actor).timers:
-                if timer.due > monotonic():
-                    break
-                if mailbox.last_timer is None or timer.id <= mailbox.last_timer:
-                    return timer.mail
-        return None
 
     def _line_up(self, mailbox: Mailbox) -> None:
         """Put a mailbox without a turn into the line for its next mail, or remove it."""
-        mail = self._overdue_timer(mailbox) or next(iter(mailbox.mails.values()), None)
+        mail = self.next_mail(mailbox)
         if mail is None:
             self._leave_line(mailbox)
             del self.by_key[mailbox.key]
+            if mailbox.is_listed:
+                table.remove(self._listed, mailbox.key.actor)
             return
-        is_suspect = mail.crashes >= SUSPECT_CRASHES
-        line = Line(mailbox.class_name, mail.kind, mailbox.version, mail.unfit, is_suspect)
+        line = Line(
+            mailbox.class_name,
+            mail.kind,
+            mailbox.version,
+            mail.unfit,
+            mail.failed_on,
+            mail.isolation,
+        )
         if line != mailbox.line:
             self._leave_line(mailbox)
             self.lines.setdefault(line, {})[mailbox.key] = mail.ready_wall
@@ -231,15 +277,3 @@ class Mailboxes(StatePart):
         mailbox.line = None
         if line.kind == "timer":
             self._alarms.release(line.class_name)
-
-
-def _next_call_ids(mailbox: Mailbox) -> list[str]:
-    """Return the mails for a turn. One that has crashed runs alone, to find out which is guilty."""
-    call_ids: list[str] = []
-    size_bytes = 0
-    for mail in islice(mailbox.mails.values(), BATCH_ITEMS_MAX):
-        if mail.crashes or size_bytes >= BATCH_BYTES_MAX:
-            return call_ids or [mail.call_id]
-        call_ids.append(mail.call_id)
-        size_bytes += len(mail.arguments)
-    return call_ids

@@ -1,11 +1,17 @@
 """`Overview`: the status and the metrics of the store, for operators."""
 
+import heapq
 from collections.abc import Iterator
-from itertools import islice
+from itertools import groupby, islice, takewhile
 from operator import attrgetter
 from typing import Final
 
-from liferaft.actors.mail import Mail, StoredActor, class_of, key_of
+from liferaft.actors.mail import (
+    Mail,
+    StoredActor,
+    class_of,
+    key_of,
+)
 from liferaft.actors.status import (
     ActorClassStatus,
     ActorsStatus,
@@ -52,8 +58,16 @@ class Overview(StatePart):
         failing = self._failing(actor)
         if not (row.exists or mails or failing):
             return None
-        timers = [each.mail for each in row.timers]
-        return StoredActor(row.state, row.version, timers, mails, failing)
+        return StoredActor(row.state, row.version, list(row.timers), mails, failing)
+
+    def actor_names(self, prefix: str, *, after: str, with_mail: bool) -> Iterator[str]:
+        """Yield the names "Class/key" with a prefix in order; `with_mail` also without a row."""
+        first = max(prefix, f"{after}\0")
+        sources = [self._rows.names_from(first)]
+        if with_mail:
+            sources += [self._mailboxes.names_from(first), self._failed.names_from(first)]
+        names = (name for name, _ in groupby(heapq.merge(*sources)))
+        return takewhile(lambda name: name.startswith(prefix), names)
 
     def of_classes(self, class_name: str | None) -> ActorsStatus:
         """Return the status of one class, or of all that are in use."""
@@ -126,11 +140,7 @@ class Overview(StatePart):
         running = []
         for turn in islice(self._placement.assignments.values(), 10 * RUNNING_MAX):
             actor = turn.mailbox.actor
-            if turn.is_void:
-                method = "(cancelled)"
-            else:
-                mailbox = self._mailboxes.by_key[turn.mailbox]
-                method = self._mailboxes.read(mailbox, turn.call_ids[0]).method
+            method = "(cancelled)" if turn.is_void else self._placement.running_mail(turn).method
             worker = self._placement.workers[turn.worker].name
             seconds = max(0.0, now() - turn.began_wall)
             running.append(RunningMethod(class_of(actor), key_of(actor), method, worker, seconds))

@@ -1,9 +1,12 @@
 """`Placement`: the workers and their turns, and the choice of the worker for a mailbox.
 
 An actor belongs to no worker. For each turn, `able_workers` finds those whose code can read the
-actor, and `_least_busy` chooses among them. The module `reports` decides when a turn ends.
+actor, and `_least_busy` chooses among them. A mail that has failed prefers another worker
+(`_choose_again`), and the last attempt of a suspect an idle one (`_place_last_attempts`). The
+module `reports` decides when a turn ends.
 """
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -11,22 +14,38 @@ from typing import Final
 
 from msgspec import Struct
 
-from liferaft.actors.mail import Mail, Slots, Stuck, Turn, TurnMail, class_of
+from liferaft.actors.mail import (
+    ClassOutline,
+    Mail,
+    Receipt,
+    Slots,
+    Stuck,
+    Turn,
+    TurnMail,
+    WorkerClass,
+    class_of,
+)
 from liferaft.actors.status import ActorCode
 from liferaft.actors.store.alarms import Alarms
+from liferaft.actors.store.failed import Crash, FailedMail
 from liferaft.actors.store.leases import HolderLease, new_lease
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Line, Mailbox, Mailboxes, MailboxKey
 from liferaft.actors.store.rows import Row, Rows
 from liferaft.actors.store.sweep import SLICE, Sweep
+from liferaft.errors import ConfigurationError
 from liferaft.recipes.errors import Lost
-from liferaft.recipes.quota import MIB
 from liferaft.replicated.object_api import changed, generation, monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
 WORKERS_MAX: Final = 1000
-EXCESS_BYTES_MAX: Final = 256 * MIB
-"""How far the messages of actors may exceed the quota. A low quota must not fail stored mail."""
+FAILURE_SECONDS: Final = 10.0
+"""A failure counts like a turn for this long. Otherwise a worker that fails each method at once
+would always be the least busy."""
+AVOID_SECONDS: Final = 5.0
+"""How long a failed mail waits for a slot of another worker, before the same one may repeat it."""
+
+_FAILURES_MAX: Final = 1000
 
 
 class Assignment(Struct, array_like=True):
@@ -48,27 +67,59 @@ class Assignment(Struct, array_like=True):
     # that the next one does not overlap it.
     is_void: bool = False
     stuck: Stuck | None = None
+    reported: int = 0
+    withdrawn: tuple[str, ...] = ()
 
 
 class StoredWorker(Struct):
-    """A worker. `turns` has the numbers of its turns, of which `queries` run a query."""
+    """A worker. Its `id` is secret, so a mail names it by its `number`."""
 
     id: int
+    number: int
     name: str
     classes: dict[str, ActorCode]
+    outlines: dict[str, ClassOutline]
     lease: HolderLease
     slots: Slots
+    # The numbers of its turns, of which `queries` run a query.
     turns: dict[int, None] = {}
     queries: int = 0
-    suspect_turn: int | None = None
+    newest_turn: int = 0
+    # The log times of its recent failures.
+    failures: list[float] = []
+    # Its turns with a suspect, each with that mail's `suspects_max`.
+    suspects: dict[int, int] = {}
+    last_attempt: int | None = None
+    # The log time from which a last attempt has been waiting for the end of its commands.
+    draining_since: float | None = None
+    crash: Crash | None = None
+
+    @property
+    def commands(self) -> int:
+        """The number of its turns that run commands."""
+        return len(self.turns) - self.queries
 
     def has_room_for(self, line: Line) -> bool:
         """Return whether the worker can hold a further turn from this line."""
-        if line.is_suspect and self.suspect_turn is not None:
-            return False  # A crash would count for both suspects.
+        if line.isolation is not None:
+            suspects_max = min([line.isolation.suspects_max, *self.suspects.values()])
+            if len(self.suspects) >= suspects_max:
+                return False
         if line.kind == "query":
             return self.queries < self.slots.queries
-        return len(self.turns) - self.queries < self.slots.commands
+        is_reserved = self.last_attempt is not None or self.draining_since is not None
+        return not is_reserved and len(self.turns) - self.queries < self.slots.commands
+
+    def note_failure(self) -> None:
+        """Count a failed attempt as load."""
+        self.failures.append(monotonic())
+        del self.failures[:-_FAILURES_MAX]
+
+    def note_commit(self, slots: Slots) -> None:
+        """Accept the slots that the worker offers, and forget its old failures."""
+        self.slots = slots
+        if self.failures:
+            del self.failures[: bisect_left(self.failures, monotonic() - FAILURE_SECONDS)]
 
 
 class Placement(StatePart):
@@ -79,32 +130,49 @@ class Placement(StatePart):
     """
 
     def __init__(
-        self, ledger: Ledger, sweep: Sweep, alarms: Alarms, rows: Rows, mailboxes: Mailboxes
+        self,
+        ledger: Ledger,
+        sweep: Sweep,
+        alarms: Alarms,
+        rows: Rows,
+        mailboxes: Mailboxes,
+        failed: FailedMail,
     ) -> None:
         self._ledger = ledger
         self._sweep = sweep
         self._alarms = alarms
         self._rows = rows
         self._mailboxes = mailboxes
+        self._failed = failed
         self.workers: dict[int, StoredWorker] = {}
         self.assignments: dict[int, Assignment] = {}
         self._by_class: dict[str, list[int]] = {}
+        self._draining: list[int] = []
 
-    def register(
-        self,
-        worker_id: int,
-        name: str,
-        classes: dict[str, ActorCode],
-        descriptions: dict[str, bytes],
-    ) -> None:
+    def check_related(self, class_name: str, outline: ClassOutline) -> None:
+        """Raise `ConfigurationError` if a running class of this name is another application's."""
+        for worker in self._workers_of(class_name):
+            running = worker.outlines[class_name]
+            if outline.is_unrelated_to(running):
+                raise ConfigurationError(
+                    f"the worker {worker.name} runs another class called {class_name}, from the"
+                    f" module {running.module}. It has no attribute in common with the one from"
+                    f" {outline.module}, so this worker was not started. Give one of the classes"
+                    " another `liferaft_name`, or stop the other workers first"
+                )
+
+    def register(self, worker_id: int, name: str, classes: dict[str, WorkerClass]) -> None:
         """Add a worker with a new lease, and without slots."""
-        worker = StoredWorker(worker_id, name, classes, new_lease(), Slots(0, 0))
+        codes = {class_name: each.code for class_name, each in classes.items()}
+        outlines = {class_name: each.outline for class_name, each in classes.items()}
+        number = self._ledger.next_id()
+        worker = StoredWorker(worker_id, number, name, codes, outlines, new_lease(), Slots(0, 0))
         self.workers[worker.id] = worker
-        for class_name, code in classes.items():
+        for class_name, code in codes.items():
             figures = self._ledger.figures(class_name)
             others = self._workers_of(class_name)
             if all(each.classes[class_name].version <= code.version for each in others):
-                figures.description = descriptions[class_name]
+                figures.description = classes[class_name].description
             figures.workers += 1
             self._by_class.setdefault(class_name, []).append(worker.id)
             self._alarms.release(class_name)
@@ -116,9 +184,11 @@ class Placement(StatePart):
             raise Lost("the lease has ended")
         return worker
 
-    def end_lease(self, worker: StoredWorker) -> None:
+    def end_lease(self, worker: StoredWorker, *, has_crashed: bool) -> None:
         """Give a worker no further turns, and refuse its calls."""
         worker.lease.has_ended = True
+        if has_crashed:
+            worker.crash = Crash(self.count_repeated(worker), had_one_command=worker.commands == 1)
         changed(worker.id)
         for class_name in worker.classes:
             self._by_class[class_name].remove(worker.id)
@@ -135,8 +205,9 @@ class Placement(StatePart):
     def assign(self) -> None:
         """Give waiting mailboxes to the least busy workers, from all lines in rotation."""
         lines = self._mailboxes.lines
-        if not lines:
+        if not lines and not self._draining:
             return
+        self._place_last_attempts()
         rotation = deque(map(self._serve, lines.keys(), lines.values()))
         work = 0
         while rotation and work < SLICE:
@@ -179,14 +250,27 @@ class Placement(StatePart):
                 [self._mailboxes.read(mailbox, each) for each in turn.call_ids], turn
             )
         timers: tuple[TurnMail, ...] = ()
-        timer_delay = None
-        if row.timers and not turn.is_query:
-            timers = _for_worker([each.mail for each in row.timers], turn)
-            timer_delay = row.timers[0].due - turn.given
-        # A commit is never refused, so the worker must end a flood of messages between actors.
-        quota = self._ledger.quota
-        may_send = quota.used_bytes <= quota.limit_bytes + EXCESS_BYTES_MAX
-        return Turn(number, actor, row.state, row.version, timers, timer_delay, mails, may_send)
+        if not turn.is_query:
+            dead = self._failed.dead_timers(actor)
+            if row.timers or dead:
+                timers = _for_worker([*row.timers, *(each.mail for each in dead)], turn)
+        return Turn(number, actor, row.state, row.version, timers, mails, self._ledger.room_bytes())
+
+    def receipt(self, worker: StoredWorker) -> Receipt:
+        """Return the result of a worker's commit."""
+        turns = [self.assignments[each] for each in worker.turns]
+        void = [turn.number for turn in turns if turn.is_void]
+        withdrawn = [each for turn in turns for each in turn.withdrawn]
+        return Receipt(tuple(void), tuple(withdrawn), self._ledger.room_bytes())
+
+    def count_repeated(self, worker: StoredWorker) -> int:
+        """Count the turns of a worker whose mail has crashed before."""
+        turns = [self.assignments[each] for each in worker.turns]
+        return sum(self.running_mail(turn).crashes > 0 for turn in turns if not turn.is_void)
+
+    def running_mail(self, turn: Assignment) -> Mail:
+        """Return the first mail without a report, of a turn that is not void."""
+        return self._mailboxes.read(self._mailboxes.by_key[turn.mailbox], turn.call_ids[0])
 
     def end_turn(self, turn: Assignment) -> None:
         """Free the worker's slot and the mailbox. Later reports for this turn are ignored."""
@@ -195,9 +279,11 @@ class Placement(StatePart):
         del worker.turns[turn.number]
         if turn.is_query:
             worker.queries -= 1
-        if worker.suspect_turn == turn.number:
-            worker.suspect_turn = None
-        self._mailboxes.end_turn(self._mailboxes.by_key[turn.mailbox])
+        worker.suspects.pop(turn.number, None)
+        if worker.last_attempt == turn.number:
+            worker.last_attempt = None
+        mailbox = self._mailboxes.by_key[turn.mailbox]
+        self._mailboxes.end_turn(mailbox, turn.reported, len(turn.call_ids))
 
     def waiting_timers(self, class_name: str) -> int:
         """Count the due timers of a class that wait in lines."""
@@ -232,57 +318,127 @@ class Placement(StatePart):
 
     def _serve(self, line: Line, waiting: Iterable[MailboxKey]) -> Iterator[int]:
         """Give out a slice of a line's mailboxes, and yield the work of each step."""
-        name = line.class_name
-        for each in self._workers_of(name):
+        if _drain_seconds(line) is not None:
+            return
+        for each in self._workers_of(line.class_name):
             if each.has_room_for(line):
                 break
         else:
             return
-        # If only workers that have reported `Unfit` remain, one gets the mail again, and it fails.
-        able = self.able_workers(name, line.version, line.unfit)
-        able = able or self.able_workers(name, line.version)
+        able = self._candidates(line)
         # Iterate only once: each iteration of a dict first skips all entries that were deleted.
         for key in list(islice(waiting, SLICE)):
-            worker = _least_busy(able, line)
+            mailbox = self._mailboxes.by_key[key]
+            if line.failed_on is None:
+                worker = _least_busy(able, line)
+            else:
+                worker = self._choose_again(able, line, mailbox)
             if worker is None:
                 return
-            mails = self._give(self._mailboxes.by_key[key], line, worker)
+            mails = self._give(mailbox, line, worker)
             # The unit is a plain turn. Visiting 16 mails, or 64 workers, counts as one more.
             yield 1 + mails // 16 + len(able) // 64
 
+    def _candidates(self, line: Line) -> list[StoredWorker]:
+        # If only workers that have reported `Unfit` remain, one gets the mail again, and it fails.
+        able = self.able_workers(line.class_name, line.version, line.unfit)
+        return able or self.able_workers(line.class_name, line.version)
+
+    def _choose_again(
+        self, able: list[StoredWorker], line: Line, mailbox: Mailbox
+    ) -> StoredWorker | None:
+        """Choose the worker for a failed mail: another one, unless none has room in time."""
+        others = [each for each in able if each.number != line.failed_on and each.slots.commands]
+        if worker := _least_busy(others, line):
+            return worker
+        mail = self._mailboxes.next_mail(mailbox)
+        assert mail is not None
+        if others and monotonic() < mail.ready + AVOID_SECONDS:
+            return None
+        return _least_busy(able, line)
+
+    def _place_last_attempts(self) -> None:
+        """Give each last attempt an idle worker, or let one worker for each line become idle."""
+        # Decide anew in each command, because the mail or its worker may have left.
+        since: dict[int, float] = {}
+        while self._draining:
+            worker = self.workers.get(self._draining.pop())
+            if worker is not None and worker.draining_since is not None:
+                since[worker.id] = worker.draining_since
+                worker.draining_since = None
+        for line in list(self._mailboxes.lines):
+            if (seconds := _drain_seconds(line)) is not None:
+                self._place_line(line, seconds, since)
+
+    def _place_line(self, line: Line, drain_seconds: float, since: dict[int, float]) -> None:
+        def preference(worker: StoredWorker) -> tuple[bool, bool, bool, int]:
+            is_full = worker.commands >= worker.slots.commands
+            return worker.commands > 0, is_full, worker.id not in since, worker.commands
+
+        able = [
+            each
+            for each in self._candidates(line)
+            if each.slots.commands and each.last_attempt is None and each.draining_since is None
+        ]
+        keys = list(islice(self._mailboxes.lines[line], SLICE))
+        for worker, key in zip(sorted(able, key=preference), keys, strict=False):
+            began = since.get(worker.id, monotonic())
+            is_idle = not worker.commands and not worker.suspects
+            has_waited = monotonic() >= began + drain_seconds
+            if not (is_idle or (has_waited and worker.commands < worker.slots.commands)):
+                worker.draining_since = began
+                self._draining.append(worker.id)
+                return
+            self._give(self._mailboxes.by_key[key], line, worker)
+            worker.last_attempt = worker.newest_turn
+
     def _give(self, mailbox: Mailbox, line: Line, worker: StoredWorker) -> int:
         """Begin a turn, and return the number of its mails."""
-        if not self._mailboxes.confirm_line(mailbox, line):
-            self._sweep.plan_now()
-            return 0
-        number = self._ledger.next_id()
-        call_ids = self._mailboxes.begin_turn(mailbox, number)
         is_query = line.kind == "query"
-        revision = self._rows.read(mailbox.key.actor).revision if is_query else None
+        revision = None
+        if is_query:
+            row = self._rows.read(mailbox.key.actor)
+            revision = row.revision
+            if not self._mailboxes.confirm_query(mailbox, row):
+                self._sweep.plan_now()
+                return 0
+            worker.queries += 1
+        number = self._ledger.next_id()
+        call_ids = self._mailboxes.begin_turn(mailbox, line, number)
         self.assignments[number] = Assignment(
             number, worker.id, mailbox.key, call_ids, is_query, revision, monotonic(), now()
         )
         worker.turns[number] = None
-        if is_query:
-            worker.queries += 1
-        if line.is_suspect:
-            worker.suspect_turn = number
+        worker.newest_turn = number
+        if line.isolation is not None:
+            worker.suspects[number] = line.isolation.suspects_max
         changed(worker.id)
         return len(call_ids)
 
 
 def _least_busy(able: list[StoredWorker], line: Line) -> StoredWorker | None:
-    """Choose the worker for a turn: of those with room, the first with the fewest turns."""
+    """Choose the worker with room that has the lowest load. Equal ones take turns."""
     least = None
+    lowest = None
     for each in able:
-        if (least is None or len(each.turns) < len(least.turns)) and each.has_room_for(line):
+        load = len(each.turns) + len(each.failures), each.newest_turn
+        if (lowest is None or load < lowest) and each.has_room_for(line):
             least = each
+            lowest = load
     return least
+
+
+def _drain_seconds(line: Line) -> float | None:
+    """Return how long the mails of a line wait for an idle worker; None unless they do."""
+    return None if line.isolation is None else line.isolation.drain_seconds
 
 
 def _for_worker(mails: list[Mail], turn: Assignment) -> tuple[TurnMail, ...]:
     sent = []
     for mail in mails:
         time_left = None if mail.deadline is None else mail.deadline - turn.given
-        sent.append(TurnMail(mail.call_id, mail.kind, mail.method, mail.arguments, time_left))
+        attempt = 1 + mail.failures + mail.crashes
+        sent.append(
+            TurnMail(mail.call_id, mail.kind, mail.method, mail.arguments, time_left, attempt)
+        )
     return tuple(sent)

@@ -3,7 +3,7 @@
 A turn ends in the store
 
 - when each of its mails has a report other than `Stuck`, or a mail has deleted its actor (`apply`);
-- with the report `GivenBack`, `Unfit` or `Interrupted` (`apply`);
+- with the report `GivenBack`, `Unfit` or `Interrupted`, or with an invalid one (`apply`);
 - when its worker leaves, or loses its lease (`end_turns_of`).
 
 A deletion from outside and the withdrawal of a query do not end a turn, but make it *void*: its
@@ -32,20 +32,19 @@ from liferaft.actors.mail import (
     Unfit,
 )
 from liferaft.actors.store.clients import Clients
-from liferaft.actors.store.failed import MAY_HAVE_RUN, FailedMail
+from liferaft.actors.store.failed import MAY_HAVE_RUN, Crash, FailedMail
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Mailbox, Mailboxes, MailboxKey
 from liferaft.actors.store.placement import Assignment, Placement, StoredWorker
-from liferaft.actors.store.rows import Row, Rows, Timer, in_order
+from liferaft.actors.store.report_check import check_done, check_effects
+from liferaft.actors.store.rows import Row, Rows, in_order
 from liferaft.actors.store.sweep import SLICE, due_after
+from liferaft.errors import BadInput
 from liferaft.replicated.object_api import monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
 _EARLY_SECONDS: Final = 1.0
 """A caller that withdraws a query this long before its deadline has left."""
-
-_DELETED: Final = MailError("deleted", "the actor was deleted. Nothing was executed")
-_DELETED_IN_TURN: Final = MailError("unknown", "the actor was deleted while a worker had the call")
 
 
 class Reports(StatePart):
@@ -85,74 +84,98 @@ class Reports(StatePart):
             turn.stuck = report  # The next turn must not overlap the method.
             return
         turn.call_ids.remove(report.call_id)
+        turn.reported += 1
         if turn.call_ids and not isinstance(report, Late):
             turn.began_wall = now()
+        if turn.stuck is not None and turn.stuck.call_id == report.call_id:
             turn.stuck = None
-        if not turn.is_void:
-            self._end_attempt(worker, turn, report)
-        if not turn.call_ids or isinstance(report, (Unfit, Interrupted)):
+        may_continue = turn.is_void or self._end_attempt(worker, turn, report)
+        if not (turn.call_ids and may_continue):
             self._placement.end_turn(turn)
 
-    def end_turns_of(self, worker: StoredWorker, *, has_crashed: bool) -> None:
+    def end_turns_of(self, worker: StoredWorker) -> None:
         """End a slice of the turns of a worker whose lease has ended."""
         # Each turn can have hundreds of mails or timers.
         for number in list(islice(worker.turns, SLICE // 16)):
             turn = self._placement.assignments[number]
             mailbox = self._mailboxes.by_key[turn.mailbox]
-            if has_crashed and not turn.is_void:
+            if worker.crash is not None and not turn.is_void:
                 if turn.stuck is None:
-                    self._failed.count_crash(mailbox, turn.call_ids)
+                    self._failed.count_crash(mailbox, turn.call_ids, worker.crash)
                 else:
-                    self._failed.count_failure(mailbox, turn.stuck)
+                    self._failed.count_failure(mailbox, turn.stuck, worker.number)
             self._placement.end_turn(turn)
 
     def withdraw(self, actor: str, call_id: str) -> None:
         """Remove a mail whose caller no longer waits, unless it is a command that may run."""
         mailbox = self._mailboxes.by_key.get(MailboxKey(actor, call_id))
         mailbox = mailbox or self._mailboxes.of_actor(actor)
-        if mailbox is None or call_id not in mailbox.mails:
+        mail = mailbox.mails.get(call_id) if mailbox else None
+        if mailbox is None or mail is None or mail.sender is None:
             return
         turn = self._placement.turn_of(mailbox)
-        deadline = mailbox.mails[call_id].deadline
-        # Only the worker knows whether a mail of its turn has begun.
         if turn is None or call_id not in turn.call_ids:
             self._drop_late(mailbox, call_id)
-        elif turn.is_query and deadline is not None and deadline > monotonic() + _EARLY_SECONDS:
+        elif turn.is_query:
             # The worker ends a query after its deadline, but that of a watch is years away.
-            self._mailboxes.take(mailbox, call_id)
-            turn.is_void = True
-
-    def delete_actor(self, actor: str) -> bool:
-        """Delete an actor with its timers, mail and dead letters; return whether it had any."""
-        row = self._rows.read(actor)
-        mailbox = self._mailboxes.of_actor(actor)
-        if row.exists:
-            self._mailboxes.write_row(row, Row(actor))
-        if mailbox is not None:
-            self._drop_all(mailbox)
-        had_failed_mail = self._failed.delete_all(actor)
-        return row.exists or mailbox is not None or had_failed_mail
+            if mail.deadline is not None and mail.deadline > monotonic() + _EARLY_SECONDS:
+                self._mailboxes.take(mailbox, call_id)
+                turn.is_void = True
+        elif call_id not in turn.withdrawn:
+            # Only the worker knows whether the call has begun. In a later turn it is late.
+            turn.withdrawn += (call_id,)
+            self._mailboxes.rewrite(mailbox, replace(mail, deadline=turn.given))
 
     def _end_attempt(
         self,
         worker: StoredWorker,
         turn: Assignment,
         report: Done | Failed | Unfit | Late | Interrupted,
-    ) -> None:
+    ) -> bool:
+        """Apply the outcome of one mail, and return whether its turn may continue."""
         mailbox = self._mailboxes.by_key[turn.mailbox]
         code = worker.classes[mailbox.class_name]
+        try:
+            self._check(report, self._mailboxes.read(mailbox, report.call_id))
+        except BadInput as error:
+            text = f"the worker {worker.name} has sent an invalid report ({error}). {MAY_HAVE_RUN}"
+            self._fail(
+                worker, mailbox, Failed(turn.number, report.call_id, MailError("state", text), text)
+            )
+            return False  # The worker's later reports would include the changes of this mail.
         match report:
             case Done():
                 self._complete(turn, mailbox, report, code.version)
+                return report.effects is None or not report.effects.is_deleted
             case Failed():
-                self._failed.count_failure(mailbox, report)
+                self._fail(worker, mailbox, report)
+                return True
             case Unfit():
                 if not self._pass_on(mailbox, report.call_id, code.fingerprint):
-                    self._failed.count_failure(mailbox, report)
+                    self._failed.count_failure(mailbox, report, worker.number)
+                return False
             case Late():
                 self._drop_late(mailbox, report.call_id)
+                return True
             case Interrupted():
-                self._failed.count_crash(mailbox, [report.call_id])
+                # The mail has not caused this, so it must not become a dead letter.
+                crash = Crash(worker.commands, had_one_command=False)
+                self._failed.count_crash(mailbox, [report.call_id], crash)
+                return False
+
+    def _check(self, report: Report, mail: Mail) -> None:
+        if isinstance(report, Done):
+            check_done(report, mail)
+            if report.effects is not None:
+                dead = [each.mail for each in self._failed.dead_timers(mail.actor)]
+                timers = [*self._rows.read(mail.actor).timers, *dead]
+                check_effects(report.effects, mail, [each.call_id for each in timers])
+        elif isinstance(report, Late) and mail.deadline is None:
+            raise BadInput("a mail without a deadline is late")
+
+    def _fail(self, worker: StoredWorker, mailbox: Mailbox, report: Failed) -> None:
+        worker.note_failure()
+        self._failed.count_failure(mailbox, report, worker.number)
 
     def _complete(self, turn: Assignment, mailbox: Mailbox, report: Done, version: int) -> None:
         mail = self._mailboxes.take(mailbox, report.call_id)
@@ -164,8 +187,8 @@ class Reports(StatePart):
             figures.raised += 1
         effects = report.effects
         if effects is not None and effects.is_deleted:
-            turn.call_ids.clear()  # The worker begins no mail after a deletion.
-            self.delete_actor(mail.actor)
+            # The other mails were acknowledged, so they stay, and find a new actor.
+            self._mailboxes.write_row(self._rows.read(mail.actor), Row(mail.actor))
         elif report.state is not None or effects is not None:
             old = self._rows.read(mail.actor)
             timers = old.timers if effects is None else self._timers_after(old.timers, effects)
@@ -174,18 +197,22 @@ class Reports(StatePart):
             else:
                 new = Row(mail.actor, report.state, self._ledger.next_id(), version, timers)
             self._mailboxes.write_row(old, new)
-        # These messages are never refused, or the commit could never succeed.
-        for message in effects.messages if effects else ():
-            self._mailboxes.deliver(_new_mail(message, "message"))
-
-    def _timers_after(self, timers: tuple[Timer, ...], effects: MailEffects) -> tuple[Timer, ...]:
+        if effects is None:
+            return
+        # Otherwise an operator could retry a timer that its actor has cancelled.
         cancelled = set(effects.cancelled)
-        kept = [each for each in timers if each.mail.call_id not in cancelled]
+        for letter in self._failed.dead_timers(mail.actor):
+            if effects.is_deleted or letter.mail.call_id in cancelled:
+                self._failed.remove_letter(letter, is_retried=False)
+        # These messages are never refused, or the commit could never succeed.
+        for message in effects.messages:
+            self._mailboxes.deliver(self._new_mail(message, "message", delay=0))
+
+    def _timers_after(self, timers: tuple[Mail, ...], effects: MailEffects) -> tuple[Mail, ...]:
+        cancelled = set(effects.cancelled)
+        kept = [each for each in timers if each.call_id not in cancelled]
         # The delay counts from the commit, because the worker does not know log time.
-        new = [
-            Timer(due_after(each.delay), self._ledger.next_id(), _new_mail(each, "timer"))
-            for each in effects.timers
-        ]
+        new = [self._new_mail(each, "timer", each.delay) for each in effects.timers]
         return in_order(kept + new)
 
     def _pass_on(self, mailbox: Mailbox, call_id: str, fingerprint: str) -> bool:
@@ -208,16 +235,14 @@ class Reports(StatePart):
             text = f"it could not begin in time. Nothing was executed: {cause}"
             self._clients.respond(mail, MailError("not_started", text))
 
-    def _drop_all(self, mailbox: Mailbox) -> None:
-        given: set[str] = set()
-        if turn := self._placement.turn_of(mailbox):
-            turn.is_void = True
-            given = set(turn.call_ids)
-        for mail in mailbox.mails.values():
-            may_have_run = mail.crashes or mail.call_id in given
-            self._clients.respond(mail, _DELETED_IN_TURN if may_have_run else _DELETED)
-        self._mailboxes.empty(mailbox)
-
-
-def _new_mail(sent: SentMail, kind: MailKind) -> Mail:
-    return Mail(sent.actor, kind, sent.method, sent.arguments, sent.call_id, now() + sent.delay)
+    def _new_mail(self, sent: SentMail, kind: MailKind, delay: float) -> Mail:
+        return Mail(
+            sent.actor,
+            kind,
+            sent.method,
+            sent.arguments,
+            sent.call_id,
+            id=self._ledger.next_id(),
+            ready=due_after(delay),
+            ready_wall=now() + delay,
+        )

@@ -1,13 +1,15 @@
 """`Rows`: the committed state and the timers of each actor."""
 
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
 
-from liferaft.actors.mail import Mail, class_of, key_of
+from liferaft.actors.mail import (
+    Mail,
+    class_of,
+)
 from liferaft.actors.store.alarms import Alarms, TimerAlarm
 from liferaft.actors.store.clients import Clients
 from liferaft.actors.store.ledger import Ledger, mail_bytes
@@ -15,18 +17,8 @@ from liferaft.recipes import table
 from liferaft.recipes.quota import text_bytes
 from liferaft.replicated.state.parts import StatePart
 
-KEYS_PER_PAGE: Final = 1000
-
 _ROW_BYTES: Final = 260
 """The memory of a row besides its key, its state and its timers."""
-
-
-class Timer(Struct, frozen=True, gc=False, array_like=True):
-    """A mail that runs at the log time `due`. Newer timers have greater ids."""
-
-    due: float
-    id: int
-    mail: Mail
 
 
 class Row(Struct, frozen=True, gc=False, array_like=True):
@@ -39,7 +31,7 @@ class Row(Struct, frozen=True, gc=False, array_like=True):
     state: bytes | None = None
     revision: int | None = None
     version: int = 0
-    timers: tuple[Timer, ...] = ()
+    timers: tuple[Mail, ...] = ()
 
     @property
     def exists(self) -> bool:
@@ -48,12 +40,12 @@ class Row(Struct, frozen=True, gc=False, array_like=True):
 
     def failed_timers(self) -> list[Mail]:
         """Return the timers that wait for a repetition."""
-        return [each.mail for each in self.timers if each.mail.failures]
+        return [each for each in self.timers if each.failures]
 
 
-def in_order(timers: Iterable[Timer]) -> tuple[Timer, ...]:
+def in_order(timers: Iterable[Mail]) -> tuple[Mail, ...]:
     """Return timers as a row has them: the earliest first."""
-    return tuple(sorted(timers, key=attrgetter("due", "id")))
+    return tuple(sorted(timers, key=attrgetter("ready", "id")))
 
 
 class Rows(StatePart):
@@ -83,11 +75,9 @@ class Rows(StatePart):
         if old.revision != new.revision:
             self._clients.wake(new.key)
 
-    def page_of_keys(self, class_name: str, prefix: str, after_key: str) -> list[str]:
-        """Return the next keys of a class that begin with `prefix`."""
-        first = f"{class_name}/{prefix}"
-        rows = table.rows(self._table, max(first, f"{class_name}/{after_key}\0"))
-        return [key_of(row.key) for row in islice(rows, KEYS_PER_PAGE) if row.key.startswith(first)]
+    def names_from(self, first: str) -> Iterator[str]:
+        """Yield the names of the actors in order, from `first` on."""
+        return (row.key for row in table.rows(self._table, first))
 
     def item_sizes(self) -> Iterator[int]:
         """Yield the sizes that this part counts for the quota."""
@@ -108,11 +98,11 @@ class Rows(StatePart):
         if change := len(new.failed_timers()) - len(old.failed_timers()):
             figures.count_retrying(actor, change)
         if old.timers:
-            self._alarms.cancel(TimerAlarm(old.timers[0].due, actor))
+            self._alarms.cancel(TimerAlarm(old.timers[0].ready, actor))
         if new.timers:
-            self._alarms.add(TimerAlarm(new.timers[0].due, actor))
+            self._alarms.add(TimerAlarm(new.timers[0].ready, actor))
 
 
 def _row_bytes(row: Row) -> int:
-    timer_bytes = sum(map(mail_bytes, map(attrgetter("mail"), row.timers)))
+    timer_bytes = sum(map(mail_bytes, row.timers))
     return _ROW_BYTES + text_bytes(row.key) + len(row.state or b"") + timer_bytes

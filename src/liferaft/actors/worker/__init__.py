@@ -10,6 +10,7 @@
     runner       runs the methods of a turn on a thread or on the application's event loop
     turn         loads the actor, calls each method, and undoes those that fail
     outbox       the reports that wait for a commit
+    room         the bytes that commands may still add to the store
 
 Apart from the methods themselves, all of this runs on liferaft's background loop.
 """

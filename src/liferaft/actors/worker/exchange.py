@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from liferaft.actors.mail import BATCH_ITEMS_MAX
+from liferaft.actors.mail import BATCH_ITEMS_MAX, Receipt
 from liferaft.actors.session import RETRIES, poll, run_together
 from liferaft.actors.store import ActorStore
 from liferaft.actors.worker.held_turns import HeldTurns
@@ -46,14 +46,13 @@ class Exchange(AsyncHelper[ActorStore]):
         """Work until a cancellation, and register again whenever the lease has ended."""
         store = await self._connected(None)
         name = self._client.process.new_name()
-        codes = {each.name: each.code for each in self._classes.values()}
-        descriptions = {each.name: each.description for each in self._classes.values()}
-        register = partial(acall, store.add_worker, name, codes, descriptions)
+        classes = {each.name: each.registration for each in self._classes.values()}
+        register = partial(acall, store.add_worker, name, classes)
         while True:
             try:
                 worker_id: int = await persist(register)
                 self.worker_id = worker_id
-                log.info("worker %s runs %s", name, ", ".join(codes))
+                log.info("worker %s runs %s", name, ", ".join(classes))
                 await run_together(
                     self._take_turns(store, worker_id), self._commit(store, worker_id)
                 )
@@ -97,10 +96,10 @@ class Exchange(AsyncHelper[ActorStore]):
             outbox.needs_commit.clear()
             renewal = loop.call_later(RENEWAL_INTERVAL, outbox.needs_commit.set)
             slots = self._turns.offer_slots()
-            call = partial(acall, store.commit, worker_id, slots, outbox.take_batch())
+            reports = outbox.take_batch()
+            call = partial(acall, store.commit, worker_id, slots, reports)
             loop.call_soon(self._may_poll.set)
-            if void := await _repeat_through_outage(call):
-                self._turns.cancel_void(void)
+            self._turns.note_commit(reports, await _repeat_through_outage(call))
             if not outbox:
                 outbox.is_committed.set()
                 await outbox.needs_commit.wait()
@@ -118,13 +117,13 @@ class Exchange(AsyncHelper[ActorStore]):
                 return
 
 
-async def _repeat_through_outage(commit: Callable[[], Awaitable[list[int]]]) -> list[int]:
+async def _repeat_through_outage(commit: Callable[[], Awaitable[Receipt]]) -> Receipt:
     """Log the first failure: an expired certificate looks like an outage that never ends."""
     try:
         return await commit()
     except RETRIES.errors as error:
         log.warning("the cluster accepts no commit of this worker, which keeps trying: %s", error)
         await RETRIES.asleep(error)
-    void = await RETRIES.arepeat(commit)
+    receipt = await RETRIES.arepeat(commit)
     log.info("the cluster accepts commits again")
-    return void
+    return receipt

@@ -4,7 +4,7 @@ A turn ends in the worker when it has no next mail. `_end` then gives the mails 
 back to the store. These events end a turn before its last mail:
 
     event                                              running method     see
-    a timer of the actor may be due                    has ended          `RunningTurn.next_mail`
+    the turn has lasted for 0.25 s                     has ended          `RunningTurn.next_mail`
     a mail has deleted the actor                       has ended          `RunningTurn._keep`
     a mail does not fit the class                      has not begun      `RunningTurn._report_of`
     the worker stops                                   is committed       `finish`
@@ -25,8 +25,9 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
-from liferaft.actors.mail import GivenBack, Report, Slots, Turn, class_of
+from liferaft.actors.mail import GivenBack, Receipt, Report, Slots, Turn, class_of
 from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.room import Room
 from liferaft.actors.worker.runner import TurnRunner, WorkerSetup
 from liferaft.actors.worker.turn import Host, RunningTurn, log
 from liferaft.errors import DeadlineExceeded
@@ -54,9 +55,11 @@ class HeldTurns:
     def __init__(self, setup: WorkerSetup, outbox: Outbox) -> None:
         self._setup = setup
         self._outbox = outbox
+        self._room = Room()
         self._host = Host(
             setup.client,
             setup.threads.generator,
+            self._room,
             partial(setup.background.post, self._note_report),
             partial(setup.background.post, self._note_waiting),
         )
@@ -89,6 +92,7 @@ class HeldTurns:
 
     def begin(self, given: Turn, received: float) -> None:
         """Run a turn that has arrived at this time, or give it back if the worker stops."""
+        self._room.free_bytes = given.room_bytes
         turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
         if self._phase is not Phase.WORKING and not (turn.is_query and self._slots().queries):
             self._outbox.add(turn, GivenBack(turn.number))
@@ -123,6 +127,16 @@ class HeldTurns:
             turn.interrupt(asyncio.CancelledError())
         return bool(turns)
 
+    def note_commit(self, reports: list[Report], receipt: Receipt) -> None:
+        """Act on the store's answer to a commit."""
+        self._room.note_commit(reports, receipt.room_bytes)
+        if receipt.void:
+            self.cancel_void(receipt.void)
+        if withdrawn := set(receipt.withdrawn):
+            for turn in self._turns:
+                for report in turn.drop_withdrawn(withdrawn):
+                    self._outbox.add(turn, report)
+
     def cancel_void(self, numbers: Collection[int]) -> None:
         """Cancel the turns whose actors were deleted, or whose queries were withdrawn."""
         for turn in self._turns:
@@ -144,6 +158,7 @@ class HeldTurns:
         self._turns.clear()
         self._late_calls.plan(math.inf)
         self._outbox.clear()
+        self._room.clear()
 
     def _abandon_query(self, turn: RunningTurn) -> None:
         """End a query whose caller has left. A thread may continue, but without its slot."""

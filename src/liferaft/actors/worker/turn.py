@@ -12,7 +12,7 @@ import logging
 import math
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from random import Random
 from traceback import format_stack
@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from liferaft.actors.classes import ActorClass, Loaded, decode_arguments
 from liferaft.actors.context import Attempt
 from liferaft.actors.mail import (
+    MAIL_BYTES,
     MESSAGES_MAX,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
@@ -47,6 +48,7 @@ from liferaft.actors.mail import (
     answer_bytes,
     subject_of,
 )
+from liferaft.actors.worker.room import Room
 from liferaft.client.client import Client
 from liferaft.errors import (
     DeadlineExceeded,
@@ -70,6 +72,10 @@ from liferaft.rpc.wire.values import ENCODING_ERRORS
 log: Final = logging.getLogger("liferaft.actors")
 log.addFilter(make_printable)
 
+TURN_SECONDS: Final = 0.25
+"""A turn begins no further mail after this time. So a backlog cannot keep its slot from other
+actors, and a worker that is cut off repeats few outside effects."""
+
 _UNDONE: Final = "The method has run, but the actor is unchanged, and no message was sent"
 
 
@@ -89,6 +95,7 @@ class Host(Struct, frozen=True):
 
     client: Client
     generator: Random
+    room: Room
     on_report: Callable[["RunningTurn", Report], None]
     on_waiting: Callable[["RunningTurn", int], None]
 
@@ -120,14 +127,12 @@ class RunningTurn:
             self._unbegun[mail.call_id] = mail
             self.late_at = min(self.late_at, self._deadline_of(mail))
         self.timers: dict[str, TurnMail | SentMail] = {}
-        self._first_timer_due = math.inf
-        if turn.timer_delay is not None:
+        if turn.timers:
             self.timers = {t.call_id: t for t in turn.timers if t.call_id not in self._unbegun}
-            self._first_timer_due = received + turn.timer_delay
         self._state = turn.state
         self._version = turn.version
         self._thread_id: int | None = None
-        self._may_send = turn.may_send
+        self._room = host.room
         self._loaded: Loaded | None = None
 
     def subject(self, mail: TurnMail) -> str:
@@ -143,8 +148,7 @@ class RunningTurn:
         """Return the mail to run next, or None if the turn must end."""
         if self.takes_no_more_mail or self._position == len(self._mails):
             return None
-        # An overdue timer runs before the next mail. Only the store can tell whether it is due.
-        if self._position and self.client.process.monotonic() >= self._first_timer_due:
+        if self._position and self.client.process.monotonic() >= self._received + TURN_SECONDS:
             return None
         return self._mails[self._position]
 
@@ -180,6 +184,11 @@ class RunningTurn:
             elif self._unbegun.pop(mail.call_id, None):
                 late.append(Late(self.number, mail.call_id))
         return late
+
+    def drop_withdrawn(self, call_ids: Collection[str]) -> list[Late]:
+        """Remove those of these calls that have not begun, and return their reports."""
+        own = [each for each in self._unbegun.copy() if each in call_ids]
+        return [Late(self.number, each) for each in own if self._unbegun.pop(each, None)]
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
@@ -239,7 +248,7 @@ class RunningTurn:
             return None
         if self.is_query and mail.time_left is not None:
             deadline.set_time_left(seconds)  # A command has none, because it runs to its end.
-        attempt = Attempt(self, mail.call_id)
+        attempt = Attempt(self, mail.call_id, mail.attempt)
         actor_context.set(attempt)
         cancellation.executing(self)
         return attempt
@@ -309,10 +318,10 @@ class RunningTurn:
             self._loaded = None  # The next command must not store what a query has changed.
         else:
             effects = attempt.effects
-            state = self._keep(effects)
+            state = self._keep(mail, effects)
         self._on_report(self, Done(self.number, mail.call_id, answer, state, effects))
 
-    def _keep(self, effects: MailEffects | None) -> bytes | None:
+    def _keep(self, mail: TurnMail, effects: MailEffects | None) -> bytes | None:
         """Accept the changes of a command. Return the new state, or None if it is unchanged."""
         timers = self.timers
         if effects is not None:
@@ -320,10 +329,8 @@ class RunningTurn:
             _check_limit("the messages and new timers of the command", count, MESSAGES_MAX)
             size_bytes = sum(len(each.arguments) for each in effects.messages)
             _check_limit("the bytes of the messages", size_bytes, VALUE_BYTES_MAX)
-            if effects.messages and not self._may_send:
-                text = f"ActorStore is far beyond its quota. {_UNDONE}"
-                raise _Rejected(Failed, "limit", f"{text}. See `liferaft quota ActorStore`")
             if effects.is_deleted:
+                self._claim_room(mail, b"", MailEffects(effects.messages, (), tuple(timers)))
                 self.takes_no_more_mail = True
                 return None
             timers = timers | {each.call_id: each for each in effects.timers}
@@ -338,14 +345,24 @@ class RunningTurn:
             raise _Rejected(Failed, "state", text) from error
         timer_bytes = sum(len(each.arguments) for each in timers.values()) if timers else 0
         _check_limit("the bytes of the state", len(state) + timer_bytes, VALUE_BYTES_MAX)
-        if effects is not None and effects.timers:
-            due = self.client.process.monotonic() + min(each.delay for each in effects.timers)
-            self._first_timer_due = min(self._first_timer_due, due)
+        self._claim_room(mail, state, effects)
         is_changed = state != self._state or self._version != self.code.version
         self._state = state
         self._version = self.code.version
         self.timers = timers
         return state if is_changed else None
+
+    def _claim_room(self, mail: TurnMail, state: bytes, effects: MailEffects | None) -> None:
+        """Let a command fail if it adds more bytes than it frees, and the store has no room."""
+        added_bytes = len(state) - len(self._state or b"") - _stored_bytes(mail)
+        if self._state is None and state:
+            added_bytes += MAIL_BYTES  # A new row needs less, but a chain of new actors must end.
+        if effects is not None:
+            added_bytes += sum(map(_stored_bytes, effects.messages + effects.timers))
+            added_bytes -= sum(_stored_bytes(self.timers[each]) for each in effects.cancelled)
+        if added_bytes > 0 and not self._room.claim(mail.call_id, added_bytes):
+            text = f"ActorStore is beyond its quota, and this command would add to it. {_UNDONE}"
+            raise _Rejected(Failed, "limit", f"{text}. See `liferaft quota ActorStore`")
 
     def _undo(self, mail: TurnMail, attempt: Attempt, error: BaseException) -> None:
         attempt.phase = "ended"
@@ -388,6 +405,10 @@ class RunningTurn:
         message = failure.message[:TRACEBACK_CHARACTERS_MAX]
         body = encode(replace(failure, message=message, traceback=traceback))
         return outcome(self.number, mail.call_id, Raised(body))
+
+
+def _stored_bytes(mail: TurnMail | SentMail) -> int:
+    return MAIL_BYTES + len(mail.arguments)
 
 
 def _unreadable(reason: str) -> _Rejected:

@@ -7,6 +7,7 @@ from typing import Any
 
 from liferaft.actors.mail import DeadMail, class_of
 from liferaft.actors.store.alarms import RetryAlarm, TimerAlarm
+from liferaft.actors.store.clients import response_bytes
 from liferaft.actors.store.failed import Retry
 from liferaft.actors.store.ledger import mail_bytes
 from liferaft.actors.store.mailboxes import MailboxKey
@@ -61,6 +62,10 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     waiting = {(actor, each) for actor, ids in state["_clients._waiting"].items() for each in ids}
     waits = {(actor, each.id) for each in state["_clients.by_id"].values() for actor in each.waits}
     yield "the waiting clients", waiting, waits
+    for client in state["_clients.by_id"].values():
+        yield "the unread bytes", client.unread_bytes, sum(map(response_bytes, client.unread))
+    listed = {each.key.actor for each in mailboxes.values() if each.is_listed}
+    yield "the listed actors", {each.key for each in chain(*state["_mailboxes._listed"])}, listed
     failed = list(chain(*state["_failed._table"]))
     letters = {(each.actor, each.id) for each in chain(*state["_failed._letters"])}
     yield "the dead letters", letters, {each.key for each in failed if isinstance(each, DeadMail)}
@@ -71,7 +76,7 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     }
     for row in chain(*state["_rows._table"]):
         if row.timers:
-            alarm = TimerAlarm(row.timers[0].due, row.key)
+            alarm = TimerAlarm(row.timers[0].ready, row.key)
             if alarm in alarms or MailboxKey(row.key) not in mailboxes:
                 needed.add(alarm)
     yield "the alarms", alarms, needed

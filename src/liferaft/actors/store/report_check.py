@@ -1,0 +1,62 @@
+"""Finds the reports that no correct worker sends, before they change anything.
+
+A worker enforces the same limits itself, with better messages. So it never sends a report that
+fails here, and can leave out a state that a later report of the same commit replaces.
+"""
+
+from collections.abc import Collection
+
+from liferaft.actors.mail import (
+    MESSAGE_PREFIX,
+    MESSAGES_MAX,
+    TIMER_PREFIX,
+    TIMERS_MAX,
+    VALUE_BYTES_MAX,
+    Done,
+    Mail,
+    MailEffects,
+    NoResultYet,
+    SentMail,
+    check_actor,
+)
+from liferaft.errors import BadInput
+from liferaft.recipes.errors import check_name, check_range, check_seconds
+
+
+def check_done(report: Done, mail: Mail) -> None:
+    """Raise `BadInput` unless the answer and the state fit the mail."""
+    if mail.kind == "query":
+        if report.state is not None or report.effects is not None:
+            raise BadInput("a query has changed its actor")
+    elif report.state is not None:
+        check_range("the size of the state", len(report.state), 1, VALUE_BYTES_MAX)
+        if isinstance(report.answer, NoResultYet):
+            raise BadInput("a command has no result")
+
+
+def check_effects(effects: MailEffects, mail: Mail, timer_ids: Collection[str]) -> None:
+    """Raise `BadInput` unless a mail can have these effects in an actor with these timers."""
+    check_range("the number of mails", len(effects.messages) + len(effects.timers), 0, MESSAGES_MAX)
+    _check_sent(effects.messages, MESSAGE_PREFIX)
+    if effects.is_deleted:
+        return  # Its timers are never stored.
+    _check_sent(effects.timers, TIMER_PREFIX)
+    if any(each.actor != mail.actor for each in effects.timers):
+        raise BadInput("a timer belongs to another actor")
+    new = {each.call_id for each in effects.timers}
+    if len(new) < len(effects.timers) or not new.isdisjoint(timer_ids):
+        raise BadInput("two timers have the same call id")
+    kept = set(timer_ids) - {mail.call_id, *effects.cancelled}
+    check_range("the number of timers", len(kept) + len(new), 0, TIMERS_MAX)
+
+
+def _check_sent(mails: Collection[SentMail], prefix: str) -> None:
+    size_bytes = sum(len(each.arguments) for each in mails)
+    check_range("the size of the arguments", size_bytes, 0, VALUE_BYTES_MAX)
+    for mail in mails:
+        check_actor(mail.actor)
+        check_name("the name of the method", mail.method)
+        check_name("a call id", mail.call_id)
+        check_seconds("the delay", mail.delay)
+        if not mail.call_id.startswith(prefix):
+            raise BadInput(f"a call id does not begin with {prefix}")
