@@ -100,7 +100,8 @@ def test_after_a_crash_a_turn_has_one_mail(bench: Bench) -> None:
     worker = Hand(bench)
 
     for method in ("first", "second", "third"):
-        assert [method] == methods(turn := worker.turn())
+        turn = worker.turn()
+        assert [method] == methods(turn)
         worker.commit(report(turn))
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from liferaft import BadInput
 from liferaft.actors.mail import Failed, GivenBack, MailEffects, MailRequest, Slots
-from liferaft.actors.store import failed
+from liferaft.actors.store import failed, mailboxes
 from liferaft.sim.checks.actors import check_store
 from liferaft.types import Deleted
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report, timer
@@ -113,7 +113,11 @@ def test_a_deletion_from_outside_counts_what_it_drops(bench: Bench) -> None:
     assert not bench.store.delete("A/a")
 
 
-def test_the_keys_can_include_those_that_have_only_mail(bench: Bench) -> None:
+@pytest.mark.parametrize("unsorted_max", [0, 1, 100])
+def test_the_keys_can_include_those_that_have_only_mail(
+    bench: Bench, unsorted_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mailboxes, "_UNSORTED_MAX", unsorted_max)
     worker = Hand(bench)
     worker.run("state")
     worker.run("failed", outcome=Failed)
@@ -126,6 +130,7 @@ def test_the_keys_can_include_those_that_have_only_mail(bench: Bench) -> None:
     assert ["state"] == bench.store.keys("A")
     assert ["deleted", "failed", "new", "state"] == bench.store.keys("A", with_mail=True)
     assert ["new", "state"] == bench.store.keys("A", after_key="failed", with_mail=True)
+    check_store("n1", bench.instance)
 
 
 def test_deleting_a_class_without_a_worker_frees_its_name(bench: Bench) -> None:

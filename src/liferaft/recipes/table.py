@@ -31,14 +31,23 @@ _BLOCK_ROWS_MAX: Final = 32
 _key_of: Final = attrgetter("key")
 
 
-def find(table: Table[Row], key: object) -> Row | None:
+def find(table: Table[Row], key: object, near: int | None = None) -> Row | None:
     """Return the row with this key, or None."""
-    return _search(table, key)[2]
+    return _search(table, key, near)[2]
 
 
-def store(table: Table[Row], row: Row) -> None:
+def locate(table: Table[Row], key: object) -> tuple[Row | None, int]:
+    """Like `find`, but also return a value for `near`, which speeds up later searches for the key.
+
+    An outdated value only costs time.
+    """
+    number, _, row = _search(table, key)
+    return row, number
+
+
+def store(table: Table[Row], row: Row, near: int | None = None) -> None:
     """Insert a row, or replace the row with the same key."""
-    update(table, row.key, lambda _: row)
+    _put(table, *_search(table, row.key, near), row)
 
 
 def update(
@@ -46,16 +55,21 @@ def update(
 ) -> tuple[Row | None, Row]:
     """Store `make(old)`, where `old` is the row with this key or None. Return both rows."""
     number, place, old = _search(table, key)
-    new, block = make(old), list(table[number]) if table else []
+    new = make(old)
+    _put(table, number, place, old, new)
+    return old, new
+
+
+def _put(table: Table[Row], number: int, place: int, old: Row | None, new: Row) -> None:
+    block = list(table[number]) if table else []
     if old is not None:
         block[place] = new
         table[number] = tuple(block)
-        return old, new
+        return
     block.insert(place, new)
     half = len(block) // 2
     parts = [block[:half], block[half:]] if len(block) > _BLOCK_ROWS_MAX else [block]
     table[number : number + 1] = map(tuple, parts)
-    return old, new
 
 
 def remove(table: Table[Row], key: object) -> Row | None:
@@ -87,12 +101,15 @@ def count(table: Table[Row], start: object, end: object = None) -> int:
     return sum(map(len, table[first:last])) - before + within
 
 
-def _search(table: Table[Row], key: Any) -> tuple[int, int, Row | None]:
+def _search(table: Table[Row], key: Any, near: int | None = None) -> tuple[int, int, Row | None]:
     """Return the number of the key's block, the key's position in it, and its row if it has one."""
     if not table:
         return 0, 0, None
-    # The search omits the last block, so that a key after all others belongs to that block.
-    number = bisect_left(table, key, 0, len(table) - 1, key=_last_key_of)
+    if near is not None and near < len(table) and table[near][0].key <= key <= table[near][-1].key:
+        number = near
+    else:
+        # The search omits the last block, so that a key after all others belongs to that block.
+        number = bisect_left(table, key, 0, len(table) - 1, key=_last_key_of)
     block = table[number]
     place = bisect_left(block, key, key=_key_of)
     return number, place, block[place] if place < len(block) and block[place].key == key else None

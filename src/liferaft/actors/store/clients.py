@@ -178,7 +178,10 @@ class Clients(StatePart):
             changed(client_id)
 
     def _forget_responses(self, client: StoredClient, count: int) -> None:
-        client.unread_bytes -= sum(map(response_bytes, client.unread[:count]))
+        if count == len(client.unread):
+            client.unread_bytes = 0
+        else:
+            client.unread_bytes -= sum(map(response_bytes, client.unread[:count]))
         del client.unread[:count]
         client.received += count
 

@@ -8,8 +8,10 @@ All mailboxes of a *line* need the same kind of worker, so one that no worker ca
 other. The lines are served in rotation, so calls do not wait behind many messages or timers.
 """
 
+import heapq
 from collections.abc import Iterator
 from itertools import islice
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -28,6 +30,8 @@ from liferaft.actors.store.rows import Row, Rows, in_order
 from liferaft.recipes import table
 from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.state.parts import StatePart
+
+_UNSORTED_MAX: Final = 4096
 
 
 class MailboxKey(Struct, frozen=True, gc=False, array_like=True):
@@ -56,6 +60,8 @@ class Mailbox(Struct, gc=False, array_like=True):
     # These two repeat the actor's row, so that a call needs fewer searches. A query has no timers.
     version: int
     has_timers: bool
+    # See `Rows.locate`.
+    near: int
     mails: dict[str, Mail] = {}
     size_bytes: int = 0
     line: Line | None = None
@@ -84,6 +90,8 @@ class Mailboxes(StatePart):
         self._rows = rows
         self.by_key: dict[MailboxKey, Mailbox] = {}
         self.lines: dict[Line, dict[MailboxKey, float]] = {}
+        # The first command of an actor ends soon, and sorting it in would cost a third more.
+        self._listed_unsorted: dict[str, None] = {}
         self._listed: table.Table[_Listed] = []
 
     def of_actor(self, actor: str) -> Mailbox | None:
@@ -144,11 +152,12 @@ class Mailboxes(StatePart):
 
     def write_row(self, old: Row, new: Row) -> None:
         """Replace the row of an actor, and the copies in its mailbox."""
-        self._rows.write(old, new)
-        if mailbox := self.by_key.get(MailboxKey(new.key)):
+        mailbox = self.by_key.get(MailboxKey(new.key))
+        self._rows.write(old, new, mailbox.near if mailbox else None)
+        if mailbox:
             mailbox.version = new.version
             mailbox.has_timers = bool(new.timers)
-            if new.state is None:
+            if new.state is None and not mailbox.is_listed:
                 self._list(mailbox)
 
     def confirm_query(self, mailbox: Mailbox, row: Row) -> bool:
@@ -194,7 +203,8 @@ class Mailboxes(StatePart):
 
     def names_from(self, first: str) -> Iterator[str]:
         """Yield, in order, names that include those of all actors with mail and without a row."""
-        return (each.key for each in table.rows(self._listed, first))
+        others = sorted(each for each in self._listed_unsorted if each >= first)
+        return iter(heapq.merge(others, (each.key for each in table.rows(self._listed, first))))
 
     def end_turn(self, mailbox: Mailbox, finished: int, unfinished: int) -> None:
         """Put a mailbox back into a line, or remove it. The numbers count the turn's mails."""
@@ -211,16 +221,17 @@ class Mailboxes(StatePart):
             yield from map(mail_bytes, mailbox.mails.values())
 
     def _create(self, key: MailboxKey) -> Mailbox:
-        row = self._rows.read(key.actor)
+        row, near = self._rows.locate(key.actor)
         has_timers = key.query_id is None and bool(row.timers)
-        mailbox = Mailbox(key, class_of(key.actor), row.version, has_timers)
+        mailbox = Mailbox(key, class_of(key.actor), row.version, has_timers, near)
         self.by_key[key] = mailbox
+        self._ledger.figures(mailbox.class_name)  # A message can be the first item of its class.
         if row.state is None and key.query_id is None:
             self._list(mailbox)
         return mailbox
 
     def _count(self, mailbox: Mailbox, mail: Mail, sign: int) -> None:
-        figures = self._ledger.figures(mailbox.class_name)
+        figures = self._ledger.classes[mailbox.class_name]
         added_bytes = sign * mail_bytes(mail)
         figures.mails += sign
         mailbox.size_bytes += added_bytes
@@ -230,13 +241,22 @@ class Mailboxes(StatePart):
 
     def _list(self, mailbox: Mailbox) -> None:
         mailbox.is_listed = True
-        table.store(self._listed, _Listed(mailbox.key.actor))
+        if len(self._listed_unsorted) < _UNSORTED_MAX:
+            self._listed_unsorted[mailbox.key.actor] = None
+        else:
+            table.store(self._listed, _Listed(mailbox.key.actor))
+
+    def _unlist(self, actor: str) -> None:
+        if actor in self._listed_unsorted:
+            del self._listed_unsorted[actor]
+        else:
+            table.remove(self._listed, actor)
 
     def _first_timer(self, mailbox: Mailbox) -> Mail:
-        return self._rows.read(mailbox.key.actor).timers[0]
+        return self._rows.read(mailbox.key.actor, mailbox.near).timers[0]
 
     def _timer(self, mailbox: Mailbox, call_id: str) -> Mail:
-        timers = self._rows.read(mailbox.key.actor).timers
+        timers = self._rows.read(mailbox.key.actor, mailbox.near).timers
         return next(each for each in timers if each.call_id == call_id)
 
     def _replace_timer(self, old: Mail, new: list[Mail]) -> None:
@@ -251,7 +271,7 @@ class Mailboxes(StatePart):
             self._leave_line(mailbox)
             del self.by_key[mailbox.key]
             if mailbox.is_listed:
-                table.remove(self._listed, mailbox.key.actor)
+                self._unlist(mailbox.key.actor)
             return
         line = Line(
             mailbox.class_name,

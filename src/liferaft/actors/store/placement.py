@@ -239,13 +239,14 @@ class Placement(StatePart):
         """Return a turn as its worker gets it."""
         turn = self.assignments[number]
         actor = turn.mailbox.actor
+        mailbox = self._mailboxes.by_key[turn.mailbox]
         # The actor may have changed since the turn of a query began. Its watch then waits with an
         # old revision, and is woken at once. But if the actor was created, is read now, and is then
         # deleted, its revision is None again, and the watch would keep the deleted state.
-        row = Row(actor) if turn.is_query and turn.revision is None else self._rows.read(actor)
+        was_missing = turn.is_query and turn.revision is None
+        row = Row(actor) if was_missing else self._rows.read(actor, mailbox.near)
         mails: tuple[TurnMail, ...] = ()
         if not turn.is_void:
-            mailbox = self._mailboxes.by_key[turn.mailbox]
             mails = _for_worker(
                 [self._mailboxes.read(mailbox, each) for each in turn.call_ids], turn
             )

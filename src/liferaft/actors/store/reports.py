@@ -190,7 +190,7 @@ class Reports(StatePart):
             # The other mails were acknowledged, so they stay, and find a new actor.
             self._mailboxes.write_row(self._rows.read(mail.actor), Row(mail.actor))
         elif report.state is not None or effects is not None:
-            old = self._rows.read(mail.actor)
+            old = self._rows.read(mail.actor, mailbox.near)
             timers = old.timers if effects is None else self._timers_after(old.timers, effects)
             if report.state is None:
                 new = Row(mail.actor, old.state, old.revision, version, timers)

@@ -60,18 +60,23 @@ class Rows(StatePart):
         self._clients = clients
         self._table: table.Table[Row] = []
 
-    def read(self, actor: str) -> Row:
+    def read(self, actor: str, near: int | None = None) -> Row:
         """Return the row of an actor, which need not exist."""
-        return table.find(self._table, actor) or Row(actor)
+        return table.find(self._table, actor, near) or Row(actor)
 
-    def write(self, old: Row, new: Row) -> None:
+    def locate(self, actor: str) -> tuple[Row, int]:
+        """Return the row of an actor, and a value for `near` that saves most of the next search."""
+        row, near = table.locate(self._table, actor)
+        return row or Row(actor), near
+
+    def write(self, old: Row, new: Row, near: int | None) -> None:
         """Replace a row, move its alarm, and wake its clients. Use `Mailboxes.write_row`."""
         if old.state is not None and new.state is not None and old.timers is new.timers:
             # Most commands change only the state, and need not visit up to 1,000 timers.
-            table.store(self._table, new)
+            table.store(self._table, new, near)
             self._ledger.quota.used_bytes += len(new.state) - len(old.state)
         else:
-            self._replace(old, new)
+            self._replace(old, new, near)
         if old.revision != new.revision:
             self._clients.wake(new.key)
 
@@ -83,7 +88,7 @@ class Rows(StatePart):
         """Yield the sizes that this part counts for the quota."""
         return map(_row_bytes, table.rows(self._table, ""))
 
-    def _replace(self, old: Row, new: Row) -> None:
+    def _replace(self, old: Row, new: Row, near: int | None) -> None:
         actor = new.key
         figures = self._ledger.classes[class_of(actor)]
         if old.exists:
@@ -92,9 +97,11 @@ class Rows(StatePart):
         if new.exists:
             figures.actors += 1
             self._ledger.quota.used_bytes += _row_bytes(new)
-            table.store(self._table, new)
+            table.store(self._table, new, near)
         else:
             table.remove(self._table, actor)
+        if not (old.timers or new.timers):
+            return
         if change := len(new.failed_timers()) - len(old.failed_timers()):
             figures.count_retrying(actor, change)
         if old.timers:
@@ -104,5 +111,5 @@ class Rows(StatePart):
 
 
 def _row_bytes(row: Row) -> int:
-    timer_bytes = sum(map(mail_bytes, row.timers))
+    timer_bytes = sum(map(mail_bytes, row.timers)) if row.timers else 0
     return _ROW_BYTES + text_bytes(row.key) + len(row.state or b"") + timer_bytes

@@ -65,7 +65,8 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     for client in state["_clients.by_id"].values():
         yield "the unread bytes", client.unread_bytes, sum(map(response_bytes, client.unread))
     listed = {each.key.actor for each in mailboxes.values() if each.is_listed}
-    yield "the listed actors", {each.key for each in chain(*state["_mailboxes._listed"])}, listed
+    in_table = [each.key for each in chain(*state["_mailboxes._listed"])]
+    yield "the listed actors", {*in_table, *state["_mailboxes._listed_unsorted"]}, listed
     failed = list(chain(*state["_failed._table"]))
     letters = {(each.actor, each.id) for each in chain(*state["_failed._letters"])}
     yield "the dead letters", letters, {each.key for each in failed if isinstance(each, DeadMail)}
