@@ -4,30 +4,50 @@ from services import request
 
 import liferaft
 
+ATTEMPTS = 3
+
 
 class Checkout:
     def __init__(self) -> None:
-        self.item: str | None = None
+        self.status = "new"
+        self.steps: list[str] = []
         self.receipts: list[str] = []
 
     def start(self, item: str, cents: int) -> None:
-        if self.item is None:  # A second click on "Buy" starts nothing.
-            self.item = item
-            liferaft.after(0, self._reserve, cents)
+        if self.status == "new":  # A second click on "Buy" starts nothing.
+            self.status = "running"
+            self.steps = [f"reserve {item}", f"charge {cents} cents", f"ship {item}"]
+            liferaft.after(0, self._next_step)
 
-    def _reserve(self, cents: int) -> None:
-        self.receipts.append(request(f"reserve {self.item}", idempotency_key=liferaft.call_id()))
-        liferaft.after(0, self._charge, cents)
+    def _next_step(self) -> None:
+        step = self.steps[len(self.receipts)]
+        try:
+            self.receipts.append(request(step, idempotency_key=liferaft.call_id()))
+        except OSError:
+            if liferaft.attempt() < ATTEMPTS:
+                raise  # The step is repeated after a pause.
+            self.cancel()
+            return
+        if len(self.receipts) < len(self.steps):
+            liferaft.after(0, self._next_step)
+        else:
+            self.status = "shipped"
 
-    def _charge(self, cents: int) -> None:
-        self.receipts.append(request(f"charge {cents} cents", idempotency_key=liferaft.call_id()))
-        liferaft.after(0, self._ship)
+    def cancel(self) -> bool:
+        if self.status == "running":
+            self.status = "cancelled"
+            liferaft.cancel_timer(self._next_step)
+            # A step without a receipt may have happened too, so it is also undone. Each step has
+            # its own timer, so that a service that is down does not hold up the others.
+            for step in reversed(self.steps[: len(self.receipts) + 1]):
+                liferaft.after(0, self._undo, step)
+        return self.status == "cancelled"
 
-    def _ship(self) -> None:
-        self.receipts.append(request(f"ship {self.item}", idempotency_key=liferaft.call_id()))
+    def _undo(self, step: str) -> None:
+        self.receipts.append(request(f"undo {step}", idempotency_key=liferaft.call_id()))
 
     @liferaft.query
-    def result(self) -> list[str]:
-        if len(self.receipts) < 3:
+    def result(self) -> tuple[str, list[str]]:
+        if self.status in ("new", "running"):
             raise liferaft.NotYet
-        return self.receipts
+        return self.status, self.receipts

@@ -8,6 +8,8 @@ from contextlib import closing
 
 def request(action: str, *, idempotency_key: str) -> str:
     """Perform an action unless its key is known, and return the same receipt in both cases."""
+    if os.environ.get("DOWN") in action.split():
+        raise ConnectionError(f"cannot {action}: the service is down")
     with closing(sqlite3.connect("services.db")) as database, database:
         database.execute("CREATE TABLE IF NOT EXISTS actions (key PRIMARY KEY, action)")
         row = idempotency_key, action
