@@ -12,7 +12,7 @@ from liferaft.sim.run import run_seed
 pytestmark = pytest.mark.slow
 
 OPTIONS = SimulationOptions(recipe="actors", nodes=1, seconds=3, changes="no")
-CALLS = ("transfer", "note", "append", "nested read", "delete", "send", "send_once")
+CALLS = ("transfer", "note", "append", "nested read", "delete", "send", "send_once", "visit")
 
 
 def test_each_feature_and_fault_of_actors_occurs() -> None:
@@ -24,6 +24,7 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
         ),
         *(f"{kind} worker" for kind in ("killed", "paused", "stopped", "cut-off", "poisoned")),
         "actor calls that were undone",
+        "actors that expired",
         "cancelled timers",
         "dead letters",
         "duplicate messages",

@@ -24,9 +24,11 @@ class Witness(Struct):
     require: Callable[[object, str, str], None]
     are_clocks_sound: Callable[[], bool]
     kill_worker: Callable[[], None]
+    visits_stored_by: Callable[[float], list[str]]
     outcomes: Counter[str]
     runs: Counter[str]
     failed_call_ids: set[str] = set()
+    planned_repetitions: set[str] = set()
 
 
 witness: Final = ContextVar[Witness]("liferaft_simulated_witness")
@@ -171,7 +173,7 @@ class Recipient:
     async def receive(self, token: str) -> None:
         """Keep a token, and pass it on to the actor "copy"."""
         self.received.append(token)
-        if key() != "copy":
+        if key() == "first":
             _note_run(token)
             send(Actors(Recipient)["copy"].receive, token)
 
@@ -211,3 +213,33 @@ class Recipient:
         else:
             witness.get().kill_worker()
             await asyncio.Future[None]()
+
+
+class Visit:
+    """Passes the tokens of its messages on, and deletes itself while further ones wait."""
+
+    EXPIRY: ClassVar[float] = 0.3
+
+    def __init__(self) -> None:
+        self.last_used = 0.0
+
+    def pass_on(self, token: str, fails: bool, leaves: bool) -> None:
+        """Send a token to an actor that is never deleted."""
+        _note_run(token)
+        if fails:
+            witness.get().planned_repetitions.add(token)
+            _fail_once()
+        send(Actors(Recipient)["visits"].receive, token)
+        self.last_used = running_loop().true_time
+        after(self.EXPIRY, self._expire)
+        if leaves:
+            delete_actor()
+
+    def _expire(self) -> None:
+        seen = witness.get()
+        earliest = self.last_used + self.EXPIRY / 1.1  # A leader's clock may be 10 % fast.
+        overtaken = [each for each in seen.visits_stored_by(earliest) if not seen.runs[each]]
+        is_right = not overtaken or not seen.are_clocks_sound()
+        seen.require(is_right, "order of timers", f"an expiry has overtaken {overtaken}")
+        seen.outcomes["actors that expired"] += 1
+        delete_actor()

@@ -39,7 +39,7 @@ from liferaft.rpc.client.watch import watch
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim import actor_classes as classes
-from liferaft.sim.actor_classes import AccountInCents, Journal, Recipient
+from liferaft.sim.actor_classes import AccountInCents, Journal, Recipient, Visit
 from liferaft.sim.checks.actors import unfinished_work
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient, hosts_of, update_addresses
@@ -105,7 +105,12 @@ class ActorCalls(Scenario):
     def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._witness = classes.Witness(
-            self._require, lambda: self._are_clocks_sound, self._poison_worker, outcomes, Counter()
+            self._require,
+            lambda: self._are_clocks_sound,
+            self._poison_worker,
+            self._visits_stored_by,
+            outcomes,
+            Counter(),
         )
         self._calls: list[_Call] = []
         self._clients: list[SimulatedClient] = []
@@ -154,7 +159,7 @@ class ActorCalls(Scenario):
         account = self._random.choice(releases[-3:]) if place else releases[-1]
         client = SimulatedClient(self._world, f"worker-{len(self._workers) + 1}", 3.0)
         limits = self._random.choice((1, 2, 64)), self._random.choice((None, None, 0.7))
-        self._workers.append(SimulatedWorker(client, [account, Journal, Recipient], *limits))
+        self._workers.append(SimulatedWorker(client, [account, Journal, Recipient, Visit], *limits))
         return self._workers[-1]
 
     def _poison_worker(self) -> None:
@@ -206,6 +211,7 @@ class ActorCalls(Scenario):
             self._use_journal,
             self._send,
             self._use_timer,
+            self._visit,
         )
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -284,6 +290,19 @@ class ActorCalls(Scenario):
             delay = self._random.choice((0, 0.05, 0.3, 1))
             await recipient.set_timer(call.token, number, delay, self._should_fail())
 
+    async def _visit(self, client: SimulatedClient, call: _Call) -> None:
+        call.kind = "visit"
+        visit = Actors(Visit, cluster=client)["only"]
+        await asend(visit.pass_on, call.token, self._should_fail(), self._random.random() < 0.3)
+
+    def _visits_stored_by(self, true_time: float) -> list[str]:
+        """Return the tokens of the messages to `Visit` that were acknowledged before a time."""
+        return [
+            call.token
+            for call in self._calls
+            if call.kind == "visit" and self._outcome_of(call) == "done" and call.ended < true_time
+        ]
+
     def _should_fail(self) -> bool:
         return self._random.random() < 0.15
 
@@ -314,8 +333,9 @@ class ActorCalls(Scenario):
         await self._call_calm_nodes()
         await self._drain(judge)
         await self._check_journals(judge)
-        await self._check_dead_letters(judge)
-        self._check_tokens(await self._check_accounts(judge) + await self._check_messages(judge))
+        dead = await self._check_dead_letters(judge)
+        stored = await self._check_accounts(judge) + await self._check_messages(judge)
+        self._check_tokens(stored + dead)
 
     async def _call_calm_nodes(self) -> None:
         """Continue with faults of workers only, because few calls get through those of nodes."""
@@ -383,12 +403,14 @@ class ActorCalls(Scenario):
             )
         check_history(self._world, history, "journals")
 
-    async def _check_dead_letters(self, judge: SimulatedClient) -> None:
+    async def _check_dead_letters(self, judge: SimulatedClient) -> list[str]:
+        """Check that only the poison is dead, and return the tokens of other dead messages."""
         dead, crashes = [], 0
-        for cls in (AccountInCents, Journal, Recipient):
+        for cls in (AccountInCents, Journal, Recipient, Visit):
             actors = Actors(cls, cluster=judge)
             crashes += (await persist(actors.astatus)).classes[0].crashes
             dead += [letter async for letter in actors.adead_letters()]
+        tokens = [each.arguments["token"] for each in dead if each.method in ("receive", "pass_on")]
         if not self._has_poison and crashes >= CRASHES_MAX:
             # Faults can end the lease of each worker that takes a mail, as in
             # `liferaft sim --recipe actors --nodes 1 --seconds 4 --seed 4620574`.
@@ -398,10 +420,12 @@ class ActorCalls(Scenario):
         kills = self._world.counts["poisoned worker"]
         self._require(kills <= CRASHES_MAX, "dead letters", f"one mail has killed {kills} workers")
         repeated = [token for token, count in self._witness.runs.items() if count > 1]
+        repeated = [each for each in repeated if each not in self._witness.planned_repetitions]
         # A message also runs again if its worker was paused for longer than its time limit.
         has_cause = crashes or self._restored_at < math.inf or self._world.counts["paused worker"]
         self._require(has_cause or not repeated, "exactly once", f"{repeated} ran again")
         self._outcomes.update({"dead letters": len(dead), "methods that ran again": len(repeated)})
+        return tokens
 
     async def _check_accounts(self, judge: SimulatedClient) -> list[str]:
         """Check the sum of the balances, and return the stored tokens."""
@@ -426,7 +450,8 @@ class ActorCalls(Scenario):
             sent = [c.token for c in self._calls if (c.kind, c.machine) == ("send", name)]
             places = [received.index(token) for token in sent if token in received]
             self._require(places == sorted(places), "order of messages", f"{sent}, {received}")
-        return received
+        visits: list[str] = (await _attributes(judge, Recipient, "visits")).get("received", [])
+        return received + visits
 
     def _check_tokens(self, stored: list[str]) -> None:
         """Check that each call was committed as often as its client was told."""
@@ -439,7 +464,7 @@ class ActorCalls(Scenario):
                 outcome = "done" if outcome == "done" else "unknown"
             if outcome == "refused":
                 self._require(not self._witness.runs[call.token], "refused call", f"{call} has run")
-            if call.kind in ("transfer", "note", "send", "send_once"):
+            if call.kind in ("transfer", "note", "send", "send_once", "visit"):
                 is_right = count <= 1 if outcome == "unknown" else count == (outcome == "done")
                 self._require(is_right, "exactly once", f"{call} is stored {count} times")
 

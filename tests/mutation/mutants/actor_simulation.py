@@ -20,4 +20,19 @@ MUTANTS = (
         Edit("Rows.write", "old.revision != new.revision", "False"),
         simulation=_OPTIONS,
     ),
+    Mutant(
+        "let_an_actor_timer_overtake_mail",
+        Edit("Mailboxes.next_mail", "timer.order < mail.order", "timer.ready <= monotonic()"),
+        simulation=_OPTIONS,
+    ),
+    Mutant(
+        "drop_the_mail_of_an_actor_that_deletes_itself",
+        Edit(
+            "Reports._complete",
+            "effects = report.effects",
+            "effects = report.effects\n"
+            "if effects and effects.is_deleted: self._mailboxes.empty(mailbox)",
+        ),
+        simulation=_OPTIONS,
+    ),
 )

@@ -82,6 +82,16 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
                 needed.add(alarm)
     yield "the alarms", alarms, needed
 
+    timers = {row.key: row.timers[0] for row in chain(*state["_rows._table"]) if row.timers}
+    for turn in turns:
+        if not turn.is_query and (timer := timers.get(turn.mailbox.actor)):
+            given = [
+                each
+                for each in mailboxes[turn.mailbox].mails.values()
+                if each.call_id in turn.call_ids and not turn.is_void
+            ]
+            yield "the mails before a due timer", [e for e in given if e.order > timer.order], []
+
 
 def _recount(state: Mapping[str, Any]) -> Counter[tuple[str, str]]:
     counts = Counter[tuple[str, str]]()
