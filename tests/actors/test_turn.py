@@ -1,15 +1,19 @@
 """What a command commits, what a failure undoes, and timers."""
 
 import asyncio
+import gc
 import threading
+import weakref
 from functools import partial
 from typing import Any
+from unittest import mock
 
 import pytest
 
 import liferaft
 from liferaft import LimitReached, acall, asend
 from liferaft.actors.store import ActorStore
+from liferaft.actors.worker import turn
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Declined, Probe, do, effects, notes, probes, scripted, simulated
 
@@ -311,3 +315,53 @@ async def test_a_client_confirms_large_replies_before_it_reaches_its_limit(
             calls += [probes["a"].slow("pause", 0.2), acall(probes["a"].do, large)]
 
         assert 8 == (await asyncio.gather(*calls)).count("x" * 10_000)
+
+
+class Unprintable(Exception):
+    def __getattr__(self, name: str) -> None:
+        raise KeyError(name)  # as an exception does that forwards its attributes to a dict
+
+
+@simulated
+async def test_an_attempt_is_reported_although_its_error_cannot_be_formatted_or_logged(
+    cluster: SimulatedCluster,
+) -> None:
+    def fail(_: Probe) -> None:
+        raise Unprintable
+
+    cluster.worker([Probe])
+    with pytest.raises(liferaft.RemoteError, match="Unprintable"):
+        await do(fail)
+    with (
+        mock.patch.object(turn.log, "handle", side_effect=OSError("the log is full")),
+        pytest.raises(liferaft.RemoteError, match="ZeroDivisionError"),
+    ):
+        await do(lambda _: 1 / 0)
+
+    assert ["next"] == await acall(probes["a"].note, "next")
+
+
+@simulated
+async def test_a_failed_attempt_frees_its_frames_without_the_garbage_collector(
+    cluster: SimulatedCluster,
+) -> None:
+    def download() -> None:
+        large = Probe()
+        weakref.finalize(large, effects.append, "freed")
+        error = OSError("down")  # It refers to this frame, and this frame to it.
+        raise error
+
+    def fail(_: Probe) -> None:
+        try:
+            download()
+        except OSError as error:
+            raise ValueError from error
+
+    cluster.worker([Probe])
+    gc.disable()
+    try:
+        with mock.patch.object(turn.log, "disabled", True), pytest.raises(liferaft.RemoteError):
+            await do(fail)
+        assert ["freed"] == effects
+    finally:
+        gc.enable()

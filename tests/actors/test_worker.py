@@ -366,3 +366,24 @@ def test_a_worker_that_cannot_start_a_thread_ends_with_that_error() -> None:
 
     with pytest.raises(Exception, match="no new thread"):
         run()
+
+
+@simulated
+async def test_a_worker_whose_loop_hangs_gives_its_turns_to_another(
+    cluster: SimulatedCluster,
+) -> None:
+    hanging: Any = cluster.worker([Probe])
+    await notes()
+    inbox = hanging._worker._life_cycle._setup.application
+    inbox._is_scheduled = True  # From now on, the application's loop runs nothing.
+    await asend(probes["a"].slow, "moved", 0)
+    other = cluster.worker([Probe])
+
+    assert ["moved"] == await notes("a", 1)
+    assert [0, 64] == [each.slots for each in (await probes.astatus()).workers]
+    other.stop()
+    inbox._is_scheduled = False
+    inbox.post(lambda: None)
+    await asyncio.sleep(1)
+    await probes["a"].slow("back", 0)
+    assert ["moved", "back"] == effects

@@ -4,6 +4,7 @@ The cluster stores only bytes, in the replicated class `ActorStore`. Callers and
 clients, and `mail` has the values that they exchange with it. A call takes this path:
 
     stubs     `Actors(Cart)["ann"].add(...)` and `send` encode the arguments
+    loops     chooses the event loop whose session carries the call
     session   submits the `requests` of an event loop in batches, and waits for their answers
     store     keeps the mail, chooses its worker, counts its attempts, and commits its effects
     worker    `Worker` takes turns, runs their methods, and commits the reports in batches

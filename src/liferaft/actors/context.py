@@ -22,6 +22,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.client.client import Client
 from liferaft.errors import InvalidArgument, UsageError
+from liferaft.operating_system import after_fork
 from liferaft.recipes.errors import SECONDS_MAX
 from liferaft.replicated.object_api import actor_context, running
 from liferaft.rpc.wire.codec import encode, mark_as_call_error
@@ -152,6 +153,11 @@ def _invalid_timer(reason: str) -> InvalidArgument:
     return mark_as_call_error(InvalidArgument(f"invalid timer: {reason}. No timer was changed"))
 
 
+# A forked child has a copy of the attempt that is never committed. In a pool of processes, the
+# child would also keep it while it works for other actors.
+after_fork(lambda: actor_context.set(None))
+
+
 def current_attempt() -> Attempt | None:
     """Return the attempt whose method has started the running code, or None outside of actors."""
     found = actor_context.get()
@@ -163,8 +169,8 @@ def _attempt_for(function: str, replacement: str) -> Attempt:
     if attempt is None:
         raise UsageError(
             f"liferaft.{function}() was called outside of an actor. In a served or replicated"
-            f" object, {replacement}. A thread that a method has started is outside too. In a test,"
-            " use the fixture `local_actors`"
+            f" object, {replacement}. A thread or process that a method has started is outside"
+            " too. In a test, use the fixture `local_actors`"
         )
     return attempt
 

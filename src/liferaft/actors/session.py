@@ -8,11 +8,12 @@ when it has been idle for a while, or with its event loop.
 """
 
 import asyncio
+import atexit
 import itertools
 import math
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -20,12 +21,14 @@ from msgspec.structs import replace
 
 from liferaft.actors.mail import (
     BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
     MailError,
     MailRequest,
     Request,
     Response,
     Stored,
     Wait,
+    Withdrawal,
     answer_bytes,
 )
 from liferaft.actors.requests import OpenRequest, OpenRequests
@@ -53,6 +56,8 @@ RETRIES: Final = RetryPolicy()
 RENEWAL_INTERVAL: Final = 5.0
 IDLE_SECONDS: Final = 20.0
 POLL_SECONDS: Final = 30.0
+LEAVE_SECONDS: Final = 1.0
+"""How long the end of a session waits for the store. Otherwise its lease ends by itself."""
 
 MARGIN_PART: Final = 0.2
 MARGIN_MAX: Final = 0.5
@@ -122,6 +127,8 @@ class MailSession(AsyncHelper[ActorStore]):
         self._clock = self._own_loop.time
         self._requests = OpenRequests()
         self._unreported: ClusterReplaced | None = None
+        self._client_id: int | None = None
+        self._batches = itertools.count(1)
         self._received = 0
         self._unconfirmed_bytes = 0
         self._users = 0
@@ -130,6 +137,9 @@ class MailSession(AsyncHelper[ActorStore]):
         # Each blocking call holds the background loop only for its own duration.
         if Bridge.is_running_here():
             bridge = Bridge.acquire()
+            at_exit = partial(self._end_at_exit, bridge)
+            atexit.register(at_exit)
+            self._main.add_done_callback(lambda _: atexit.unregister(at_exit))
             self._main.add_done_callback(lambda _: bridge.release())
         self._main.add_done_callback(lambda _: self._stop_accepting())
 
@@ -189,6 +199,10 @@ class MailSession(AsyncHelper[ActorStore]):
             self._main.cancel()
             await asyncio.wait([self._main])
 
+    def _end_at_exit(self, bridge: Bridge) -> None:
+        with suppress(StubClosed):  # The loop has just ended, or this is a forked child.
+            bridge.run(self.end_if_idle())
+
     @contextmanager
     def _in_use(self) -> Iterator[None]:
         self._users += 1
@@ -210,9 +224,8 @@ class MailSession(AsyncHelper[ActorStore]):
             waiter.set_exception(TimeoutError())
         else:
             if len(pending.waiters) == 1:
-                self._requests.withdraw(
-                    pending
-                )  # now, because a batch may leave before the caller wakes
+                # Do this now, because a batch may leave before the caller wakes.
+                self._requests.withdraw(pending)
             address = self._client.address
             text = f"the cluster at {address} did not answer in time. Nothing was executed"
             waiter.set_exception(Unreachable(text))
@@ -225,9 +238,25 @@ class MailSession(AsyncHelper[ActorStore]):
             failure = error
         finally:
             self._stop_accepting()
+            queued = self._requests.outbox.values()
+            withdrawals: list[Request] = [each for each in queued if isinstance(each, Withdrawal)]
             self._requests.lose_answers(failure)
             self._requests.fail_all(failure)
-            await self.close()
+            try:
+                await self._leave(withdrawals[:BATCH_ITEMS_MAX])
+            finally:
+                await self.close()
+
+    async def _leave(self, withdrawals: list[Request]) -> None:
+        """Withdraw the calls that were just cancelled, and let the store forget this client."""
+        if self._stub is None or self._client_id is None:
+            return
+        # After an error, the store forgets the client at the end of its lease.
+        with suppress(LiferaftError), deadline(LEAVE_SECONDS):
+            if withdrawals:
+                batch = next(self._batches)
+                await acall(self._stub.submit, self._client_id, batch, self._received, withdrawals)
+            await acall(self._stub.remove_client, self._client_id)
 
     async def _wait_until_idle(self) -> None:
         while self._users or self._clock() < self._last_use + IDLE_SECONDS:
@@ -243,6 +272,7 @@ class MailSession(AsyncHelper[ActorStore]):
             store = await self._connected()
             try:
                 client_id = await RETRIES.arepeat(partial(acall, store.add_client))
+                self._client_id = client_id
                 self._received = 0
                 await run_together(self._submit(store, client_id), self._receive(store, client_id))
             except Lost as error:
@@ -274,7 +304,7 @@ class MailSession(AsyncHelper[ActorStore]):
         await asyncio.Future[None]()
 
     async def _submit(self, store: ActorStore, client_id: int) -> None:
-        for batch in itertools.count(1):
+        for batch in self._batches:
             requests, responses = await self._send(store, client_id, batch)
             for response in responses:
                 self._requests.resolve(response)

@@ -1,7 +1,7 @@
 """`Actors`: the stubs of one class by key, the management of its actors, and `send`.
 
-A stub is an ordinary one of the RPC library. Its `_ActorConnection` passes each call to the session
-of the running event loop, so a stub holds no resources, and works on any thread and loop.
+A stub is an ordinary one of the RPC library. Its `_ActorConnection` passes each call to a session,
+which `loops` chooses, so a stub holds no resources, and works on any thread and loop.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, NoReturn, ParamSpec, TypeVar
 import msgspec
 from typing_extensions import TypeForm, override
 
-from liferaft.actors import classes
+from liferaft.actors import classes, loops
 from liferaft.actors.context import current_attempt
 from liferaft.actors.mail import (
     Answer,
@@ -32,7 +32,7 @@ from liferaft.actors.mail import (
     key_of,
     subject_of,
 )
-from liferaft.actors.session import client_of, close_if_idle, default_clients, session_for
+from liferaft.actors.session import client_of, default_clients
 from liferaft.actors.status import ActorsStatus, Deleted, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import threads_for
@@ -372,7 +372,7 @@ class Actors(Generic[ActorT]):
 
     async def aclose(self) -> None:
         """Do the same as `close` for the calls of the running event loop."""
-        await close_if_idle(self._runner.client)
+        await loops.close(self._runner.client)
 
     def _actor(self, key: str) -> str:
         return f"{self.name}/{_checked_text('the key of an actor', key)}"
@@ -467,7 +467,7 @@ class _Runner(LoopRunner):
         return await work
 
     async def use(self, call: Callable[[ActorStore], Awaitable[ResultT]]) -> ResultT:
-        return await session_for(self.client).use(call)
+        return await loops.use(self.client, call)
 
 
 class _ActorCore(StubCore):
@@ -570,7 +570,7 @@ class _ActorConnection(Connection):
     async def ask(self, mail: MailRequest, end: float, wait: Wait | None = None) -> Response:
         """Send a mail, or a `wait` on its behalf. A `MailError` becomes an exception."""
         try:
-            response = await session_for(self.runner.client).ask(wait or mail, end)
+            response = await loops.ask(self.runner.client, wait or mail, end)
         except TimeoutError as error:
             if isinstance(error, LiferaftError):
                 raise

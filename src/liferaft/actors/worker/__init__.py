@@ -8,6 +8,7 @@
     exchange     all calls of the store: registers, takes turns, commits, and renews the lease
     held_turns   the turns of the present lease and the free slots; lists what ends a turn
     runner       runs the methods of a turn on a thread or on the application's event loop
+    hang_watch   notices that the application's event loop is blocked
     turn         loads the actor, calls each method, and undoes those that fail
     outbox       the reports that wait for a commit
     room         the bytes that commands may still add to the store

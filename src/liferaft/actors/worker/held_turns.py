@@ -7,6 +7,7 @@ back to the store. These events end a turn before its last mail:
     the turn has lasted for 0.25 s                     has ended          `RunningTurn.next_mail`
     a mail has deleted the actor                       has ended          `RunningTurn._keep`
     a mail does not fit the class                      has not begun      `RunningTurn._report_of`
+    the application's event loop hangs                 has not begun      `HangWatch`
     the worker stops                                   is committed       `finish`
     the method reaches the time limit                  fails              `TurnRunner._run_turn`
     the caller of a query has left                     fails              `_abandon_query`
@@ -85,16 +86,20 @@ class HeldTurns:
         """Whether a turn has mails that have not begun, so that further reports may come soon."""
         return any(each.needs_return for each in self._turns)
 
+    @property
+    def _takes_turns(self) -> bool:
+        return self._phase is Phase.WORKING and not self.runner.hang_watch.is_hanging
+
     def offer_slots(self) -> Slots:
         """Return the slots for the next commit."""
         self._offered = self._slots()
         return self._offered
 
     def begin(self, given: Turn, received: float) -> None:
-        """Run a turn that has arrived at this time, or give it back if the worker stops."""
+        """Run a turn that has arrived at this time, or give it back if the worker cannot."""
         self._room.free_bytes = given.room_bytes
         turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
-        if self._phase is not Phase.WORKING and not (turn.is_query and self._slots().queries):
+        if not self._takes_turns and not (turn.is_query and self._slots().queries):
             self._outbox.add(turn, GivenBack(turn.number))
             return
         expiry = None
@@ -179,8 +184,10 @@ class HeldTurns:
         queries = sum(turn.is_query for turn in without_slot)
         for_commands = self._setup.concurrency + min(len(without_slot) - queries, CONCURRENCY_MAX)
         for_queries = self._setup.concurrency + min(queries, CONCURRENCY_MAX)
-        if self._phase is Phase.WORKING:
+        if self._takes_turns:
             return Slots(for_commands, for_queries)
+        if self._phase is Phase.WORKING and self._waiting:
+            return Slots(0, for_queries)  # The method that blocks the loop may wait for a query.
         if self._phase is Phase.FINISHING and not without_slot.isdisjoint(self._last_turns):
             # A method that has to finish may wait for a query that no other worker can run.
             return Slots(0, for_queries)

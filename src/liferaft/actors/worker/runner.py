@@ -16,6 +16,7 @@ from msgspec import Struct
 from liferaft.actors.classes import ActorClass
 from liferaft.actors.mail import Report, Stuck, TurnMail
 from liferaft.actors.threads import Inbox, Threads
+from liferaft.actors.worker.hang_watch import HangWatch
 from liferaft.actors.worker.outbox import Outbox
 from liferaft.actors.worker.turn import RunningTurn
 from liferaft.client.client import Client
@@ -58,6 +59,9 @@ class TurnRunner:
         # The commands that still run after their lease has ended, by actor.
         self._lost: dict[str, set[RunningTurn]] = {}
         self._has_turn_ended = asyncio.Event()
+        self.hang_watch: Final = HangWatch(
+            setup.background, setup.application, outbox.needs_commit.set
+        )
         self.pool: Final = Pool(setup.client.process, setup.time_limit, self._without_task)
 
     def start(self, turn: RunningTurn) -> None:
@@ -169,20 +173,27 @@ class TurnRunner:
         self._start_thread(turn, first, ended.set)
         return self._wait_for_method(turn, ended, lambda: None)
 
-    def _run_async(self, turn: RunningTurn, first: TurnMail) -> Awaitable[None]:
+    async def _run_async(self, turn: RunningTurn, first: TurnMail) -> None:
         ended = asyncio.Event()
         tasks: list[asyncio.Task[None]] = []
+
+        async def run(mail: TurnMail) -> None:
+            if self.hang_watch.may_begin(turn):
+                await turn.arun(mail)
+                self.hang_watch.note_waiting(turn)
 
         def start(mail: TurnMail | None) -> None:
             if mail is None:
                 self._setup.background.post(ended.set)
             else:
-                tasks[:] = [asyncio.create_task(turn.arun(mail))]
+                tasks[:] = [asyncio.create_task(run(mail))]
                 tasks[0].add_done_callback(lambda _: start(self._following(turn, is_async=True)))
 
+        self.hang_watch.add(turn, ended)
         self._setup.application.post(start, first)
         cancel = partial(self._setup.application.post, lambda: tasks[0].cancel())  # noqa: PLW0108
-        return self._wait_for_method(turn, ended, cancel)
+        await self._wait_for_method(turn, ended, cancel)
+        self.hang_watch.remove(turn)
 
     async def _wait_for_method(
         self, turn: RunningTurn, ended: asyncio.Event, cancel: Callable[[], None]

@@ -66,7 +66,7 @@ from liferaft.rpc.context import cancellation, deadline
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import encode, encode_failure, encode_raised
-from liferaft.rpc.wire.exceptions import declared_codec, failure_of, make_printable
+from liferaft.rpc.wire.exceptions import declared_codec, failure_of, make_printable, text_of
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 
 log: Final = logging.getLogger("liferaft.actors")
@@ -367,7 +367,20 @@ class RunningTurn:
     def _undo(self, mail: TurnMail, attempt: Attempt, error: BaseException) -> None:
         attempt.phase = "ended"
         self._loaded = None
-        self._on_report(self, self._report_of(mail, error))
+        try:
+            report = self._report_of(mail, error)
+        except BaseException as reason:  # noqa: BLE001 - without a report, the actor is blocked
+            report = self._plain_failure(mail, error, reason)
+        _free_frames(error)
+        self._on_report(self, report)
+
+    def _plain_failure(self, mail: TurnMail, error: BaseException, reason: BaseException) -> Failed:
+        """Report an exception whose formatting or logging has raised `reason`."""
+        name = type(error).__name__
+        text = f"{text_of(error)[:1000]} (logging this has raised {type(reason).__name__})"
+        failure = failure_of(0, error, (), has_traceback=False)
+        answer = Raised(encode(replace(failure, message=text)))
+        return Failed(self.number, mail.call_id, answer, f"{name}: {text}")
 
     def _report_of(self, mail: TurnMail, error: BaseException) -> Report:
         if isinstance(self.interruption, Exception):
@@ -393,7 +406,13 @@ class RunningTurn:
 
     def failure(self, mail: TurnMail, error: Exception, outcome: type[Failed | Stuck]) -> Report:
         """Log an exception that undoes a mail, and return its report."""
-        log.error("the %s %s failed, and is undone", mail.kind, self.subject(mail), exc_info=error)
+        log.error(
+            "the %s %s failed, and is undone (attempt %d)",
+            mail.kind,
+            self.subject(mail),
+            mail.attempt,
+            exc_info=error,
+        )
         traceback = self.client.process.format_traceback(error)[-TRACEBACK_CHARACTERS_MAX:]
         if mail.kind in ("message", "timer"):
             return outcome(self.number, mail.call_id, Raised(b""), describe(error), traceback)
@@ -405,6 +424,23 @@ class RunningTurn:
         message = failure.message[:TRACEBACK_CHARACTERS_MAX]
         body = encode(replace(failure, message=message, traceback=traceback))
         return outcome(self.number, mail.call_id, Raised(body))
+
+
+def _free_frames(error: BaseException) -> None:
+    """Detach the tracebacks. Their frames are in cycles, and can hold large local variables."""
+    # `traceback.clear_frames` would also close the suspended coroutines of other tasks.
+    waiting: list[BaseException | None] = [error]
+    seen = set()
+    while waiting:
+        if (each := waiting.pop()) is not None and id(each) not in seen:
+            seen.add(id(each))
+            BaseException.with_traceback(each, None)  # A frozen dataclass refuses an assignment.
+            # A subclass may redefine these attributes.
+            waiting += [
+                vars(BaseException)[name].__get__(each) for name in ("__cause__", "__context__")
+            ]
+            if isinstance(each, BaseExceptionGroup):
+                waiting += each.exceptions
 
 
 def _stored_bytes(mail: TurnMail | SentMail) -> int:

@@ -1,0 +1,93 @@
+"""Chooses the event loop whose session carries a request.
+
+A session has a connection and is a client of the store, and only its own loop can end it. Many
+programs make a loop for each call, and do not always close it. So a loop first uses the session of
+the background loop. It gets its own, which saves two thread switches, once it has made many calls.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+from weakref import WeakKeyDictionary
+
+from msgspec import Struct
+
+from liferaft.actors.mail import MailRequest, Response, Wait
+from liferaft.actors.session import close_if_idle, session_for
+from liferaft.actors.store import ActorStore
+from liferaft.client.client import Client
+from liferaft.client.process import Process
+from liferaft.rpc.runtime.bridge import Bridge
+
+ResultT = TypeVar("ResultT")
+
+BORROWED_MIN: Final = 200
+"""The requests that a loop sends through the background loop before it gets its own sessions."""
+
+
+class _Borrower(Struct):
+    """A loop's requests through the background loop, and its unanswered commands among them."""
+
+    requests: int = 0
+    open_commands: int = 0
+
+
+_borrowers: Final = WeakKeyDictionary[asyncio.AbstractEventLoop, _Borrower]()
+
+
+def ask(client: Client, request: MailRequest | Wait, end: float) -> Awaitable[Response]:
+    """Send a request, and wait for its answer until the time `end` of the running loop."""
+    if borrower := _borrower(client):
+        return _ask_in_background(borrower, client, request, end)
+    return session_for(client).ask(request, end)
+
+
+async def use(client: Client, call: Callable[[ActorStore], Awaitable[ResultT]]) -> ResultT:
+    """Make a call of the store that involves no worker."""
+    if _borrower(client):
+        return await _in_background(lambda: session_for(client).use(call))
+    return await session_for(client).use(call)
+
+
+async def close(client: Client) -> None:
+    """End the sessions that the running loop may have used, unless they are in use."""
+    await close_if_idle(client)
+    if type(client.process) is Process and asyncio.get_running_loop() in _borrowers:
+        await _in_background(lambda: close_if_idle(client))
+
+
+def _borrower(client: Client) -> _Borrower | None:
+    """Return the record of the running loop if it must use the background loop."""
+    # The simulator has no other loop, and `LocalActors` has no connections.
+    if type(client.process) is not Process or Bridge.is_running_here():
+        return None
+    loop = asyncio.get_running_loop()
+    found = _borrowers.get(loop) or _borrowers.setdefault(loop, _Borrower())
+    # In another session, a message could overtake an earlier one.
+    return found if found.requests < BORROWED_MIN or found.open_commands else None
+
+
+async def _ask_in_background(
+    borrower: _Borrower, client: Client, request: MailRequest | Wait, end: float
+) -> Response:
+    seconds = end - asyncio.get_running_loop().time()  # The two loops may have different clocks.
+    commands = 1 if isinstance(request, MailRequest) and request.kind != "query" else 0
+    borrower.requests += 1
+    borrower.open_commands += commands
+    try:
+        return await _in_background(
+            lambda: session_for(client).ask(request, asyncio.get_running_loop().time() + seconds)
+        )
+    finally:
+        borrower.open_commands -= commands
+
+
+async def _in_background(start: Callable[[], Awaitable[ResultT]]) -> ResultT:
+    async def run() -> ResultT:
+        return await start()
+
+    bridge = Bridge.acquire()
+    try:
+        return await bridge.arun(run())
+    finally:
+        bridge.release()
