@@ -294,3 +294,16 @@ def test_only_the_role_worker_takes_turns_and_a_backup_keeps_the_actors(
             [Cart], cluster=liferaft.Client(config=cluster.config("client"), token=token)
         ):
             assert 13 == carts["ann"].add("tea")
+
+
+def test_only_the_role_admin_changes_a_quota(tmp_path: Path, command: Command) -> None:
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path, stack, ("n1",))
+        client, admin = (f"--config={cluster.config(each)}" for each in ("client", "admin"))
+        cluster.start_all()
+        recipes = json.loads(command(f"quota --json {client}"))
+
+        assert "ActorStore" in recipes
+        for recipe in recipes:
+            assert "needs the role admin" in command(f"quota {recipe} 1GiB {client}", 5)
+            assert "1,024.0 MiB" in command(f"quota {recipe} 1GiB {admin}")

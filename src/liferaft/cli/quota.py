@@ -35,6 +35,7 @@ def quota(
         Coordination, KeyValue, JobQueue, Counter or ActorStore. By default all are shown.
     size
         The new quota, such as 500MB or 1GiB. Each node needs several times as much memory.
+        A change needs the role admin.
     """
     classes = {name: each for name, each in RECIPES.items() if hasattr(each, "set_quota")}
     if recipe and recipe not in classes:

@@ -38,7 +38,7 @@ from liferaft.replicated.object_api import (
     generation,
     query,
 )
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.interface import raises, role
 
 Kind = Literal["lock", "read", "semaphore", "member", "barrier"]
 """A "lock" has one holder, or any number of holders of the kind "read". A "semaphore" has up to
@@ -263,6 +263,7 @@ class Coordination:
         """Return the memory that the claims may use, and the memory that they use."""
         return replace(self._quota)
 
+    @role("admin")
     @raises(BadInput)
     def set_quota(self, limit_bytes: int) -> None:
         """Change the quota. A limit below the present use deletes nothing."""

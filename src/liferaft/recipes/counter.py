@@ -14,7 +14,7 @@ from liferaft.recipes import table
 from liferaft.recipes.errors import check_name, check_range
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import Gauge, changed, depends_on, query
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.interface import raises, role
 
 QUOTA_BYTES: Final = 16 * MIB
 _COUNT_BYTES: Final = 150
@@ -71,6 +71,7 @@ class Counter:
         """Return the memory that the counters may use, and the memory that they use."""
         return replace(self._quota)
 
+    @role("admin")
     @raises(BadInput)
     def set_quota(self, limit_bytes: int) -> None:
         """Change the quota. A limit below the present use deletes nothing."""

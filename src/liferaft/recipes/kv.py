@@ -44,7 +44,7 @@ from liferaft.replicated.object_api import (
     monotonic,
     query,
 )
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.interface import raises, role
 
 QUOTA_BYTES: Final = 64 * MIB
 """The default for the present keys. The history has its own limit and compacts itself, so a
@@ -392,6 +392,7 @@ class KeyValue:
         """Return the memory that the present keys may use, and the memory that they use."""
         return replace(self._quota)
 
+    @role("admin")
     @raises(BadInput)
     def set_quota(self, limit_bytes: int) -> None:
         """Change the quota. A limit below the present use deletes nothing."""

@@ -39,7 +39,7 @@ from liferaft.replicated.object_api import (
     query,
     random,
 )
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.interface import raises, role
 
 State = Literal["dead", "delayed", "ready", "running"]
 
@@ -396,6 +396,7 @@ class JobQueue:
         """Return the memory that the jobs and their keys may use, and the memory that they use."""
         return replace(self._quota)
 
+    @role("admin")
     @raises(BadInput)
     def set_quota(self, limit_bytes: int) -> None:
         """Change the quota. A limit below the present use deletes nothing."""

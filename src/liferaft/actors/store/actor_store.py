@@ -264,6 +264,7 @@ class ActorStore:
         """Return the memory that actors and their mail may use, and the memory that they use."""
         return replace(self._ledger.quota)
 
+    @role("admin")
     @raises(BadInput)
     def set_quota(self, limit_bytes: int) -> None:
         """Change the quota. A limit below the present use deletes nothing."""
