@@ -9,6 +9,7 @@ from typing import Any
 
 import httpx
 import pytest
+from msgspec.structs import replace
 from openapi_spec_validator import validate
 
 import liferaft
@@ -16,6 +17,8 @@ from liferaft.actors.status import ActorsStatus, RunningMethod
 from liferaft.cli import main
 from liferaft.cli.actors import status_text
 from liferaft.http import Gateway
+from liferaft.recipes.quota import Quota
+from tests.actors.store_bench import Bench
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import Provisioned
 from tests.cli.recipes import LIFERAFT, Up, line_of
@@ -150,7 +153,8 @@ def test_a_class_that_no_worker_has_described_can_be_managed(run: Command) -> No
     with closing(liferaft.Actors(Cart, name="Orphan")) as orphans:
         liferaft.send(orphans["a"].add, "tea")
 
-    assert "Warning: no worker runs Orphan" in run("actors status")
+    assert "warning: no worker runs Orphan" in run("actors status")
+    assert "warning: no worker runs Orphan" in run("status")
     assert "Orphan" not in run("actors status Cart")
     assert "a" == run("actors keys Orphan")
     assert 1 == json.loads(run("actors show Orphan a --json"))["mails"]
@@ -165,7 +169,8 @@ def test_the_status_warns_of_a_stuck_method() -> None:
         RunningMethod("Cart", "ann", "pay", "w1", 90),
         RunningMethod("Cart", "bo", "add", "w2", 1),
     ]
-    tables, warning = status_text(ActorsStatus([], [], running, [])).split("Warning: ")
+    status = ActorsStatus([replace(Bench().figures, name="Cart")], [], running, [], [])
+    tables, warning = status_text(status, Quota(100)).split("warning: ")
 
     assert "1.0 s Cart bo add w2" in " ".join(tables.split())
     assert warning.startswith("Cart['ann'].pay has run for 90 s on w1")
@@ -197,6 +202,23 @@ def test_the_quota_of_actors_can_be_changed(run: Command) -> None:
         run("quota ActorStore 0")
 
         assert "liferaft quota ActorStore" in run("call Cart.add --key a tea", 5)
+        status = json.loads(run("status --json"))
+        assert ("healthy", []) == (status["health"], status["problems"])
+        assert "quota_full" in [each["kind"] for each in status["warnings"]]
+
+
+def test_the_log_names_a_large_actor_once_and_the_status_while_it_is_large(
+    run: Command, caplog: pytest.LogCaptureFixture
+) -> None:
+    with closing(liferaft.Actors(Cart)) as carts:
+        for item in ("tea", "x" * 900_000, "milk"):
+            carts["big"].add(item)
+
+    assert 1 == caplog.text.count("Cart['big'].add has brought its actor near the size limit")
+    assert "Cart['big'] is near its size limit, at 85 %" in run("status")
+    assert "bytes Cart big" in " ".join(run("actors status").split())
+    run("actors delete Cart big")
+    assert "size limit" not in run("status")
 
 
 # The HTTP gateway.

@@ -1,9 +1,11 @@
 """The health of a cluster, and the advice for each problem, from prepared statuses."""
 
+import inspect
 import re
 
 import pytest
 
+from liferaft import recipe_warnings
 from liferaft.cli.status import describe
 from liferaft.client.health import ClusterStatus, summarize
 from liferaft.cluster.status.events import EventKind
@@ -187,12 +189,13 @@ def test_each_advice_and_each_alert_names_a_section_of_the_guide() -> None:
     )
     alerts = (ROOT / "deploy/monitoring/alerts.yml").read_text()
     named = [each.value.section for each in ProblemKind] + re.findall(r"\.md#([a-z-]+)", alerts)
+    named += re.findall(r'section="(.*)"', inspect.getsource(recipe_warnings))
 
     assert {title.lower().replace(" ", "-") for title in titles} == set(named)
 
 
 def test_the_reference_lists_each_kind_of_problem_and_of_event() -> None:
-    problems, events = PAGES["docs/reference/status.md"].split("## Problems")[1].split("## Events")
+    problems, _, events = PAGES["docs/reference/status.md"].split("\n## ")[1:]
     for text, kind in ((problems, ProblemKind), (events, EventKind)):
         cells = " ".join(re.findall(r"^\| (.*?) \|", text, re.MULTILINE))
 

@@ -50,6 +50,10 @@ class Cart:
         may_end.wait()
 
 
+class Idle(Cart):
+    """It has an actor, but neither mail nor a worker."""
+
+
 @pytest.fixture
 def address(tmp_path: Path) -> Iterator[str]:
     """Yield a node with 61 carts, three dead letters, a stuck method and mail without a worker."""
@@ -66,6 +70,8 @@ def address(tmp_path: Path) -> Iterator[str]:
                 carts[key].add(SECRET)
         for _ in range(3):
             liferaft.send(carts[KEY].pay, SECRET)
+        with liferaft.Worker([Idle], cluster=address), liferaft.deadline(DEADLINE):
+            liferaft.Actors(Idle, cluster=address)["a"].add("tea")
         liferaft.send(carts[MARKUP].hang)
         liferaft.send(liferaft.Actors(Cart, cluster=address, name="Order")["a"].hang)
         assert wait_until(lambda: len(list(carts.dead_letters())) == 3)
@@ -76,7 +82,7 @@ async def test_without_show_data_no_value_no_argument_and_no_error_leaves(addres
     app, query = Dashboard(address), {"name": "Cart", "key": KEY}
     async with client_of(app) as client:
         client.headers["Authorization"] = f"Bearer {app.token}"
-        kinds = ("actor", "actor-letters", "actor-keys", "actors")
+        kinds = ("actor", "actor-letters", "actor-keys", "actors", "warnings")
         pages = [await client.get(f"/api/recipes/{each}", params=query) for each in kinds]
     await app.aclose()
 
@@ -106,9 +112,17 @@ def test_the_page_shows_problems_and_states_as_text_and_changes_after_asking(add
 
         page.route("**/api/recipes/actors", five_minutes_later)
         page.goto(json.loads(line_of(dashboard))["url"])
+        warnings = page.get_by_role("region", name="Warnings")
+        expect(warnings).to_contain_text("Cart has 3 dead letters")
+        expect(page.get_by_role("region", name="Health")).to_contain_text("healthy")
         page.get_by_role("link", name="Actors").click()
         expect(main).to_contain_text("No worker runs Order")
-        expect(main).to_contain_text(f'Cart["{MARKUP}"].hang has run for')
+        methods = page.get_by_label("Table of the running methods")
+        expect(methods).to_contain_text(f'Cart["{MARKUP}"].hang')
+        expect(methods.locator("mark")).to_have_count(1)
+        classes = page.get_by_label("Table of the classes")
+        expect(classes.get_by_text("no worker")).to_have_count(2)
+        expect(classes.locator("mark", has_text="no worker")).to_have_count(1)
         expect(page.get_by_label("Table of the workers")).to_contain_text("Cart v1")
         expect(main).to_contain_text(f"OSError: {SECRET}")
         main.get_by_text("Traceback", exact=True).first.click()

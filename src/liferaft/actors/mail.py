@@ -25,6 +25,8 @@ WORKER_ROLE: Final = "worker"
 VALUE_BYTES_MAX: Final = MIB
 """The limit for a state with its timers, for arguments, for a reply, and for all messages of one
 command."""
+LARGE_ACTOR_BYTES: Final = VALUE_BYTES_MAX * 3 // 4
+"""From this size of a state with its timers, the worker's log and the status name the actor."""
 TIMERS_MAX: Final = 1000
 """The pending timers of one actor."""
 MESSAGES_MAX: Final = 500

@@ -13,7 +13,8 @@ class ActorCode(Struct, frozen=True):
 class ActorClassStatus(Struct, frozen=True):
     """The figures of one class of actors.
 
-    `mails` counts those that wait or run, and `retrying` the messages and timers that have failed.
+    `mails` counts those that wait or run, and the due timers that wait for a worker; in a long
+    backlog, these are estimated. `retrying` counts the messages and timers that have failed.
     `waiting_seconds` is the age of the oldest mail that is next in line for a worker. `failures`
     counts the attempts that were undone, `crashes` the turns that lost their worker, and `raised`
     the declared exceptions of messages and timers.
@@ -62,13 +63,22 @@ class FailingMail(Struct, frozen=True):
     error: str
 
 
+class LargeActor(Struct, frozen=True):
+    """An actor whose state, with the arguments of its timers, is near the size limit."""
+
+    class_name: str
+    key: str
+    size_bytes: int
+
+
 class ActorsStatus(Struct, frozen=True):
-    """Classes, workers, the methods that have run longest, and a sample of the failing actors."""
+    """Classes, workers, the longest running methods, and some failing and large actors."""
 
     classes: list[ActorClassStatus]
     workers: list[WorkerStatus]
     running: list[RunningMethod]
     failing: list[FailingMail]
+    large: list[LargeActor]
 
 
 class Deleted(Struct, frozen=True):

@@ -1,9 +1,9 @@
 """`liferaft actors`: inspect and delete actors, send messages, and handle dead letters."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from itertools import islice
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 
 import msgspec
 from cyclopts import App, Parameter
@@ -20,11 +20,11 @@ from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, details, local_time, printable, report, table
 from liferaft.cli.remote import RemoteObject, check_arguments
+from liferaft.cli.status import problem_lines
 from liferaft.errors import BadInput
+from liferaft.recipe_warnings import actor_warnings, quota_warnings
+from liferaft.recipes.quota import Quota
 from liferaft.rpc.runtime.stub import method_of_stub
-
-STUCK_SECONDS: Final = 60.0
-"""`status` warns of a method that has run for this long, and of mail that has waited as long."""
 
 ClassName = Annotated[str, Parameter(name="CLASS", help="Name of the class, such as Cart.")]
 Key = Annotated[str, Parameter(help="Key of the actor.")]
@@ -40,18 +40,15 @@ def status(
 ) -> int:
     """Show the classes, their workers, and the methods that have run longest.
 
-    TURNS are the actors and queries that a worker runs now, and SLOTS is its concurrency. Warnings
-    name mail without a worker, methods that have run for a minute, dead letters and a full quota.
+    TURNS are the actors and queries that a worker runs now, and SLOTS is its concurrency. MAILS
+    include due timers. The warnings are those that `liferaft status` has about actors.
     """
     store = connection.client().connect(ActorStore)
     try:
         found, quota = store.status(name), store.quota()
     finally:
         close(store)
-    text = status_text(found)
-    if quota.used_bytes >= 0.9 * quota.limit_bytes:
-        text += "\nWarning: the quota is full or nearly full: see `liferaft quota ActorStore`"
-    report(json, found, text)
+    report(json, found, status_text(found, quota))
     return ExitStatus.OK
 
 
@@ -236,7 +233,7 @@ def _stored(name: str, connection: ConnectionOptions) -> closing[Actors[object]]
     return closing(Actors(object, cluster=connection.client(), name=name))
 
 
-def status_text(found: ActorsStatus) -> str:
+def status_text(found: ActorsStatus, quota: Quota) -> str:
     """Return the tables of classes, workers and running methods, and then the warnings."""
     classes = [
         (c.name, c.actors, c.workers, c.mails, c.retrying, c.dead_letters) for c in found.classes
@@ -253,13 +250,16 @@ def status_text(found: ActorsStatus) -> str:
     running = [
         (f"{m.seconds:,.1f} s", m.class_name, m.key, m.method, m.worker) for m in found.running
     ]
+    large = [(f"{each.size_bytes:,} bytes", each.class_name, each.key) for each in found.large]
     tables: list[list[tuple[object, ...]]] = [
         [("CLASS", "ACTORS", "WORKERS", "MAILS", "RETRYING", "DEAD"), *classes],
         [("WORKER", "TURNS", "SLOTS", "CLASSES"), *workers],
         [("RUNNING FOR", "CLASS", "KEY", "METHOD", "WORKER"), *running],
         _failing_rows(found.failing),
+        [("SIZE", "CLASS", "KEY"), *large],
     ]
-    warnings = "\n".join(f"Warning: {printable(each)}" for each in _warnings(found))
+    problems = [*quota_warnings(ActorStore.__name__, quota), *actor_warnings(found)]
+    warnings = "\n".join(problem_lines("warning", problems))
     text = "\n\n".join([*(table(rows) for rows in tables if rows[1:]), warnings]).strip()
     return text or "there are no actors and no workers: run `liferaft worker MODULE:CLASS`"
 
@@ -270,24 +270,6 @@ def _failing_rows(failing: list[FailingMail]) -> list[tuple[object, ...]]:
         when = local_time(each.next_wall) if each.next_wall else "none: dead letter"
         rows.append((when, each.attempts, each.class_name, each.key, each.method, each.error[:80]))
     return rows
-
-
-def _warnings(found: ActorsStatus) -> Iterator[str]:
-    for each in found.classes:
-        name, waited = each.name, f"has waited for {each.waiting_seconds:,.0f} s"
-        if not each.workers and (each.mails or each.retrying or each.waiting_seconds):
-            yield f"no worker runs {name}, whose mail {waited}: run `liferaft worker MODULE:{name}`"
-        elif each.waiting_seconds >= STUCK_SECONDS:
-            yield f"mail of {name} {waited}: its workers are busy, or their version is too old"
-        if each.dead_letters:
-            yield f"{name} has dead letters: see `liferaft actors dead {name}`"
-    for method in found.running:
-        if method.seconds >= STUCK_SECONDS:
-            yield (
-                f"{method.class_name}[{method.key!r}].{method.method} has run for"
-                f" {method.seconds:,.0f} s on {method.worker}: if it is stuck, kill that worker,"
-                " and start it with --time-limit and --processes 2"
-            )
 
 
 def _state_text(state: ActorState) -> str:

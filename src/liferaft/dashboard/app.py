@@ -226,6 +226,8 @@ class Dashboard:
         after, name, prefix = (query.get(each, "") for each in ("after", "name", "prefix"))
         with deadline(READ_TIMEOUT):
             match request.path_params["kind"]:
+                case "warnings":
+                    return await objects.warnings(self._history.nodes.values())
                 case "locks":
                     return await objects.locks(after)
                 case "queues":

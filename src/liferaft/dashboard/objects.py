@@ -11,10 +11,11 @@ from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, DeadLetter, PendingTimer
 from liferaft.api import aclose
 from liferaft.client.client import Client
-from liferaft.cluster.status.report import NodeStatus
+from liferaft.cluster.status.report import NodeStatus, Problem
 from liferaft.dashboard.history import NodeView
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
+from liferaft.recipe_warnings import read_warnings
 from liferaft.recipes.coordination import Claim, Coordination
 from liferaft.recipes.kv import KeyValue, end_of
 from liferaft.recipes.queue import JobQueue
@@ -67,6 +68,11 @@ class Objects:
             summary = described.doc.partition("\n")[0]
             objects.append({"name": name, "version": version, "doc": summary, "methods": methods})
         return objects
+
+    async def warnings(self, nodes: Collection[NodeView]) -> list[Problem]:
+        """Return the warnings about actors and quotas."""
+        hosted = {name for each in nodes if each.status for name in each.status.versions.active}
+        return await read_warnings(hosted, self._reader)
 
     async def host(self, name: str) -> None:
         """Add an object to `gateway`, unless it has that object."""

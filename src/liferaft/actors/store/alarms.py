@@ -6,9 +6,10 @@ from typing import Final
 
 from msgspec import Struct
 
+from liferaft.actors.mail import class_of
 from liferaft.actors.store.sweep import Sweep
 from liferaft.recipes import table
-from liferaft.replicated.object_api import monotonic
+from liferaft.replicated.object_api import monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
 ALARMS_WAITING_MAX: Final = 256
@@ -47,7 +48,8 @@ class Alarms(StatePart):
     def __init__(self, sweep: Sweep) -> None:
         self._sweep = sweep
         self._table: table.Table[TimerAlarm | RetryAlarm] = []
-        self._held_classes: dict[str, None] = {}
+        # The values are log time minus wall time, because a query cannot read log time.
+        self._held_classes: dict[str, float] = {}
 
     def add(self, alarm: TimerAlarm | RetryAlarm) -> None:
         """Add an alarm."""
@@ -57,6 +59,18 @@ class Alarms(StatePart):
     def cancel(self, alarm: TimerAlarm | RetryAlarm) -> None:
         """Remove an alarm, unless it was taken already."""
         table.remove(self._table, alarm.key)
+
+    def is_held(self, alarm: TimerAlarm) -> bool:
+        """Return whether an alarm is not yet taken, and its class is held."""
+        is_class_held = class_of(alarm.actor) in self._held_classes
+        return is_class_held and table.find(self._table, alarm.key) is not None
+
+    def count_held(self, class_name: str) -> int:
+        """Estimate the number of due alarms that a class holds back, for the status."""
+        if class_name not in self._held_classes:
+            return 0
+        log_time = now() + self._held_classes[class_name]
+        return table.count(self._table, (class_name,), (class_name, log_time))
 
     def release(self, class_name: str) -> None:
         """Look at the held alarms of a class again, because fewer timers may be waiting."""
@@ -80,4 +94,4 @@ class Alarms(StatePart):
         if waiting_timers(class_name) < ALARMS_WAITING_MAX:
             self._sweep.plan_now()
         else:
-            self._held_classes[class_name] = None
+            self._held_classes[class_name] = monotonic() - now()

@@ -9,8 +9,10 @@ other. The lines are served in rotation, so calls do not wait behind many messag
 """
 
 import heapq
+from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
@@ -24,11 +26,11 @@ from liferaft.actors.mail import (
     MailKind,
     class_of,
 )
-from liferaft.actors.store.alarms import Alarms
+from liferaft.actors.store.alarms import ALARMS_WAITING_MAX, Alarms, TimerAlarm
 from liferaft.actors.store.ledger import Ledger, mail_bytes
 from liferaft.actors.store.rows import Row, Rows, in_order
 from liferaft.recipes import table
-from liferaft.replicated.object_api import monotonic
+from liferaft.replicated.object_api import monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
 _UNSORTED_MAX: Final = 4096
@@ -201,6 +203,19 @@ class Mailboxes(StatePart):
             size_bytes += len(mail.arguments)
         return call_ids
 
+    def count_due_timers(self, class_name: str) -> int:
+        """Count the due timers and repetitions of a class that wait for a worker.
+
+        In a long backlog the result is an estimate, because the work must not grow with it.
+        """
+        return self._alarms.count_held(class_name) + sum(
+            self._due_timers(key.actor, line)
+            for line, waiting in self.lines.items()
+            if line.class_name == class_name
+            for key in islice(waiting, ALARMS_WAITING_MAX)
+            if self.by_key[key].has_timers
+        )
+
     def names_from(self, first: str) -> Iterator[str]:
         """Yield, in order, names that include those of all actors with mail and without a row."""
         others = sorted(each for each in self._listed_unsorted if each >= first)
@@ -251,6 +266,14 @@ class Mailboxes(StatePart):
             del self._listed_unsorted[actor]
         else:
             table.remove(self._listed, actor)
+
+    def _due_timers(self, actor: str, line: Line) -> int:
+        """Count the due timers of a waiting actor, except one that `Alarms.count_held` counts."""
+        timers = self._rows.read(actor).timers
+        due = bisect_right(timers, now(), key=attrgetter("ready_wall"))
+        if line.kind == "timer":
+            due = max(due, 1)  # The wall clock of this node may be behind.
+        return due - 1 if due and self._alarms.is_held(TimerAlarm(timers[0].ready, actor)) else due
 
     def _first_timer(self, mailbox: Mailbox) -> Mail:
         return self._rows.read(mailbox.key.actor, mailbox.near).timers[0]

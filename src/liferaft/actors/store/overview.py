@@ -16,6 +16,7 @@ from liferaft.actors.status import (
     ActorClassStatus,
     ActorsStatus,
     FailingMail,
+    LargeActor,
     RunningMethod,
     WorkerStatus,
 )
@@ -31,6 +32,8 @@ RUNNING_MAX: Final = 100
 """The running methods that the status lists."""
 FAILING_MAX: Final = 20
 """The failing actors that the status lists, and the failures that one actor shows."""
+LARGE_MAX: Final = 20
+"""The actors near the size limit that the status lists."""
 
 
 class Overview(StatePart):
@@ -89,7 +92,12 @@ class Overview(StatePart):
             for actor in islice(actors, FAILING_MAX)
         ]
         classes = list(map(self._class_status, names))
-        return ActorsStatus(classes, workers, running[:RUNNING_MAX], failing)
+        large = [
+            LargeActor(class_of(actor), key_of(actor), size_bytes)
+            for actor, size_bytes in self._rows.large()
+            if class_name in (None, class_of(actor))
+        ]
+        return ActorsStatus(classes, workers, running[:RUNNING_MAX], failing, large[:LARGE_MAX])
 
     def class_gauges(self) -> Iterator[Gauge]:
         """Yield the metrics of each class."""
@@ -125,7 +133,7 @@ class Overview(StatePart):
             name=name,
             actors=figures.actors,
             workers=self._placement.count_workers(name),
-            mails=figures.mails,
+            mails=figures.mails + self._mailboxes.count_due_timers(name),
             retrying=figures.retrying,
             dead_letters=figures.dead_letters,
             waiting_seconds=max([0.0, *waits]),

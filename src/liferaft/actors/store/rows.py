@@ -1,12 +1,13 @@
 """`Rows`: the committed state and the timers of each actor."""
 
 from collections.abc import Iterable, Iterator
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Final
 
 from msgspec import Struct
 
 from liferaft.actors.mail import (
+    LARGE_ACTOR_BYTES,
     Mail,
     class_of,
 )
@@ -19,6 +20,10 @@ from liferaft.replicated.state.parts import StatePart
 
 _ROW_BYTES: Final = 260
 """The memory of a row besides its key, its state and its timers."""
+
+_TRACKED_BYTES: Final = LARGE_ACTOR_BYTES // 2
+"""A large actor has this much in its state or in its timers. So a command that changes only a
+smaller state need not measure the timers of an actor that is not tracked."""
 
 
 class Row(Struct, frozen=True, gc=False, array_like=True):
@@ -52,6 +57,7 @@ class Rows(StatePart):
     """The actors that exist, sorted by class and key.
 
     Invariant: the first timer of each row has an alarm, or it is due and its actor has a mailbox.
+    `_sizes` has each actor whose state or whose timers have at least `_TRACKED_BYTES`.
     """
 
     def __init__(self, ledger: Ledger, alarms: Alarms, clients: Clients) -> None:
@@ -59,6 +65,7 @@ class Rows(StatePart):
         self._alarms = alarms
         self._clients = clients
         self._table: table.Table[Row] = []
+        self._sizes: dict[str, int] = {}
 
     def read(self, actor: str, near: int | None = None) -> Row:
         """Return the row of an actor, which need not exist."""
@@ -75,8 +82,11 @@ class Rows(StatePart):
             # Most commands change only the state, and need not visit up to 1,000 timers.
             table.store(self._table, new, near)
             self._ledger.quota.used_bytes += len(new.state) - len(old.state)
+            if len(new.state) >= _TRACKED_BYTES or new.key in self._sizes:
+                self._track_size(new)
         else:
             self._replace(old, new, near)
+            self._track_size(new)
         if old.revision != new.revision:
             self._clients.wake(new.key)
 
@@ -84,9 +94,22 @@ class Rows(StatePart):
         """Yield the names of the actors in order, from `first` on."""
         return (row.key for row in table.rows(self._table, first))
 
+    def large(self) -> list[tuple[str, int]]:
+        """Return the names and sizes of the actors near the size limit, the largest first."""
+        found = [(actor, size) for actor, size in self._sizes.items() if size >= LARGE_ACTOR_BYTES]
+        return sorted(found, key=itemgetter(1), reverse=True)
+
     def item_sizes(self) -> Iterator[int]:
         """Yield the sizes that this part counts for the quota."""
         return map(_row_bytes, table.rows(self._table, ""))
+
+    def _track_size(self, row: Row) -> None:
+        state_bytes = len(row.state or b"")
+        timer_bytes = sum(len(each.arguments) for each in row.timers) if row.timers else 0
+        if max(state_bytes, timer_bytes) >= _TRACKED_BYTES:
+            self._sizes[row.key] = state_bytes + timer_bytes
+        else:
+            self._sizes.pop(row.key, None)
 
     def _replace(self, old: Row, new: Row, near: int | None) -> None:
         actor = new.key

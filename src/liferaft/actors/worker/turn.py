@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from liferaft.actors.classes import ActorClass, Loaded, decode_arguments
 from liferaft.actors.context import Attempt
 from liferaft.actors.mail import (
+    LARGE_ACTOR_BYTES,
     MAIL_BYTES,
     MESSAGES_MAX,
     TIMERS_MAX,
@@ -343,9 +344,17 @@ class RunningTurn:
         except InvalidState as error:
             text = f"the state cannot be stored. {_UNDONE}. {error}"
             raise _Rejected(Failed, "state", text) from error
-        timer_bytes = sum(len(each.arguments) for each in timers.values()) if timers else 0
-        _check_limit("the bytes of the state", len(state) + timer_bytes, VALUE_BYTES_MAX)
+        size_bytes = _actor_bytes(state, timers)
+        _check_limit("the bytes of the state", size_bytes, VALUE_BYTES_MAX)
         self._claim_room(mail, state, effects)
+        if size_bytes >= LARGE_ACTOR_BYTES > _actor_bytes(self._state or b"", self.timers):
+            log.warning(
+                "%s has brought its actor near the size limit: %d of %d bytes. A command that"
+                " exceeds the limit fails: remove old data, or spread it over more actors",
+                self.subject(mail),
+                size_bytes,
+                VALUE_BYTES_MAX,
+            )
         is_changed = state != self._state or self._version != self.code.version
         self._state = state
         self._version = self.code.version
@@ -441,6 +450,10 @@ def _free_frames(error: BaseException) -> None:
             ]
             if isinstance(each, BaseExceptionGroup):
                 waiting += each.exceptions
+
+
+def _actor_bytes(state: bytes, timers: dict[str, TurnMail | SentMail]) -> int:
+    return len(state) + (sum(len(each.arguments) for each in timers.values()) if timers else 0)
 
 
 def _stored_bytes(mail: TurnMail | SentMail) -> int:

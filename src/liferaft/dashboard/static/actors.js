@@ -58,7 +58,7 @@ function Classes({ status, chosen, onChoose }) {
         </th>
         ${[
           number(each.actors),
-          marked(each.workers || "no worker", !each.workers),
+          marked(each.workers || "no worker", !each.workers && (each.mails || each.retrying)),
           number(each.mails),
           marked(duration(each.waiting_seconds || null), each.waiting_seconds >= STUCK_AFTER),
           number(each.retrying),
@@ -69,39 +69,11 @@ function Classes({ status, chosen, onChoose }) {
     `;
   const present = ["#Actors", "#Workers", "#Mails", "#Longest wait", "#Retrying", "#Dead letters"];
   const head = ["Class", ...present, "#Completed", "#Failed", "#Crashed"];
-  const problems = status.classes.flatMap((each) => [...problemsOf(each, status.running)]);
   return html`
     <${Card} title="Classes of actors">
       <${Table} label="Table of the classes" head=${head}>${status.classes.map(row)}<//>
-      <${parts.Problems} problems=${problems} />
     <//>
   `;
-}
-
-function* problemsOf({ name, workers, mails, waiting_seconds }, running) {
-  const section = "mail-of-actors-waits";
-  // A due timer waits too, but does not count as mail.
-  if (!workers && (mails || waiting_seconds)) {
-    const command = `liferaft worker ${parts.quoted(`MODULE:${name}`)}`;
-    yield {
-      text: `no worker runs ${name}, so its mail waits`,
-      action: "start one",
-      command,
-      section,
-    };
-  } else if (waiting_seconds >= STUCK_AFTER) {
-    const action = "its workers are busy, or their version is too old";
-    yield { text: `mail of ${name} has waited for ${duration(waiting_seconds)}`, action, section };
-  }
-  const longest = running.find((each) => each.class_name === name);
-  if (longest?.seconds >= STUCK_AFTER) {
-    yield {
-      text: `${subjectOf(longest)} has run for ${duration(longest.seconds)}`,
-      action:
-        `if it is stuck, kill ${longest.worker}, and start it with --time-limit and --processes 2`,
-      section: "a-method-of-an-actor-is-stuck",
-    };
-  }
 }
 
 function subjectOf({ class_name, key, method }) {

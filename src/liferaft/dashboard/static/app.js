@@ -2,7 +2,7 @@
 
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { addressOf, request, takeToken, useCluster } from "./api.js";
+import { addressOf, request, takeToken, useCluster, useData } from "./api.js";
 import { Activity } from "./activity.js";
 import { Actors } from "./actors.js";
 import { Links, Nodes } from "./nodes.js";
@@ -17,6 +17,8 @@ const KINDS = { healthy: "good", degraded: "warning", unavailable: "bad" };
 
 /** Seconds without data after which the page no longer claims to know the health. */
 const STALE_AFTER = 4;
+/** More warnings would push the nodes far below the first screen. */
+const WARNINGS_SHOWN = 5;
 
 function App() {
   const cluster = useCluster();
@@ -36,6 +38,9 @@ function App() {
   const health = age < STALE_AFTER ? cluster.moment?.status.health : undefined;
   const clusterName = cluster.moment?.status.cluster_name;
   document.title = [health, clusterName, "liferaft"].filter(Boolean).join(" · ");
+  // Warnings have no history, and an unavailable cluster cannot report them.
+  const showsWarnings = health && health !== "unavailable" && moment !== past &&
+    ["Overview", "Actors"].includes(name);
   const select = (time) => request(`status?time=${time}`).then(setPast);
   const permissions = {
     allowChanges: cluster.allow_changes && moment !== past,
@@ -70,6 +75,7 @@ function App() {
           </p>
         `}
         ${health && html`<${Health} moment=${moment} />`}
+        ${showsWarnings && html`<${Warnings} />`}
         ${moment && (View ? html`<${View} />` : html`
           <div class="columns">
             <${Nodes} moment=${moment} />
@@ -142,6 +148,25 @@ function Health({ moment: { status, sample, nodes } }) {
         </dl>
       </div>
       <${parts.Problems} problems=${status.problems} />
+    </section>
+  `;
+}
+
+function Warnings() {
+  const { data: warnings = [] } = useData("recipes/warnings");
+  const [showsAll, setShowsAll] = useState(false);
+  const shown = showsAll ? warnings : warnings.slice(0, WARNINGS_SHOWN);
+  return warnings.length > 0 && html`
+    <section class="health warning" aria-label="Warnings">
+      <header>
+        <h2><${Icon} kind="warning" /> Actors or quotas need attention</h2>
+        ${shown.length < warnings.length && html`
+          <button type="button" onClick=${() => setShowsAll(true)}>
+            Show all ${warnings.length}
+          </button>
+        `}
+      </header>
+      <${parts.Problems} problems=${shown} />
     </section>
   `;
 }

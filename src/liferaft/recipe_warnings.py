@@ -1,0 +1,149 @@
+"""Warnings about actors and quotas, for the status commands and the dashboard.
+
+A warning is a `Problem` of an application. It does not change the health of the nodes. It has names
+and counts, but no text of a method's error, because that can contain data.
+"""
+
+import asyncio
+import shlex
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from typing import Any, Final
+
+from liferaft.actors.mail import VALUE_BYTES_MAX
+from liferaft.actors.status import ActorClassStatus, ActorsStatus
+from liferaft.actors.store import ActorStore
+from liferaft.catalog import RECIPES
+from liferaft.cluster.status.report import Problem
+from liferaft.errors import InterfaceMismatch, LiferaftError
+from liferaft.recipes.quota import Quota
+from liferaft.rpc.runtime.typed_calls import acall
+
+STUCK_SECONDS: Final = 60.0
+"""A method that has run for this long causes a warning, and so does mail that has waited."""
+
+FULL_SHARE: Final = 0.9
+"""A quota refuses a call that does not fit, so the use of a full one stays below its limit."""
+
+
+async def read_warnings(
+    hosted: Collection[str], stub_of: Callable[[type], Awaitable[Any]]
+) -> list[Problem]:
+    """Ask the recipes among the `hosted` objects. A recipe that fails to answer is a warning."""
+
+    async def read(name: str) -> list[Problem]:
+        try:
+            stub = await stub_of(RECIPES[name])
+            warnings = list(quota_warnings(name, await acall(stub.quota)))
+            if RECIPES[name] is ActorStore:
+                warnings += actor_warnings(await acall(stub.status))
+        except InterfaceMismatch:
+            return []  # A user's class has the name of a recipe, such as Counter.
+        except LiferaftError as error:
+            text = f"the warnings of {name} could not be read"
+            return [Problem("not_read", facts={"recipe": name}, text=text, cause=str(error))]
+        return warnings
+
+    names = [name for name, each in RECIPES.items() if name in hosted and hasattr(each, "quota")]
+    return [each for found in await asyncio.gather(*map(read, names)) for each in found]
+
+
+def quota_warnings(recipe: str, quota: Quota) -> Iterator[Problem]:
+    """Yield a warning if the quota of a recipe is full or nearly full."""
+    used_bytes = quota.used_bytes
+    limit_bytes = quota.limit_bytes
+    if used_bytes >= FULL_SHARE * limit_bytes:
+        yield Problem(
+            "quota_full",
+            facts={"recipe": recipe, "used_bytes": used_bytes, "limit_bytes": limit_bytes},
+            text=f"the quota of {recipe} is full or nearly full",
+            cause=f"it uses {used_bytes:,} of {limit_bytes:,} bytes",
+            action="delete data, or raise the quota",
+            command=f"liferaft quota {recipe} SIZE",
+            section="a-quota-is-full",
+        )
+
+
+def actor_warnings(status: ActorsStatus) -> Iterator[Problem]:
+    """Yield at most one warning of each kind for each class."""
+    for check in (_waiting_mail, _dead_letters, _failing_actors, _stuck_method, _large_actor):
+        for figures in status.classes:
+            yield from check(figures, status)
+
+
+def _waiting_mail(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    name = figures.name
+    if not figures.workers and (figures.mails or figures.retrying):
+        yield Problem(
+            "no_worker",
+            facts={"class": name},
+            text=f"no worker runs {name}, so its mail waits",
+            action="start a worker",
+            command=shlex.join(["liferaft", "worker", f"MODULE:{name}"]),
+            section="mail-of-actors-waits",
+        )
+    elif figures.waiting_seconds >= STUCK_SECONDS:
+        yield Problem(
+            "mail_waits",
+            facts={"class": name},
+            text=f"mail of {name} has waited for {figures.waiting_seconds:,.0f} s",
+            action="check whether its workers are busy, or their version is too old",
+            command=_command("status", name),
+            section="mail-of-actors-waits",
+        )
+
+
+def _dead_letters(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    if count := figures.dead_letters:
+        yield Problem(
+            "dead_letters",
+            facts={"class": figures.name, "count": count},
+            text=f"{figures.name} has {count:,} dead {'letter' if count == 1 else 'letters'}",
+            action="correct the cause, and then retry or drop each letter",
+            command=_command("dead", figures.name),
+            section="actors-have-dead-letters",
+        )
+
+
+def _failing_actors(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    if count := figures.retrying:
+        mails = "message or timer waits" if count == 1 else "messages or timers wait"
+        yield Problem(
+            "actors_failing",
+            facts={"class": figures.name, "count": count},
+            text=f"actors of {figures.name} are failing: {count:,} {mails} for another attempt",
+            action="read the errors, and correct their cause",
+            command=_command("status", figures.name),
+            section="actors-are-failing",
+        )
+
+
+def _stuck_method(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[Problem]:
+    name = figures.name
+    longest = next((each for each in status.running if each.class_name == name), None)
+    if longest is not None and longest.seconds >= STUCK_SECONDS:
+        subject = f"{name}[{longest.key!r}].{longest.method}"
+        yield Problem(
+            "method_stuck",
+            facts={"class": name, "key": longest.key, "worker": longest.worker},
+            text=f"{subject} has run for {longest.seconds:,.0f} s on {longest.worker}",
+            action="if it is stuck, kill the worker; start it with --time-limit and --processes 2",
+            section="a-method-of-an-actor-is-stuck",
+        )
+
+
+def _large_actor(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[Problem]:
+    name = figures.name
+    if largest := next((each for each in status.large if each.class_name == name), None):
+        percent = 100 * largest.size_bytes // VALUE_BYTES_MAX
+        yield Problem(
+            "actor_large",
+            facts={"class": name, "key": largest.key, "size_bytes": largest.size_bytes},
+            text=f"{name}[{largest.key!r}] is near its size limit, at {percent} %",
+            action="remove old data from its state, or spread the data over more actors",
+            command=_command("status", name),
+            section="an-actor-is-near-its-size-limit",
+        )
+
+
+def _command(action: str, class_name: str) -> str:
+    return shlex.join(["liferaft", "actors", action, class_name])

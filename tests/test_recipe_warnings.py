@@ -1,0 +1,114 @@
+"""The warnings about actors and quotas, and the figures of the store from which they come."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+import liferaft
+from liferaft.actors.mail import Failed, MailEffects
+from liferaft.recipe_warnings import actor_warnings, quota_warnings, read_warnings
+from liferaft.recipes.quota import Quota
+from tests.actors.store_bench import Bench, Hand, mail, report, sent, timer
+from tests.docs.pages import PAGES
+
+
+def warnings(bench: Bench) -> list[str]:
+    """Return the kinds of the warnings, and check that the documentation explains them."""
+    found = list(actor_warnings(bench.store.status()))
+    for each in found:
+        assert f"`{each.kind}`" in PAGES["docs/reference/status.md"]
+    return [each.kind for each in found]
+
+
+def large(bench: Bench) -> list[tuple[str, int]]:
+    return [(each.key, each.size_bytes) for each in bench.store.status().large]
+
+
+def test_a_class_without_a_worker_has_a_warning_only_once_a_timer_is_due() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    worker.run(effects=MailEffects(timers=(sent(delay=10), sent(delay=11), sent(delay=1000))))
+    worker.die()
+    assert (0, []) == (bench.figures.mails, warnings(bench))
+
+    bench.advance(20)
+    assert (2, ["no_worker"]) == (bench.figures.mails, warnings(bench))
+
+
+def test_due_timers_that_the_store_holds_back_count_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.actors.store.alarms.ALARMS_WAITING_MAX", 2)
+    bench = Bench()
+    worker = Hand(bench)
+    for key in "abcde":
+        worker.run(key, effects=timer(10, key))
+    worker.die()
+    bench.advance(20)
+    assert 5 == bench.figures.mails
+
+    bench.submit(mail("e", "message"))
+    assert 6 == bench.figures.mails
+
+
+def test_a_failed_message_is_a_warning() -> None:
+    bench = Bench()
+    Hand(bench).run(outcome=Failed)
+
+    assert ["actors_failing"] == warnings(bench)
+
+
+def test_a_method_and_the_mail_behind_it_are_warnings_after_a_minute() -> None:
+    bench = Bench()
+    worker = Hand(bench, slots=1)
+    bench.submit(mail("a", "message"), mail("b", "message"))
+    bench.advance(50)
+    assert [] == warnings(bench)
+
+    bench.advance(20)
+    assert ["mail_waits", "method_stuck"] == warnings(bench)
+    worker.commit(report(worker.turn()))
+    assert [] == warnings(bench)
+
+
+def test_a_large_actor_is_named_until_it_shrinks_or_is_deleted() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    for key, size_bytes in (("a", 1), ("a", 800_000), ("b", 900_000), ("c", 700_000)):
+        worker.run(key, state=bytes(size_bytes))
+    assert [("b", 900_000), ("a", 800_000)] == large(bench)
+    assert ["actor_large"] == warnings(bench)
+    assert [] == bench.store.status("Other").large
+
+    worker.run("a", state=b"small")
+    bench.store.delete("A/b")
+    assert [] == large(bench)
+
+
+@pytest.mark.parametrize("timer_bytes", [100_000, 700_000])
+def test_the_size_of_an_actor_includes_its_timers(timer_bytes: int) -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    worker.run(effects=MailEffects(timers=(replace(sent(delay=9), arguments=bytes(timer_bytes)),)))
+    worker.run(state=bytes(800_000 - timer_bytes))
+
+    assert [("a", 800_000)] == large(bench)
+
+
+@pytest.mark.parametrize(
+    ("quota", "count"), [(Quota(100, 89), 0), (Quota(100, 91), 1), (Quota(0), 1)]
+)
+def test_a_nearly_full_quota_is_a_warning(quota: Quota, count: int) -> None:
+    assert count == len(list(quota_warnings("KeyValue", quota)))
+
+
+@pytest.mark.parametrize(
+    ("error", "kinds"),
+    [(liferaft.NoLeader("none"), ["not_read"]), (liferaft.InterfaceMismatch("other class"), [])],
+)
+async def test_a_silent_recipe_is_a_warning_but_another_class_of_its_name_is_not(
+    error: Exception, kinds: list[str]
+) -> None:
+    async def fail(_: type) -> Any:
+        raise error
+
+    assert kinds == [each.kind for each in await read_warnings(["Counter", "Todo"], fail)]
