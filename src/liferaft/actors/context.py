@@ -11,6 +11,8 @@ from contextlib import AbstractContextManager, suppress
 from random import Random
 from typing import Any, Literal, Protocol
 
+from msgspec.structs import replace
+
 from liferaft.actors.classes import ActorClass, encode_arguments, timer_identity
 from liferaft.actors.mail import (
     MESSAGE_PREFIX,
@@ -77,10 +79,11 @@ class Attempt:
         """Return the worker's wall time."""
         return self.owner.client.process.now() if self.owner else time.time()
 
-    def send(self, actor: str, method: str, arguments: bytes) -> None:
+    def send(self, actor: str, method: str, arguments: bytes, trace: str | None) -> None:
         """Add a message."""
         self._command("send")
-        self._messages.append(self._new_mail(MESSAGE_PREFIX, actor, method, arguments))
+        message = self._new_mail(MESSAGE_PREFIX, actor, method, arguments)
+        self._messages.append(replace(message, trace=trace))
 
     def delete(self) -> None:
         """Delete the actor with the commit."""

@@ -4,6 +4,7 @@
             <-Response----         <-Report---
 
 An actor is named "Class/key". Arguments, results and states are bytes that the store never reads.
+The `trace` of a mail names the span that has sent it; see `tracing`.
 """
 
 from typing import Final, Literal, TypeAlias
@@ -75,6 +76,7 @@ class MailRequest(Struct, frozen=True, gc=False, array_like=True, tag=1):
     arguments: bytes = b""
     time_left: float | None = None
     idempotency_key: str | None = None
+    trace: str | None = None
 
 
 class Wait(Struct, frozen=True, gc=False, array_like=True, tag=2):
@@ -114,6 +116,8 @@ def check_request(request: Request) -> None:
     check_range("the size of the arguments in bytes", len(request.arguments), 0, VALUE_BYTES_MAX)
     if request.time_left is not None:
         check_range("the deadline", request.time_left, 0, SECONDS_MAX)
+    if request.trace is not None:
+        check_name("the trace", request.trace)
     if request.idempotency_key is not None:
         check_name("the idempotency key", request.idempotency_key)
         if request.kind != "message":
@@ -192,6 +196,7 @@ class TurnMail(Struct, frozen=True, gc=False, array_like=True):
     arguments: bytes
     time_left: float | None
     attempt: int
+    trace: str | None
 
 
 class Turn(Struct, frozen=True, gc=False, array_like=True):
@@ -264,6 +269,7 @@ class SentMail(Struct, frozen=True, gc=False, array_like=True):
     method: str
     arguments: bytes
     delay: float = 0.0
+    trace: str | None = None
 
 
 class MailEffects(Struct, frozen=True, gc=False, array_like=True):
@@ -376,6 +382,7 @@ class Mail(Struct, frozen=True, gc=False, array_like=True):
     ready_wall: float
     deadline: float | None = None
     sender: Sender | None = None
+    trace: str | None = None
     failures: int = 0
     crashes: int = 0
     unfit: tuple[str, ...] = ()

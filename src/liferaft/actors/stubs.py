@@ -36,6 +36,7 @@ from liferaft.actors.session import client_of, default_clients
 from liferaft.actors.status import ActorsStatus, Deleted, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import threads_for
+from liferaft.actors.tracing import current_trace
 from liferaft.client.client import Client
 from liferaft.errors import (
     BadInput,
@@ -531,7 +532,11 @@ class _ActorConnection(Connection):
             _refuse_in_actor(f"call the command {self._subject(name)}", advice)
         assert isinstance(request.arguments, tuple)
         arguments = classes.encode_arguments(method, request.arguments)
-        mail = MailRequest(0, "query" if method.is_query else "call", self.actor, name, arguments)
+        # Equal watches share their evaluation, which a trace would prevent.
+        trace = None if is_watch else current_trace()
+        mail = MailRequest(
+            0, "query" if method.is_query else "call", self.actor, name, arguments, trace=trace
+        )
         check_request(mail)
         # A watch of a node asks again after a while. Here each change wakes it, so it need not.
         end = self.end(math.inf if is_watch else request.time_left)
@@ -660,7 +665,9 @@ class _Message:
         arguments = classes.encode_arguments(signature, signature.flatten(args, kwargs))
         self.runner: Final = connection.runner
         self._connection = connection
-        self._mail = MailRequest(0, "message", connection.actor, signature.name, arguments)
+        self._mail = MailRequest(
+            0, "message", connection.actor, signature.name, arguments, trace=current_trace()
+        )
         check_request(self._mail)
 
     def add_to_command(self) -> bool:
@@ -676,7 +683,7 @@ class _Message:
                     f"an actor at {own} cannot send a message to the cluster at {other}. Nothing"
                     " was sent. If both are the same cluster, make `Actors` without `cluster=`"
                 )
-        attempt.send(self._mail.actor, self._mail.method, self._mail.arguments)
+        attempt.send(self._mail.actor, self._mail.method, self._mail.arguments, self._mail.trace)
         return True
 
     async def store(self, idempotency_key: str | None = None) -> bool:

@@ -17,6 +17,7 @@ from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
+from liferaft.rpc.context.django import set_up_django
 from liferaft.rpc.server.access import Tokens
 from liferaft.settings import find_config, read_client_settings, read_sources
 from liferaft.transport.address import NAME_PREFIX
@@ -70,6 +71,7 @@ def serve(
     tokens = read_sources(file, {"tokens": tokens or None}, {"tokens": str}).get("tokens", "")
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     with redirect_stdout(sys.stderr):  # The first line of stdout says that the server is ready.
+        set_up_django()
         implementation = _make(served)
     # This comes after the import, so that a module's own configuration of the log has priority.
     log_to_stderr(log_level.upper(), "text", "")

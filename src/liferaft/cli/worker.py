@@ -30,6 +30,7 @@ from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
 from liferaft.operating_system import CAN_FORK, exit_with_descendants
 from liferaft.recipes.helpers.worker import TERMINATED
+from liferaft.rpc.context.django import set_up_django
 
 RESTART_PAUSE: Final = 0.5
 """Seconds before the next start, so that a process that fails at once does not occupy a core."""
@@ -82,6 +83,7 @@ def worker(
         return asyncio.run(_Supervisor(command, processes or 1, reload=reload).run())
     stop = _follow_supervisor() if supervised else Future[None]()
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    set_up_django()
     found = [_find_class(each) for each in classes]
     # This comes after the imports, so that a module's own configuration of the log has priority.
     log_to_stderr(log_level.upper(), "text", "")

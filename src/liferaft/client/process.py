@@ -8,7 +8,7 @@ import secrets
 import socket
 import time
 import traceback
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager
 from itertools import dropwhile
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from liferaft.client.termination import catching_sigterm
 from liferaft.operating_system import exit_with_descendants, lease_clock
 from liferaft.rpc.context import deadline
+from liferaft.rpc.context.django import close_old_connections
 
 ResultT = TypeVar("ResultT")
 
@@ -71,6 +72,15 @@ class Process:
         the main thread is not in such a block.
         """
         return catching_sigterm(callback)
+
+    @contextlib.contextmanager
+    def running_handler(self) -> Iterator[None]:
+        """Surround a user's blocking handler on its thread: closes Django's old connections."""
+        close_old_connections()
+        try:
+            yield
+        finally:
+            close_old_connections()
 
     def id(self) -> int:
         """Return the id of the process that `exit` ends."""

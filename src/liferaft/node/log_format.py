@@ -17,6 +17,10 @@ def log_to_stderr(level: int | str, log_format: str, node_id: str) -> None:
     is_json = log_format == "json"
     handler.setFormatter(_JsonFormatter(node_id) if is_json else logging.Formatter(TEXT_FORMAT))
     logging.basicConfig(level=level, handlers=[handler])
+    # By default, `dictConfig` in a user's module disables all loggers that exist at that time.
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if name.partition(".")[0] == "liferaft" and isinstance(logger, logging.Logger):
+            logger.disabled = False
 
 
 class _JsonFormatter(logging.Formatter):

@@ -91,6 +91,7 @@ class MailAdmission(StatePart):
             now(),
             deadline,
             sender,
+            request.trace,
         )
 
     def _add_once(self, mail: Mail, digest: bytes) -> Answer | None:

@@ -90,5 +90,5 @@ class Ledger(StatePart):
 def mail_bytes(mail: Mail) -> int:
     """Return the memory that a mail counts for the quota."""
     # After a snapshot, its mailbox and its place in the line have their own copies of the name.
-    text = 3 * mail.actor + mail.method + mail.error
+    text = 3 * mail.actor + mail.method + mail.error + (mail.trace or "")
     return MAIL_BYTES + len(mail.arguments) + (len(text) if text.isascii() else text_bytes(text))

@@ -440,6 +440,8 @@ def _for_worker(mails: list[Mail], turn: Assignment) -> tuple[TurnMail, ...]:
         time_left = None if mail.deadline is None else mail.deadline - turn.given
         attempt = 1 + mail.failures + mail.crashes
         sent.append(
-            TurnMail(mail.call_id, mail.kind, mail.method, mail.arguments, time_left, attempt)
+            TurnMail(
+                mail.call_id, mail.kind, mail.method, mail.arguments, time_left, attempt, mail.trace
+            )
         )
     return tuple(sent)

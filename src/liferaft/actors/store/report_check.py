@@ -57,6 +57,8 @@ def _check_sent(mails: Collection[SentMail], prefix: str) -> None:
         check_actor(mail.actor)
         check_name("the name of the method", mail.method)
         check_name("a call id", mail.call_id)
+        if mail.trace is not None:
+            check_name("the trace", mail.trace)
         check_seconds("the delay", mail.delay)
         if not mail.call_id.startswith(prefix):
             raise BadInput(f"a call id does not begin with {prefix}")

@@ -245,4 +245,5 @@ class Reports(StatePart):
             id=self._ledger.next_id(),
             ready=due_after(delay),
             ready_wall=now() + delay,
+            trace=sent.trace,
         )

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from random import Random
 from traceback import format_stack
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -49,6 +49,7 @@ from liferaft.actors.mail import (
     answer_bytes,
     subject_of,
 )
+from liferaft.actors.tracing import begin_span, end_span
 from liferaft.actors.worker.room import Room
 from liferaft.client.client import Client
 from liferaft.errors import (
@@ -69,6 +70,9 @@ from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import encode, encode_failure, encode_raised
 from liferaft.rpc.wire.exceptions import declared_codec, failure_of, make_printable, text_of
 from liferaft.rpc.wire.values import ENCODING_ERRORS
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import Span
 
 log: Final = logging.getLogger("liferaft.actors")
 log.addFilter(make_printable)
@@ -135,6 +139,7 @@ class RunningTurn:
         self._thread_id: int | None = None
         self._room = host.room
         self._loaded: Loaded | None = None
+        self._span: Span | None = None
 
     def subject(self, mail: TurnMail) -> str:
         """Return the name of a mail for messages, such as `Cart['ann'].add`."""
@@ -255,6 +260,7 @@ class RunningTurn:
         return attempt
 
     def _prepare(self, mail: TurnMail, attempt: Attempt) -> tuple[MethodSignature, Any]:
+        self._span = begin_span(self.code.name, mail)
         try:
             method = self.code.method(mail.method, mail.kind)
             arguments = decode_arguments(method, mail.arguments)
@@ -320,6 +326,7 @@ class RunningTurn:
         else:
             effects = attempt.effects
             state = self._keep(mail, effects)
+        self._end_span(None)
         self._on_report(self, Done(self.number, mail.call_id, answer, state, effects))
 
     def _keep(self, mail: TurnMail, effects: MailEffects | None) -> bytes | None:
@@ -373,6 +380,11 @@ class RunningTurn:
             text = f"ActorStore is beyond its quota, and this command would add to it. {_UNDONE}"
             raise _Rejected(Failed, "limit", f"{text}. See `liferaft quota ActorStore`")
 
+    def _end_span(self, error: BaseException | None) -> None:
+        if (span := self._span) is not None:
+            self._span = None
+            end_span(span, error)
+
     def _undo(self, mail: TurnMail, attempt: Attempt, error: BaseException) -> None:
         attempt.phase = "ended"
         self._loaded = None
@@ -380,6 +392,7 @@ class RunningTurn:
             report = self._report_of(mail, error)
         except BaseException as reason:  # noqa: BLE001 - without a report, the actor is blocked
             report = self._plain_failure(mail, error, reason)
+        self._end_span(error)
         _free_frames(error)
         self._on_report(self, report)
 

@@ -17,7 +17,13 @@ import os
 import queue
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    closing,
+    contextmanager,
+    nullcontext,
+)
 from contextvars import ContextVar
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias, TypeVar, cast
 
@@ -132,7 +138,7 @@ class Blocking(Generic[HelperT]):
             raise UsageError(advice)
 
         def answer(request: _Request) -> None:
-            with call.answering(request):
+            with call.answering(request), self._around_handler(is_attempt=is_attempt):
                 request.result = function(request.value)
                 if inspect.iscoroutine(request.result):
                     # The work was not done, so it must not count as a success.
@@ -167,9 +173,14 @@ class Blocking(Generic[HelperT]):
 
         with self._call(hold, is_attempt=is_attempt) as call:
             for request in call.requests():
-                with call.answering(request):
+                with call.answering(request), self._around_handler(is_attempt=is_attempt):
                     yield request.value
             call.result()
+
+    def _around_handler(self, *, is_attempt: bool) -> AbstractContextManager[None]:
+        # Other blocks, such as that of a lock, are a part of their caller's request.
+        process = self._helper._client.process  # noqa: SLF001 - the same helper
+        return process.running_handler() if is_attempt else nullcontext()
 
     def _iterate(self, make: Callable[[HelperT], AsyncIterator[ValueT]]) -> Iterator[ValueT]:
         # After a fork, this replaces `self._helper`, so it must come first.

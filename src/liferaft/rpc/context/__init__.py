@@ -4,5 +4,6 @@
 - `cancellation`: tells a blocking method that its result is no longer needed
 - `reads`: how up to date the reads of a cluster must be
 - `call_chain`: which running calls have caused a call
+- `django`: closes Django's old database connections around a blocking method
 - `replica`: refuses clients in the code of a replicated class
 """

@@ -18,6 +18,7 @@ from liferaft.errors import DeadlineExceeded, OutcomeUnknown, UsageError
 from liferaft.operating_system import after_fork
 from liferaft.rpc.context import call_chain, cancellation
 from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.context.django import call_like_a_request
 from liferaft.rpc.runtime.threads import CallThread, ThreadPool, complete
 from liferaft.rpc.wire.buffers import CallFrame
 
@@ -415,7 +416,7 @@ def _run_blocking(job: Job, loop: asyncio.AbstractEventLoop) -> _Outcome:
     ambient.set_deadline(loop.time, job.deadline)
     cancellation.executing(job)
     try:
-        result = job.function()
+        result = call_like_a_request(job.function)
         if hasattr(type(result), "__await__"):
             return _Unfinished(result)
         return _interrupt_if_late(job, loop) or job.encode(result)

@@ -1,0 +1,55 @@
+"""Treats each blocking method, job and scheduled run as Django treats a request.
+
+Django keeps a database connection for each thread, and checks it only around a request. A thread
+that serves no requests would keep a broken connection for ever. Celery closes them in the same way.
+"""
+
+import importlib
+import logging
+import os
+import sys
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from liferaft.errors import ConfigurationError
+
+ResultT = TypeVar("ResultT")
+
+_log: Final = logging.getLogger("liferaft.rpc")
+
+
+def set_up_django() -> None:
+    """Call `django.setup()` if DJANGO_SETTINGS_MODULE is set; raises `ConfigurationError`."""
+    if settings := os.environ.get("DJANGO_SETTINGS_MODULE"):
+        try:
+            importlib.import_module("django").setup()
+        except Exception as error:  # the user's settings and applications may raise anything
+            raise ConfigurationError(
+                f"DJANGO_SETTINGS_MODULE is {settings}, and setting up Django raised"
+                f" {type(error).__name__}: {error}. Correct that, or unset the variable"
+            ) from error
+
+
+def call_like_a_request(function: Callable[[], ResultT]) -> ResultT:
+    """Call a function, and close this thread's old connections before and after it."""
+    if "django.db" not in sys.modules:
+        return function()
+    close_old_connections()
+    try:
+        return function()
+    finally:
+        close_old_connections()
+
+
+def close_old_connections() -> None:
+    """Close this thread's connections that are broken, or older than `CONN_MAX_AGE`."""
+    connections = getattr(sys.modules.get("django.db"), "connections", None)
+    if connections is None or not sys.modules["django.conf"].settings.configured:
+        return
+    for connection in connections.all(initialized_only=True):
+        if connection.in_atomic_block:
+            continue  # That would end the transaction of the caller, such as a test case.
+        try:
+            connection.close_if_unusable_or_obsolete()
+        except Exception:  # noqa: BLE001 - the outcome of the method must not depend on this
+            _log.warning("cannot close the database connection %s", connection.alias, exc_info=True)
