@@ -166,7 +166,7 @@ async def test_a_command_beyond_a_limit_changes_nothing(cluster: SimulatedCluste
 @simulated
 async def test_an_attribute_that_cannot_be_stored_is_named(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
-    with pytest.raises(liferaft.InvalidState, match=r"unchanged.*Probe.lock.*global variable"):
+    with pytest.raises(liferaft.InvalidState, match=r"Probe.lock.*global variable.*unchanged"):
         await do(lambda probe: setattr(probe, "lock", threading.Lock()))
     with pytest.raises(liferaft.InvalidState, match=r"Probe.notes"):
         await do(lambda probe: probe.notes.append(1))

@@ -81,7 +81,7 @@ def interface_of(declared: Interface) -> Interface:
     methods = {n: each for n, each in declared.methods.items() if n not in CUSTOM_STATE_METHODS}
     for method in methods.values():
         _check_method(declared.name, method)
-    return Interface(declared.name, declared.cls, methods)
+    return Interface(declared.name, declared.cls, {n: each.stored() for n, each in methods.items()})
 
 
 def _check_method(class_name: str, method: MethodSignature) -> None:
@@ -173,7 +173,7 @@ class ActorClass:
         self._interface = interface_of(Interface.of(cls))
         description = encode(describe(self.name, self._interface))
         try:
-            self._state = state_of(instance)
+            self._state = state_of(instance, is_actor=True)
         except ConfigurationError as error:
             raise ConfigurationError(f"{error}. {_GLOBALS_ADVICE}") from error
         codecs = self._state.codecs
@@ -245,7 +245,7 @@ class ActorClass:
     def dump(self, actor: Loaded) -> bytes:
         """Encode the state; raises `InvalidState` unless it would be equal after `load`."""
         instance = actor.instance
-        check = EncodingCheck(may_share=self._is_custom)
+        check = EncodingCheck(may_share=self._is_custom, is_actor=True)
         values = {CUSTOM_STATE: instance.snapshot()} if self._is_custom else vars(instance)
         # `__init__` runs at each load, and would bring a deleted attribute back.
         attributes = dict.fromkeys(actor.initial_names, b"") | actor.unknown.attributes
@@ -272,5 +272,5 @@ def _private_methods(cls: type) -> dict[str, MethodSignature]:
             with suppress(InterfaceError):
                 method = MethodSignature(cls, name, method_of(cls, name))
                 _check_method(cls.__name__, method)
-                found[name] = method
+                found[name] = method.stored()
     return found

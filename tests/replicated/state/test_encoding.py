@@ -148,7 +148,7 @@ def test_a_value_of_a_wrong_type_is_reported_when_the_snapshot_is_taken() -> Non
     state = state_of(shop)
     shop.name = None  # type: ignore[assignment] # on purpose
 
-    with pytest.raises(ConfigurationError, match=r"Shop\.name could not be restored .*got `None`"):
+    with pytest.raises(ConfigurationError, match=r"Shop\.name cannot be stored .*got `None`"):
         pieces_of(state)
 
 
@@ -157,7 +157,7 @@ def test_a_number_that_is_too_large_for_msgpack_is_reported() -> None:
     state = state_of(shop)
     shop.sold = 2**64
 
-    with pytest.raises(ConfigurationError, match=r"Shop\.sold could not be restored"):
+    with pytest.raises(ConfigurationError, match=r"Shop\.sold cannot be stored"):
         pieces_of(state)
 
 
@@ -270,10 +270,10 @@ class Forgetful:
 @pytest.mark.parametrize(
     ("cls", "reason"),
     [
-        (Untyped, r"Untyped\.items could not .* it is a dict without annotation: annotate"),
-        (Undecided, r"Undecided\.owner could not .* it is a NoneType without annotation"),
-        (Locked, r"Locked\.lock could not .* msgspec does not know Thread"),
-        (Counting, r"Counting\.counts could not .* Expected `dict`, got `defaultdict`"),
+        (Untyped, r"Untyped\.items cannot be stored.* it is a dict without annotation: annotate"),
+        (Undecided, r"Undecided\.owner cannot be stored.* it is a NoneType without annotation"),
+        (Locked, r"Locked\.lock cannot be stored.* msgspec does not know Thread"),
+        (Counting, r"Counting\.counts cannot be stored.* Expected `dict`, got `defaultdict`"),
         (Linked, r"Linked\.other is a list that is also in another part of the state"),
         (Slotted, "Slotted keeps state in __slots__: take them out, or give the class snapshot"),
         (Board, "Board keeps state in a built-in type"),
@@ -284,8 +284,8 @@ class Forgetful:
         (OtherHalf, r"OtherHalf has restore\(\) and no snapshot\(\)"),
         (Unannotated, r"Unannotated\.restore must be a method .* annotated"),
         (Parameterless, r"Parameterless\.restore must be a method"),
-        (Loose, r"Loose\.snapshot\(\) could not .* Any does not define"),
-        (Misfit, r"Misfit\.snapshot\(\) could not .* Expected `str`, got `int`"),
+        (Loose, r"Loose\.snapshot\(\) cannot be stored.* Any does not define"),
+        (Misfit, r"Misfit\.snapshot\(\) cannot be stored.* Expected `str`, got `int`"),
         (Failing, r"Failing\.restore\(\) failed .* ZeroDivisionError"),
         (Silent, r"Silent\.snapshot\(\) failed: ZeroDivisionError"),
         (Forgetful, r"Forgetful\.restore\(\) does not restore the result"),

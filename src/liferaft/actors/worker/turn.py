@@ -349,7 +349,7 @@ class RunningTurn:
         try:
             state = self.code.dump(self._loaded)
         except InvalidState as error:
-            text = f"the state cannot be stored. {_UNDONE}. {error}"
+            text = f"{error}. {_UNDONE}"
             raise _Rejected(Failed, "state", text) from error
         size_bytes = _actor_bytes(state, timers)
         _check_limit("the bytes of the state", size_bytes, VALUE_BYTES_MAX)

@@ -72,7 +72,7 @@ def _evaluated(holder: type, where: str, names: dict[str, object] | None) -> dic
         return hints_of(holder, names)
     except (NameError, TypeError) as error:
         raise ConfigurationError(
-            f"the annotation of {where}, which a snapshot needs, cannot be evaluated: {error}"
+            f"the annotation of {where}, which storing it needs, cannot be evaluated: {error}"
         ) from error
 
 
@@ -136,28 +136,25 @@ def _mangled(cls: type, attribute: str) -> str:
     return f"_{owner}{attribute}" if is_private and owner else attribute
 
 
-RESTORE_ADVICE: Final = (
-    "annotate the attribute with types that msgspec knows, or give the class snapshot() and "
-    "restore(state)"
-)
+RESTORE_ADVICE: Final = "annotate the attribute with types that msgspec knows"
 
 _NOT_RESTORABLE: Final = (types.RawType, types.ExtType, types.MemoryViewType)
 
 
-def check_restorable(where: str, hint: Any) -> None:
+def check_restorable(where: str, hint: Any, *, allows_any: bool = False) -> None:
     """Raise `ConfigurationError` if values of the type cannot be restored from a snapshot.
 
     `where` names the attribute in the message.
     """
     try:
-        fault = _find_fault(types.type_info(hint))
+        fault = _find_fault(types.type_info(hint), allows_any=allows_any)
         if fault is None:
             ValueCodec(hint, has_limits=False)
     except (UnsupportedType, TypeError, RecursionError) as error:
         fault = str(error)
     if fault is not None:
         raise ConfigurationError(
-            f"{where} could not be restored from a snapshot, because its type is "
+            f"{where} cannot be stored, because its type is "
             f"{_type_text(hint)}: {fault}; {RESTORE_ADVICE}"
         )
 
@@ -167,7 +164,7 @@ def _type_text(hint: object) -> str:
     return hint.__name__ if isinstance(hint, type) and not get_args(hint) else str(hint)
 
 
-def _find_fault(root: types.Type) -> str | None:
+def _find_fault(root: types.Type, *, allows_any: bool) -> str | None:
     """Return why values of the type cannot be restored, None if they can."""
     seen: set[int] = set()
     waiting = [root]
@@ -177,7 +174,7 @@ def _find_fault(root: types.Type) -> str | None:
         if id(node) in seen or (get_origin(cls) or cls) in CODECS or is_model(cls):
             continue
         seen.add(id(node))
-        fault = _fault_of(node)
+        fault = None if allows_any and isinstance(node, types.AnyType) else _fault_of(node)
         if fault is not None:
             return fault
         waiting.extend(_parts_of(node))

@@ -11,6 +11,7 @@ among all floats of the state. `EncodingCheck` and `_Restorer` count the floats 
 """
 
 import dataclasses
+import datetime as dt
 from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter, itemgetter
@@ -74,9 +75,13 @@ class EncodingCheck:
     Decoding would turn such a value into two separate copies. The caller must keep the compared
     values alive, because they are remembered by `id`. With `may_share`, shared values are
     permitted, because the class's `restore` method recreates the sharing.
+
+    In the state of an actor, a fixed UTC offset may lose its class and its name. Replicas could
+    differ by these.
     """
 
-    def __init__(self, *, may_share: bool = False) -> None:
+    def __init__(self, *, may_share: bool = False, is_actor: bool = False) -> None:
+        self._is_actor = is_actor
         self._may_share = may_share
         self._seen: set[int] = set()
         self._kinds = _Kinds()
@@ -186,6 +191,8 @@ class EncodingCheck:
 
     def check_texts(self, before: object, after: object, place: Place) -> None:
         """Compare values by their `repr`, for example dates with time zones, and enum members."""
+        if self._is_actor and _has_fixed_offset(before) and str(before) == str(after):
+            return
         if repr(before) != repr(after):
             raise _mismatch(place, f"is {before!r}, and would become {after!r}")
 
@@ -271,10 +278,13 @@ class _Restorer:
                 object.__setattr__(value, name, part)
 
 
+def _has_fixed_offset(value: object) -> bool:
+    zone = value.tzinfo if isinstance(value, dt.datetime | dt.time) else None
+    return zone is not None and zone.utcoffset(None) is not None
+
+
 def _mismatch(place: Place, what: str) -> ConfigurationError:
-    return ConfigurationError(
-        f"the state could not be restored from a snapshot: {_describe(place)} {what}"
-    )
+    return ConfigurationError(f"the state cannot be stored: {_describe(place)} {what}")
 
 
 def _describe(place: Place) -> str:

@@ -41,7 +41,7 @@ def field_defaults(hint: Any) -> frozenset[bytes]:
             fields.append((f"{struct.__name__}.{key}", layout.cls, field))
         return struct
 
-    Compiler(is_exact=True, adapt=note).compile(hint)
+    Compiler(is_exact=True, is_stored=True, adapt=note).compile(hint)
     return frozenset(
         default_digest(name, each)
         for name, owner, field in fields
@@ -57,7 +57,7 @@ def _encoded_defaults(owner: type, field: Field) -> list[bytes]:
         return []
     default = field.default if factory is None else factory()
     try:
-        compiler = Compiler(is_exact=True, has_limits=False)
+        compiler = Compiler(is_exact=True, has_limits=False, is_stored=True)
         packed = compiler.compile_field(owner, field.name, field.hint).pack(default)
         # In `price: float = 0`, the default becomes 0.0 when the record passes through a call.
         return [encode(packed), *([encode(float(packed))] if type(packed) is int else [])]
@@ -77,11 +77,13 @@ class FieldCheck:
         hint: Any,
         *,
         is_snapshot: bool,
+        is_stored: bool = False,
         deterministic: Collection[object] = (),
         may_drop_empty: bool = True,
     ) -> None:
         self._hint = hint
         self._is_snapshot = is_snapshot
+        self._is_stored = is_stored or is_snapshot
         self._empty = _EMPTY if may_drop_empty else frozenset()
         self._allowed = (None, *_CONSTANT_FACTORIES, *deterministic)
         self.is_needed = False
@@ -114,6 +116,7 @@ class FieldCheck:
         compiler = Compiler(
             is_exact=True,
             has_limits=not self._is_snapshot,
+            is_stored=self._is_stored,
             adapt=lambda struct, layout: self._stricter(struct, layout, removed, defaults),
         )
         return make_decoder(compiler.compile(self._hint).wire_type())

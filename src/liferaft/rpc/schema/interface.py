@@ -7,6 +7,7 @@ the signatures (see `description`) during the handshake.
 """
 
 import contextlib
+import copy
 import functools
 import inspect
 import operator
@@ -232,6 +233,14 @@ class MethodSignature:
             self._accessor if self.is_property else operator.attrgetter(name)
         )
         """Returns the function that executes this method on an object."""
+
+    def stored(self) -> "MethodSignature":
+        """Return this method for timers and actors, whose values outlive their code."""
+        stored = copy.copy(self)
+        stored.arguments = self.arguments.stored()
+        stored.result = ResultCodec(self._where, self.result.hint, is_stored=True)
+        stored.declared = tuple(each.stored() for each in self.declared)
+        return stored
 
     def _accessor(self, instance: object) -> Callable[..., Any]:
         access: Any = setattr if self.is_setter else getattr

@@ -98,17 +98,24 @@ class ArgumentsCodec:
         names: Sequence[str],
         types: Sequence[Any],
         defaults: Mapping[str, Any] | None = None,
+        *,
+        is_stored: bool = False,
     ) -> None:
+        self._is_stored = is_stored
         self._method = method
         self.defaults = defaults or {}
         self.names = tuple(names)
         self._types = tuple(types)
         self.hint: Any = tuple.__class_getitem__(tuple(types))
-        self._codec = ValueCodec(self.hint)
+        self._codec = ValueCodec(self.hint, is_stored=is_stored)
         self.classes = self._codec.classes
         self.pack: Final[Callable[[tuple[Any, ...]], tuple[Any, ...]]] = self._codec.pack
         """Checks the arguments and prepares them for a frame. It raises one of `ENCODING_ERRORS`
         for an argument that would not arrive unchanged; `error` finds the parameter."""
+
+    def stored(self) -> "ArgumentsCodec":
+        """Return the codec for stored arguments; see `Compiler`."""
+        return ArgumentsCodec(self._method, self.names, self._types, self.defaults, is_stored=True)
 
     def encode(self, arguments: tuple[Any, ...]) -> msgspec.Raw:
         """Encode the arguments; raises `InvalidArgument` if an argument cannot be sent."""
@@ -170,7 +177,7 @@ class ArgumentsCodec:
 
     @functools.cached_property
     def _strict_decoder(self) -> msgspec.msgpack.Decoder[Any]:
-        compiler = converters.Compiler(is_exact=True, is_strict=True)
+        compiler = converters.Compiler(is_exact=True, is_strict=True, is_stored=self._is_stored)
         return converters.make_decoder(compiler.compile(self.hint).wire_type())
 
     def error(self, arguments: tuple[Any, ...], cause: Exception) -> InvalidArgument:
@@ -198,8 +205,8 @@ class ArgumentsCodec:
 class ResultCodec(ValueCodec):
     """The codec for the result of one method."""
 
-    def __init__(self, method: str, hint: Any) -> None:
-        super().__init__(hint)
+    def __init__(self, method: str, hint: Any, *, is_stored: bool = False) -> None:
+        super().__init__(hint, is_stored=is_stored)
         self._method = method
 
     def error(self, cause: Exception) -> TypeError:

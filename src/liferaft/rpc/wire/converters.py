@@ -48,6 +48,7 @@ from liferaft.rpc.wire.records import (
     Layout,
     attributes_of,
     is_model,
+    is_model_date,
     is_model_datetime,
     layout_of,
     model_field_codec,
@@ -310,6 +311,57 @@ class _Literal(Converter):
 
     def are_plain(self, values: Collection[Any]) -> bool:
         return all(map(self._values.__contains__, zip(map(type, values), values, strict=True)))
+
+
+class _Enum(Converter):
+    """A stored enum member, as its name. A flag has the names of its members, joined by "|".
+
+    A field of a model with `use_enum_values` holds a member's value, whose name begins with "=".
+    """
+
+    is_native, outline = False, str
+
+    def __init__(self, cls: Any, compiler: "Compiler", *, holds_values: bool = False) -> None:
+        super().__init__(cls, compiler)
+        self.name = cls.__name__
+        self._members = dict(cls.__members__)  # It includes the aliases.
+        self._is_flag = issubclass(cls, enum.Flag)
+        self._holds_values = holds_values
+
+    def pack(self, value: Any) -> Any:
+        if type(value) is not self.hint:
+            if self._holds_values:
+                return "=" + self.pack(_call(self.hint, value))
+            raise self._mismatch(value)
+        if self._is_flag:
+            # Prefer the single members to a name such as ALL, which may get further ones.
+            members = [each for each in self.hint if each in value]
+            if sum(each.value for each in members) == value.value:
+                return "|".join(sorted(each._name_ for each in members))
+        name = value._name_
+        if self._members.get(name) is not value:
+            raise Mismatch(f"{value!r} has no name in `{self.name}`, so it cannot be stored")
+        return name
+
+    def unpack(self, value: Any) -> Any:
+        if self._holds_values and value.startswith("="):
+            return self.unpack(value[1:]).value
+        if not self._is_flag:
+            return self._member(value)
+        flag = self.hint(0)
+        for name in filter(None, value.split("|")):
+            flag |= self._member(name)
+        return flag
+
+    def _member(self, name: str) -> Any:
+        if name not in self._members:
+            raise Mismatch(
+                f"`{self.name}` has no member {name!r:.80}: keep the name, if only as an alias"
+            )
+        return self._members[name]
+
+    def _wire_type(self) -> Any:
+        return str
 
 
 class _Items(Converter):
@@ -792,6 +844,7 @@ class Untyped(Converter):
         super().__init__(Any, compiler)
         self._known = (*_TEXTUAL, bytearray, memoryview, *_STANDARD_CODECS, *compiler.known)
         self._has_limits = compiler.has_limits
+        self._is_stored = compiler.is_stored
         self._compiled: dict[type, tuple[Converter, Callable[[bytes], Any]]] = {}
 
     def pack(self, value: Any) -> Any:
@@ -873,7 +926,9 @@ class Untyped(Converter):
 
     def _compile(self, cls: type) -> tuple[Converter, Callable[[bytes], Any]]:
         if cls not in self._compiled:
-            compiler = Compiler(is_exact=self.is_exact, has_limits=self._has_limits)
+            compiler = Compiler(
+                is_exact=self.is_exact, has_limits=self._has_limits, is_stored=self._is_stored
+            )
             codec = _STANDARD_CODECS.get(cls)
             converter = (
                 _call(compiler.compile, cls) if codec is None else _Custom(cls, compiler, codec)
@@ -895,9 +950,12 @@ class Compiler:
     With `is_strict`, the wire types refuse unknown fields. `adapt` may replace the wire type of
     each record by a subclass.
 
-    With `has_limits`, the limits of pydantic and annotated-types are checked (`constraints`). The
-    state of a replicated object is compiled without them: nothing stops a command from exceeding a
-    limit, and the node must still be able to take a snapshot.
+    With `has_limits`, the limits of pydantic and annotated-types are checked (`constraints`), and
+    the validators of models run. A state is compiled without them: nothing stops a command from
+    exceeding a limit, a valid date can become invalid, and the state must stay readable.
+
+    With `is_stored`, enum members and the fields of named tuples are encoded by name. The two ends
+    of a call compare their classes, but stored data does not know the class that will read it.
     """
 
     def __init__(
@@ -906,6 +964,7 @@ class Compiler:
         is_exact: bool,
         is_strict: bool = False,
         has_limits: bool = True,
+        is_stored: bool = False,
         known: Iterable[type] = (),
         adapt: Callable[[Any, Layout], Any] = lambda struct, _: struct,
     ) -> None:
@@ -913,6 +972,7 @@ class Compiler:
         self.is_strict = is_strict
         self.is_exact = is_exact
         self.has_limits = has_limits
+        self.is_stored = is_stored
         self._is_translating = has_limits
         self.known = tuple(known)
         self.records: dict[Any, Converter] = {}
@@ -1007,22 +1067,40 @@ class Compiler:
         if arrays.is_array_type(cls):
             return _Array(hint, self)
         if self._is_scalar(hint):
+            if self.is_stored and isinstance(cls, enum.EnumType):
+                return _Enum(cls, self)
             return (
                 _Literal(hint, self) if cls is typing.Literal else _Scalar(hint, self, constraints)
             )
-        if (layout := layout_of(hint, is_exact=self.is_exact)) is not None:
+        if layout := layout_of(hint, is_exact=self.is_exact, has_validators=self.has_limits):
+            if self.is_stored and issubclass(cls, tuple):
+                layout = layout._replace(options={}, is_native=False)
             return _Record(hint, self, layout)
         if self._model is not None:
             if is_model_datetime(cls):
                 converter = _Scalar(dt.datetime, self, ())
                 converter.is_native = False
                 return converter
+            if not self.has_limits and (in_state := self._compile_in_state(hint)):
+                return in_state
             # Treat a forward reference as `Any`. It comes from a recursive type alias, and pydantic
             # cannot resolve it outside of that alias.
             codec = model_field_codec(Any if isinstance(hint, str | typing.ForwardRef) else hint)
             if codec is not None:
                 return _Custom(hint, self, codec)
         raise UnsupportedType(unsupported_text(cls))
+
+    def _compile_in_state(self, hint: Any) -> Converter | None:
+        """Return a converter for a type in a model that a call would leave to pydantic."""
+        if is_model_date(hint):
+            converter = _Scalar(dt.date, self, ())
+            converter.is_native = False
+            return converter
+        is_literal = typing.get_origin(hint) is typing.Literal
+        cls, *others = set(map(type, typing.get_args(hint))) if is_literal else [hint]
+        if others or not isinstance(cls, enum.EnumType):
+            return None
+        return _Enum(cls, self, holds_values=self._model.model_config.get("use_enum_values", False))
 
     def _is_scalar(self, hint: Any) -> bool:
         cls = typing.get_origin(hint) or hint

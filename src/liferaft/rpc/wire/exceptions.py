@@ -65,14 +65,26 @@ class ExceptionCodec:
     """
 
     def __init__(
-        self, cls: type[BaseException], fields: Mapping[str, Any], known: Iterable[type] = ()
+        self,
+        cls: type[BaseException],
+        fields: Mapping[str, Any],
+        known: Iterable[type] = (),
+        *,
+        is_stored: bool = False,
     ) -> None:
         self.cls = cls
         self.name = cls.__name__
         self.fields = dict(fields)
-        self.annotated = {name: ValueCodec(hint) for name, hint in fields.items()}
+        self.annotated = {
+            name: ValueCodec(hint, is_stored=is_stored) for name, hint in fields.items()
+        }
         classes = [each for codec in self.annotated.values() for each in codec.classes]
-        self.untyped = ValueCodec(Any, [*known, *classes])
+        self._known = tuple(known)
+        self.untyped = ValueCodec(Any, [*self._known, *classes], is_stored=is_stored)
+
+    def stored(self) -> "ExceptionCodec":
+        """Return the codec for a stored exception; see `Compiler`."""
+        return ExceptionCodec(self.cls, self.fields, self._known, is_stored=True)
 
 
 def declared_codec(

@@ -89,7 +89,7 @@ def attributes_of(value: Any) -> dict[str, Any]:
     return found
 
 
-def layout_of(hint: Any, *, is_exact: bool) -> Layout | None:
+def layout_of(hint: Any, *, is_exact: bool, has_validators: bool = True) -> Layout | None:
     """Return the layout of a record class, or None for any other annotation.
 
     With `is_exact`, a pydantic model has one more field, which names the fields that were not set.
@@ -99,7 +99,7 @@ def layout_of(hint: Any, *, is_exact: bool) -> Layout | None:
     if not isinstance(cls, type):
         return None
     if is_model(cls):
-        return _model_layout(cls, is_exact=is_exact)
+        return _model_layout(cls, is_exact=is_exact, has_validators=has_validators)
     for mark, make_layout in _LAYOUTS.items():
         if hasattr(cls, mark):
             # msgspec does not know every kind of type alias.
@@ -268,7 +268,7 @@ _LAYOUTS: Final = {
 """The attribute that identifies each kind of record class, and the function for its layout."""
 
 
-def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
+def _model_layout(cls: Any, *, is_exact: bool, has_validators: bool) -> Layout:
     """Return the layout of a pydantic model.
 
     `model_dump` is not used, because it omits excluded fields, masks secrets and reduces subclasses
@@ -302,6 +302,8 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
 
     def create(values: dict[str, Any]) -> Any:
         unset = declared.keys() & values.pop(_UNSET_FIELDS, ())
+        if not has_validators:
+            return _construct(cls, values, unset)
         if cls.__pydantic_root_model__:
             return cls(**values)
         for name in unset & values.keys():
@@ -316,6 +318,16 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
 
     options = {"forbid_unknown_fields": extra in ("allow", "forbid")}
     return Layout(cls, fields, create, read, options, is_native=False, runs_user_code=True)
+
+
+def _construct(cls: Any, values: dict[str, Any], unset: set[str]) -> Any:
+    """Create a model without its validators. The decoder has checked the types of the values."""
+    if cls.__pydantic_root_model__:
+        return cls.model_construct(values["root"], values.keys() - unset)
+    extra = values.pop(_EXTRA_FIELDS, {})
+    model = cls.model_construct((values.keys() | extra.keys()) - unset, **(extra | values))
+    vars(model).update(values)  # The alias of one field can be the name of another.
+    return model
 
 
 def _validate(cls: Any, values: dict[str, Any]) -> Any:
@@ -337,6 +349,11 @@ def is_model_datetime(cls: object) -> bool:
     """Return whether `cls` is one of pydantic's annotations for a `datetime` with a condition."""
     names = ("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime")
     return any(cls is getattr(sys.modules["pydantic"], name) for name in names)
+
+
+def is_model_date(cls: object) -> bool:
+    """Return whether `cls` is one of pydantic's annotations for a `date` with a condition."""
+    return any(cls is getattr(sys.modules["pydantic"], name) for name in ("PastDate", "FutureDate"))
 
 
 def model_field_codec(hint: Any) -> CustomCodec | None:

@@ -47,13 +47,22 @@ class ValueCodec:
     """The MessagePack codec of an annotation; raises `UnsupportedType` for an unsupported type.
 
     `pack` checks a value and prepares it for `encode`. It raises one of `ENCODING_ERRORS`.
-    Instances of the `known` classes are allowed where the annotation is `Any`. For `has_limits`,
-    see `Compiler`.
+    Instances of the `known` classes are allowed where the annotation is `Any`. For `has_limits`
+    and `is_stored`, see `Compiler`.
     """
 
-    def __init__(self, hint: Any, known: Iterable[type] = (), *, has_limits: bool = True) -> None:
+    def __init__(
+        self,
+        hint: Any,
+        known: Iterable[type] = (),
+        *,
+        has_limits: bool = True,
+        is_stored: bool = False,
+    ) -> None:
         self.hint: Final = hint
-        self._converter = Compiler(is_exact=True, has_limits=has_limits, known=known).compile(hint)
+        self._has_limits = has_limits
+        compiler = Compiler(is_exact=True, has_limits=has_limits, is_stored=is_stored, known=known)
+        self._converter = compiler.compile(hint)
         converters = reachable([self._converter])
         has_any = any(isinstance(each, Untyped) for each in converters)
         self._may_be_deep = has_any or any(each in reachable(each.parts) for each in converters)
@@ -116,7 +125,7 @@ class ValueCodec:
                 # Re-raise the interrupt: this code runs in the sender's thread, where the user may
                 # have pressed Ctrl-C.
                 raise error.__cause__ from None
-            if any(map(is_model, self.classes)):
+            if self._has_limits and any(map(is_model, self.classes)):
                 error.reason += _VALIDATED_AGAIN
             raise
         except Exception as error:  # a user's class may raise anything
