@@ -3,7 +3,8 @@
 import datetime as dt
 import threading
 from collections import OrderedDict
-from typing import Any
+from decimal import Decimal
+from typing import Any, cast
 
 import pydantic
 import pytest
@@ -41,13 +42,33 @@ def reloaded(**attributes: object) -> Any:
     [
         ("messages", [{"role": "tool", "calls": [{"id": 1, "cost": 1.0, "at": (PAST, None)}]}]),
         ("created", PAST.astimezone(dt.timezone(dt.timedelta(hours=1), "CET"))),
-        ("offer", Offer.model_validate_json('{"endsAt": "2999-01-02T03:04:05Z", "note": 1}')),
+        ("offer", Offer.model_validate_json('{"endsAt": "2999-01-02T03:04:05Z", "cls": 1}')),
         ("offer", Offer.model_validate_json('{"endsAt": "2999-01-02T03:04:05+02:00"}')),
         ("offer", Offer.model_construct(endsAt=PAST, day=PAST.date())),
     ],
 )
 def test_ordinary_state_is_read_again_without_validators(name: str, value: object) -> None:
     assert value == getattr(reloaded(**{name: value}), name)
+
+
+class LaterOffer(Offer):
+    price: Decimal = pydantic.Field(cast("Decimal", "1.5"), validate_default=True)
+
+
+class LaterChat(Chat):
+    offer: LaterOffer | None
+
+
+def test_a_new_field_of_a_model_never_gets_a_value_of_another_type() -> None:
+    def later(**extra: Any) -> Any:
+        old = ActorClass(Chat())
+        loaded = old.load(Chat(), None)
+        loaded.instance.offer = Offer.model_construct(endsAt=PAST, **extra)
+        return ActorClass(LaterChat()).load(LaterChat(), old.dump(loaded)).instance.offer
+
+    assert Decimal("1.5") == later().price
+    with pytest.raises(liferaft.InvalidState, match="stored as an extra"):
+        later(price="free")
 
 
 def test_arguments_are_still_validated() -> None:

@@ -148,7 +148,7 @@ def test_a_value_of_a_wrong_type_is_reported_when_the_snapshot_is_taken() -> Non
     state = state_of(shop)
     shop.name = None  # type: ignore[assignment] # on purpose
 
-    with pytest.raises(ConfigurationError, match=r"Shop\.name cannot be stored .*got `None`"):
+    with pytest.raises(ConfigurationError, match=r"Shop\.name cannot be stored.*got `None`"):
         pieces_of(state)
 
 

@@ -1,8 +1,10 @@
 """Stored enums, flags and named tuples keep their meaning when their classes change."""
 
 import asyncio
+from collections import deque
 from typing import Any
 
+import pydantic
 import pytest
 
 import liferaft
@@ -10,6 +12,7 @@ from liferaft import acall, asend
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.values import ValueCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
@@ -27,7 +30,7 @@ class Declined(Exception):
 
 class Invoice(pydantic.BaseModel):
     status: Status
-    known: typing.Literal[tuple(Status)]
+    known: typing.Literal[(*Status, None)]
 
 class Raw(pydantic.BaseModel, use_enum_values=True):
     status: Status
@@ -133,12 +136,36 @@ def test_a_timer_of_a_replicated_class_keeps_its_meaning() -> None:
     assert ["ann PAID READ|WRITE"] == copy.meanings()
 
 
+def test_the_enums_of_a_model_keep_their_meaning_in_mail() -> None:
+    old, new = release(), changed()
+    writer, reader = (
+        ValueCodec(tuple.__class_getitem__((each.Invoice, each.Raw)), is_stored=True)
+        for each in (old, new)
+    )
+    paid = old.Status.PAID
+
+    invoice, raw = reader.decode(
+        encode(writer.pack((old.Invoice(status=paid, known=paid), old.Raw(status=paid))))
+    )
+
+    assert ("PAID", 3) == (invoice.known.name, raw.status)
+
+
+@pytest.mark.parametrize("item", ["Status", "Transfer", "Invoice"])
+def test_a_container_that_pydantic_would_store_by_value_is_refused(item: str) -> None:
+    field: Any = deque.__class_getitem__(getattr(release(), item))
+
+    with pytest.raises(UnsupportedType, match="cannot be stored by name"):
+        ValueCodec(pydantic.create_model("Queue", items=field), is_stored=True)
+
+
 def test_a_value_without_a_name_is_refused() -> None:
     code = release()
     flags = ValueCodec(code.Right, is_stored=True)
-    assert code.Right(0) is flags.decode(encode(flags.pack(code.Right(0))))
-    with pytest.raises(ValueError, match="has no name"):
-        flags.pack(code.Right(9))
+    for bits in (0, 5):
+        assert code.Right(bits) is flags.decode(encode(flags.pack(code.Right(bits))))
+    with pytest.raises(ValueError, match="now uses the unnamed bits 4"):
+        ValueCodec(changed().Right, is_stored=True).decode(encode(flags.pack(code.Right(5))))
     for value in arguments(code):
         with pytest.raises(ValueError, match="`Any` cannot restore"):
             ValueCodec(list[Any], is_stored=True).pack([value])

@@ -149,7 +149,7 @@ def check_restorable(where: str, hint: Any, *, allows_any: bool = False) -> None
     try:
         fault = _find_fault(types.type_info(hint), allows_any=allows_any)
         if fault is None:
-            ValueCodec(hint, has_limits=False)
+            ValueCodec(hint, has_limits=False, is_stored=True)
     except (UnsupportedType, TypeError, RecursionError) as error:
         fault = str(error)
     if fault is not None:

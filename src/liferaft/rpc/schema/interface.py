@@ -237,9 +237,12 @@ class MethodSignature:
     def stored(self) -> "MethodSignature":
         """Return this method for timers and actors, whose values outlive their code."""
         stored = copy.copy(self)
-        stored.arguments = self.arguments.stored()
-        stored.result = ResultCodec(self._where, self.result.hint, is_stored=True)
-        stored.declared = tuple(each.stored() for each in self.declared)
+        try:
+            stored.arguments = self.arguments.stored()
+            stored.result = ResultCodec(self._where, self.result.hint, is_stored=True)
+            stored.declared = tuple(each.stored() for each in self.declared)
+        except UnsupportedType as error:
+            raise InterfaceError(f"{self._where}: {error}") from error
         return stored
 
     def _accessor(self, instance: object) -> Callable[..., Any]:

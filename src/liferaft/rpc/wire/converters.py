@@ -314,44 +314,50 @@ class _Literal(Converter):
 
 
 class _Enum(Converter):
-    """A stored enum member, as its name. A flag has the names of its members, joined by "|".
+    """A stored enum member, as its name.
 
-    A field of a model with `use_enum_values` holds a member's value, whose name begins with "=".
+    A flag has the names of its members, joined by "|", and then any further bits as a number.
     """
 
     is_native, outline = False, str
 
-    def __init__(self, cls: Any, compiler: "Compiler", *, holds_values: bool = False) -> None:
+    def __init__(self, cls: Any, compiler: "Compiler") -> None:
         super().__init__(cls, compiler)
         self.name = cls.__name__
         self._members = dict(cls.__members__)  # It includes the aliases.
         self._is_flag = issubclass(cls, enum.Flag)
-        self._holds_values = holds_values
 
     def pack(self, value: Any) -> Any:
         if type(value) is not self.hint:
-            if self._holds_values:
-                return "=" + self.pack(_call(self.hint, value))
             raise self._mismatch(value)
         if self._is_flag:
-            # Prefer the single members to a name such as ALL, which may get further ones.
-            members = [each for each in self.hint if each in value]
-            if sum(each.value for each in members) == value.value:
-                return "|".join(sorted(each._name_ for each in members))
+            return self._pack_flag(value.value)
         name = value._name_
         if self._members.get(name) is not value:
             raise Mismatch(f"{value!r} has no name in `{self.name}`, so it cannot be stored")
         return name
 
+    def _pack_flag(self, bits: int) -> str:
+        names = []
+        # The single bits come first, because a name such as ALL may get further members.
+        for member in (*self.hint, *self._members.values()):
+            if member.value and bits & member.value == member.value:
+                names.append(member._name_)
+                bits &= ~member.value
+        return "|".join([*sorted(names), *([str(bits)] if bits else [])])
+
     def unpack(self, value: Any) -> Any:
-        if self._holds_values and value.startswith("="):
-            return self.unpack(value[1:]).value
         if not self._is_flag:
             return self._member(value)
-        flag = self.hint(0)
+        bits = 0
         for name in filter(None, value.split("|")):
-            flag |= self._member(name)
-        return flag
+            if not name.isdecimal():
+                bits |= self._member(name).value
+            elif any(int(name) & each.value for each in self.hint):
+                raise Mismatch(f"a member of `{self.name}` now uses the unnamed bits {name}")
+            else:
+                bits |= int(name)
+        return _call(self.hint, bits)
 
     def _member(self, name: str) -> Any:
         if name not in self._members:
@@ -362,6 +368,41 @@ class _Enum(Converter):
 
     def _wire_type(self) -> Any:
         return str
+
+
+class _ModelEnum(Converter):
+    """A stored enum that a call leaves to pydantic: in a `Literal`, or with `use_enum_values`.
+
+    It is encoded as ("member", name), or as ("value", name) if the field holds the member's value.
+    `others` are the remaining choices of a `Literal`.
+    """
+
+    is_native, outline = False, Any
+
+    def __init__(self, cls: Any, compiler: "Compiler", others: Sequence[Any]) -> None:
+        super().__init__(cls, compiler)
+        self._enum = _Enum(cls, compiler)
+        self._others = others
+        self.name = cls.__name__
+
+    def pack(self, value: Any) -> Any:
+        if type(value) is self.hint:
+            return "member", self._enum.pack(value)
+        if value in self._others:
+            return value
+        return "value", self._enum.pack(_call(self.hint, value))
+
+    def unpack(self, value: Any) -> Any:
+        match value:
+            case ["member", str(name)]:
+                return self._enum.unpack(name)
+            case ["value", str(name)]:
+                return self._enum.unpack(name).value
+        # A description calls this type `Any`, so the gateway sends the member's value.
+        return value if value in self._others else _call(self.hint, value)
+
+    def _wire_type(self) -> Any:
+        return Any
 
 
 class _Items(Converter):
@@ -1081,8 +1122,8 @@ class Compiler:
                 converter = _Scalar(dt.datetime, self, ())
                 converter.is_native = False
                 return converter
-            if not self.has_limits and (in_state := self._compile_in_state(hint)):
-                return in_state
+            if self.is_stored and (stored := self._compile_stored_field(hint)):
+                return stored
             # Treat a forward reference as `Any`. It comes from a recursive type alias, and pydantic
             # cannot resolve it outside of that alias.
             codec = model_field_codec(Any if isinstance(hint, str | typing.ForwardRef) else hint)
@@ -1090,17 +1131,26 @@ class Compiler:
                 return _Custom(hint, self, codec)
         raise UnsupportedType(unsupported_text(cls))
 
-    def _compile_in_state(self, hint: Any) -> Converter | None:
+    def _compile_stored_field(self, hint: Any) -> Converter | None:
         """Return a converter for a type in a model that a call would leave to pydantic."""
-        if is_model_date(hint):
+        if is_model_date(hint) and not self.has_limits:
             converter = _Scalar(dt.date, self, ())
             converter.is_native = False
             return converter
-        is_literal = typing.get_origin(hint) is typing.Literal
-        cls, *others = set(map(type, typing.get_args(hint))) if is_literal else [hint]
-        if others or not isinstance(cls, enum.EnumType):
-            return None
-        return _Enum(cls, self, holds_values=self._model.model_config.get("use_enum_values", False))
+        if isinstance(hint, enum.EnumType):
+            return _ModelEnum(hint, self, ())
+        choices = typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ()
+        enums = {type(each) for each in choices if isinstance(each, enum.Enum)}
+        if len(enums) == 1:
+            return _ModelEnum(
+                enums.pop(), self, [c for c in choices if not isinstance(c, enum.Enum)]
+            )
+        if _has_names(hint, set()):
+            raise UnsupportedType(
+                f"the enums and named tuples in {hint} cannot be stored by name: use a plain `list`"
+                " or `dict`"
+            )
+        return None
 
     def _is_scalar(self, hint: Any) -> bool:
         cls = typing.get_origin(hint) or hint
@@ -1116,6 +1166,19 @@ class Compiler:
             return False
         holds_values = self._model is not None and self._model.model_config.get("use_enum_values")
         return cls is typing.Literal or not holds_values
+
+
+def _has_names(hint: Any, seen: set[type]) -> bool:
+    """Return whether an annotation contains an enum or a named tuple."""
+    if isinstance(hint, enum.EnumType | enum.Enum):
+        return True
+    parts = list(typing.get_args(hint))
+    if isinstance(hint, type) and hint not in seen and (layout := layout_of(hint, is_exact=False)):
+        if issubclass(hint, tuple):
+            return True
+        seen.add(hint)
+        parts += [field.hint for field in layout.fields]
+    return any(_has_names(each, seen) for each in parts)
 
 
 def _is_fixed_tuple(hint: Any) -> bool:

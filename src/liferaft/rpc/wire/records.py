@@ -325,8 +325,27 @@ def _construct(cls: Any, values: dict[str, Any], unset: set[str]) -> Any:
     if cls.__pydantic_root_model__:
         return cls.model_construct(values["root"], values.keys() - unset)
     extra = values.pop(_EXTRA_FIELDS, {})
-    model = cls.model_construct((values.keys() | extra.keys()) - unset, **(extra | values))
-    vars(model).update(values)  # The alias of one field can be the name of another.
+    if declared := extra.keys() & cls.model_fields.keys():
+        raise ValueError(f"{cls.__name__}.{min(declared)} is a field, but was stored as an extra")
+    given = (values.keys() | extra.keys()) - unset
+    for name, field in cls.model_fields.items():
+        # The default of a new field may need a conversion to its type.
+        if name not in values and (
+            field.validate_default or cls.model_config.get("validate_default")
+        ):
+            default = field.get_default(call_default_factory=True, validated_data=values)
+            values[name] = (
+                sys.modules["pydantic"].TypeAdapter(field.annotation).validate_python(default)
+            )
+    # `model_construct` has parameters with these names, and takes a name for another field's alias.
+    passed = {
+        name: each for name, each in (extra | values).items() if name not in ("cls", "_fields_set")
+    }
+    model = cls.model_construct(given, **passed)
+    vars(model).update(values)
+    if extra:
+        model.model_extra.clear()
+        model.model_extra.update(extra)
     return model
 
 

@@ -42,6 +42,11 @@ _VALIDATED_AGAIN: Final = (
     " model with liferaft.codec"
 )
 
+_NOT_VALIDATED: Final = (
+    "the value would differ after loading, which runs `__post_init__` and `model_post_init`, but no"
+    " validators: keep it in a field, or compute it in one of these methods"
+)
+
 
 class ValueCodec:
     """The MessagePack codec of an annotation; raises `UnsupportedType` for an unsupported type.
@@ -130,7 +135,12 @@ class ValueCodec:
             raise
         except Exception as error:  # a user's class may raise anything
             raise Mismatch(str(error)) from error
-        _compare(value, received, "")
+        try:
+            _compare(value, received, "")
+        except Mismatch as error:
+            if not self._has_limits and any(map(is_model, self.classes)):
+                error.reason = _NOT_VALIDATED
+            raise
         return packed
 
 
