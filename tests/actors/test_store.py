@@ -241,7 +241,7 @@ def test_a_silent_client_is_forgotten_with_its_answers_and_waits(bench: Bench) -
     worker.commit(report(worker.turn(), answer=Result(b"never fetched")))
     bench.clock.advance(31)
 
-    assert 0 == bench.store.quota().used_bytes
+    assert ({}, {}) == (bench.instance._clients.by_id, bench.instance._clients._waiting)
     with pytest.raises(Lost):
         bench.submit(mail())
 

@@ -218,7 +218,14 @@ def test_a_client_that_leaves_is_forgotten_at_once(bench: Bench) -> None:
     bench.submit(wait())
     bench.store.remove_client(bench.client)
 
-    assert (0, 0) == (bench.store.quota().used_bytes, bench.clock.pending_timers)
+    assert ({}, 0) == (bench.instance._clients._waiting, bench.clock.pending_timers)
+
+
+def test_queries_and_waits_take_no_room_from_commands(bench: Bench) -> None:
+    bench.store.set_quota(1000)
+    bench.submit(wait(), mail(kind="query", arguments=bytes(5000)))
+
+    assert [] == bench.submit(mail())
 
 
 def test_a_day_of_ten_idempotency_keys_a_second_needs_a_fifth_of_the_quota(bench: Bench) -> None:

@@ -51,6 +51,26 @@ def test_a_failed_message_waits_only_briefly_for_a_full_worker(bench: Bench) -> 
     assert "A/a" == worker.turn().actor
 
 
+def test_a_failed_message_does_not_wait_in_front_of_new_mail(bench: Bench) -> None:
+    Hand(bench, slots=1)
+    bench.submit(mail("endless"))
+    worker = Hand(bench)
+    worker.run(outcome=Failed)
+    bench.advance(2)
+    bench.submit(mail(method="new"))
+
+    assert ["m", "new"] == methods(worker.turn())
+
+
+def test_interrupted_mails_become_no_suspects(bench: Bench) -> None:
+    bench.submit(*map(mail, "abcd"))
+    worker = Hand(bench)
+    for _ in range(6):
+        turns = worker.turns()
+        assert 4 == len(turns)
+        worker.commit(*(report(each, Interrupted) for each in turns))
+
+
 def test_a_slow_actor_gets_short_turns_until_it_is_quick_again(bench: Bench) -> None:
     bench.submit(*(mail() for _ in range(100)))
     worker = Hand(bench)

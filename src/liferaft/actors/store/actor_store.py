@@ -65,7 +65,7 @@ class ActorStore:
         ledger = self._ledger = Ledger()
         sweep = self._sweep = Sweep()
         alarms = self._alarms = Alarms(sweep)
-        clients = self._clients = Clients(ledger, sweep)
+        clients = self._clients = Clients(sweep)
         rows = self._rows = Rows(ledger, alarms, clients)
         mailboxes = self._mailboxes = Mailboxes(ledger, alarms, rows)
         failed = self._failed = FailedMail(ledger, sweep, alarms, clients, mailboxes)

@@ -28,7 +28,7 @@ from liferaft.replicated.object_api import monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
 QUERY_BYTES_MAX: Final = 64 * MIB
-"""The queries of one class. They have their own limit, because a full quota admits them."""
+"""The queries of one class. They do not count for the quota, because a full one admits them."""
 MAILBOX_MAX: Final = 10_000
 
 

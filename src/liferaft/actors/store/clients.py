@@ -1,6 +1,5 @@
 """`Clients`: the clients of the store, with their unread answers and their waits for a change."""
 
-from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
@@ -18,10 +17,9 @@ from liferaft.actors.mail import (
     answer_bytes,
 )
 from liferaft.actors.store.leases import HolderLease, new_lease, public_name
-from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.sweep import SLICE, Sweep
 from liferaft.recipes.errors import Lost
-from liferaft.recipes.quota import MIB, text_bytes
+from liferaft.recipes.quota import MIB
 from liferaft.replicated.object_api import changed
 from liferaft.replicated.state.parts import StatePart
 
@@ -29,12 +27,11 @@ CLIENTS_MAX: Final = 10_000
 WAITS_MAX: Final = 100_000
 """The actors for whose change one client waits."""
 UNREAD_BYTES_MAX: Final = 32 * MIB
-"""The responses of one client. They do not count for the quota, or a client that reads none would
-let the commands of all others fail."""
+"""The responses of one client. Like its waits, they do not count for the quota, or one client
+could let the commands of all others fail."""
 
-_WAIT_BYTES: Final = 450
 _RESPONSE_BYTES: Final = 200
-"""The memory of each kind of item besides its texts."""
+"""The memory of a response besides its contents."""
 
 _SMALL_BYTES: Final = MAIL_BYTES - _RESPONSE_BYTES
 """An answer of this size needs less memory than its mail did, so it is always kept."""
@@ -78,8 +75,7 @@ class Clients(StatePart):
     Invariant: `_waiting` lists a client for an actor exactly if the client's `waits` has the actor.
     """
 
-    def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
-        self._ledger = ledger
+    def __init__(self, sweep: Sweep) -> None:
         self._sweep = sweep
         self.by_id: dict[int, StoredClient] = {}
         self._waiting: dict[str, dict[int, None]] = {}
@@ -140,7 +136,6 @@ class Clients(StatePart):
         elif len(client.waits) >= WAITS_MAX:
             return MailError("limit", f"one client can wait for at most {WAITS_MAX:,} actors")
         else:
-            self._ledger.quota.used_bytes += _wait_bytes(wait.actor)
             self._waiting.setdefault(wait.actor, {})[client.id] = None
         client.waits[wait.actor] = wait.number
         return None
@@ -165,11 +160,6 @@ class Clients(StatePart):
             count -= 1 + self._answer_waits(actor, count)
         if self._revised:
             self._sweep.plan_now()
-
-    def item_sizes(self) -> Iterator[int]:
-        """Yield the sizes that this part counts for the quota."""
-        for client in self.by_id.values():
-            yield from map(_wait_bytes, client.waits)
 
     def _add_response(self, client_id: int, response: Response) -> None:
         if client := self.by_id.get(client_id):
@@ -198,7 +188,6 @@ class Clients(StatePart):
 
     def _remove_wait(self, client_id: int, actor: str) -> int:
         """Return the number of the removed request."""
-        self._ledger.quota.used_bytes -= _wait_bytes(actor)
         del self._waiting[actor][client_id]
         if not self._waiting[actor]:
             del self._waiting[actor]
@@ -208,7 +197,3 @@ class Clients(StatePart):
 def response_bytes(response: Response) -> int:
     """Return the memory of a response."""
     return _RESPONSE_BYTES + answer_bytes(response.answer)
-
-
-def _wait_bytes(actor: str) -> int:
-    return _WAIT_BYTES + 2 * text_bytes(actor)

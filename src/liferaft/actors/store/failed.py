@@ -2,7 +2,7 @@
 
 An attempt ends badly in two ways. After a *failure*, which the worker reports, a caller gets the
 error, and a message or a timer is repeated after a back-off. After a *crash*, in which the worker
-is lost or interrupted, any mail runs again at once. Each count has its own limit.
+is lost, any mail runs again at once. Each count has its own limit.
 
 The store cannot see which mail has killed a worker. So from its second crash on, a mail shares its
 worker with fewer and fewer suspects, and only a crash without other commands makes a dead letter.
@@ -149,6 +149,12 @@ class FailedMail(StatePart):
                 text += ". The call is now a dead letter, and runs again if that is retried"
                 self._clients.respond(mail, MailError("unknown", text))
                 self._give_up(replace(mail, error=error), traceback="")
+
+    def count_interruption(self, mailbox: Mailbox, call_id: str) -> None:
+        """Note that a mail may have run. It has not caused the stop, so it becomes no suspect."""
+        self._ledger.classes[mailbox.class_name].crashes += 1
+        mail = self._mailboxes.read(mailbox, call_id)
+        self._mailboxes.rewrite(mailbox, replace(mail, crashes=max(1, mail.crashes)))
 
     def end_back_off(self, alarm: RetryAlarm) -> None:
         """Let a failed message run again."""

@@ -62,7 +62,7 @@ class Mailbox(Struct, gc=False, array_like=True):
     # These two repeat the actor's row, so that a call needs fewer searches. A query has no timers.
     version: int
     has_timers: bool
-    # See `Rows.locate`.
+    # See `Rows.look_up`.
     near: int
     mails: dict[str, Mail] = {}
     size_bytes: int = 0
@@ -233,10 +233,11 @@ class Mailboxes(StatePart):
     def item_sizes(self) -> Iterator[int]:
         """Yield the sizes that this part counts for the quota."""
         for mailbox in self.by_key.values():
-            yield from map(mail_bytes, mailbox.mails.values())
+            if mailbox.key.query_id is None:
+                yield from map(mail_bytes, mailbox.mails.values())
 
     def _create(self, key: MailboxKey) -> Mailbox:
-        row, near = self._rows.locate(key.actor)
+        row, near = self._rows.look_up(key.actor)
         has_timers = key.query_id is None and bool(row.timers)
         mailbox = Mailbox(key, class_of(key.actor), row.version, has_timers, near)
         self.by_key[key] = mailbox
@@ -250,9 +251,10 @@ class Mailboxes(StatePart):
         added_bytes = sign * mail_bytes(mail)
         figures.mails += sign
         mailbox.size_bytes += added_bytes
-        self._ledger.quota.used_bytes += added_bytes
         if mail.kind == "query":
             figures.query_bytes += added_bytes
+        else:
+            self._ledger.quota.used_bytes += added_bytes
 
     def _list(self, mailbox: Mailbox) -> None:
         mailbox.is_listed = True

@@ -354,7 +354,9 @@ class Placement(StatePart):
             return worker
         mail = self._mailboxes.next_mail(mailbox)
         assert mail is not None
-        if others and monotonic() < mail.ready + AVOID_SECONDS:
+        newest = next(reversed(mailbox.mails.values()), mail)
+        delays_new_mail = newest.failed_on is None
+        if others and not delays_new_mail and monotonic() < mail.ready + AVOID_SECONDS:
             return None
         return _least_busy(able, line)
 

@@ -32,7 +32,7 @@ from liferaft.actors.mail import (
     Unfit,
 )
 from liferaft.actors.store.clients import Clients
-from liferaft.actors.store.failed import MAY_HAVE_RUN, Crash, FailedMail
+from liferaft.actors.store.failed import MAY_HAVE_RUN, FailedMail
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Mailbox, Mailboxes, MailboxKey
 from liferaft.actors.store.placement import Assignment, Placement, StoredWorker
@@ -158,9 +158,7 @@ class Reports(StatePart):
                 self._drop_late(mailbox, report.call_id)
                 return True
             case Interrupted():
-                # The mail has not caused this, so it must not become a dead letter.
-                crash = Crash(worker.commands, had_one_command=False)
-                self._failed.count_crash(mailbox, [report.call_id], crash)
+                self._failed.count_interruption(mailbox, report.call_id)
                 return False
 
     def _check(self, report: Report, mail: Mail) -> None:

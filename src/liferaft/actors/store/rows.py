@@ -71,7 +71,7 @@ class Rows(StatePart):
         """Return the row of an actor, which need not exist."""
         return table.find(self._table, actor, near) or Row(actor)
 
-    def locate(self, actor: str) -> tuple[Row, int]:
+    def look_up(self, actor: str) -> tuple[Row, int]:
         """Return the row of an actor, and a value for `near` that saves most of the next search."""
         row, near = table.locate(self._table, actor)
         return row or Row(actor), near

@@ -11,7 +11,7 @@ back to the store. These events end a turn before its last mail:
     the worker stops                                   is committed       `finish`
     the method reaches the time limit                  fails              `TurnRunner._run_turn`
     the caller of a query has left                     fails              `_abandon_query`
-    the worker is interrupted by a second signal       counts as a crash  `interrupt`
+    the worker is interrupted by a second signal       is undone          `interrupt`
     the actor was deleted from outside                 is ignored         `cancel_void`
     the lease has ended                                counts as a crash  `forget_all`
 

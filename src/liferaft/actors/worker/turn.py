@@ -161,7 +161,7 @@ class RunningTurn:
     def interrupt(self, reason: BaseException) -> None:
         """End the turn, and undo its running method, from any thread. The first reason counts.
 
-        With an `Exception`, the attempt has failed. With a cancellation, it counts as a crash.
+        With an `Exception`, the attempt has failed. With a cancellation, the mail only runs again.
         """
         self.takes_no_more_mail = True
         self.interruption = self.interruption or reason
