@@ -208,12 +208,13 @@ async def _warm_up(store: Store, load: Load) -> None:
     if isinstance(store, Liferaft) and not load.reads:
         # The store has its final size when each key and the history of `KeyValue` are filled.
         first = replace(load, calls=2 * load.keys, in_flight=max(load.in_flight, 64))
-    # On a busy machine, a store that has just started can refuse a part of the first burst.
+    # On a busy machine, a store refuses a part of a burst. So each attempt makes a smaller one.
     for _ in range(3):
         calls = await store.run(first, await store.leader())
         await store.wait_idle()
         if not (load.reads and calls[0].errors):
             return
+        first = replace(first, in_flight=first.in_flight // 8)
     raise LiferaftError(f"{store.name} did not store all keys: use smaller values")
 
 
