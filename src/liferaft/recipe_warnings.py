@@ -126,7 +126,10 @@ def _stuck_method(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[P
             "method_stuck",
             facts={"class": name, "key": longest.key, "worker": longest.worker},
             text=f"{subject} has run for {longest.seconds:,.0f} s on {longest.worker}",
-            action="if it is stuck, kill the worker; start it with --time-limit and --processes 2",
+            action=(
+                "if it is stuck, end the worker with `kill -9`; "
+                "start it with --time-limit and --processes 2"
+            ),
             section="a-method-of-an-actor-is-stuck",
         )
 
