@@ -154,8 +154,8 @@ def test_a_class_beside_the_recipes_is_checked_upgraded_and_undone(tmp_path: Pat
     assert "1" == sell_with("old")
     options = ["upgrade", "--check=shop:Shop", data, "--old=../old"]
     assert "as long as Shop.fee keeps its default and Owner.age keeps" in output("new", *options)
-    # A named tuple is stored by position, so its old class cannot drop a field.
-    assert "cannot be undone: the snapshot's Shop.sales" in output("final", *options)
+    # A named tuple is stored by name, like any other record.
+    assert "as long as Sale.note keeps its default" in output("final", *options)
     assert ("2", "3") == (sell_with("new"), sell_with("old"))
 
 
