@@ -5,7 +5,7 @@ of the set, which a snapshot does not keep. All nodes of a simulation share one 
 command that depends on that order would pass every simulation, and fail in production.
 
 `SetOrder` compiles the functions of the class a second time, with each value passed through
-`SetOrder.arrange`. That method rebuilds a set in place, with a hash table of another size. The
+`SetOrder.arrange`. That method rebuilds a set in place, as if it had held other elements. The
 value stays a real `set`, so the order is one that a real node could have.
 
 Frozen sets keep their order, and so do sets with more than `ELEMENTS_MAX` elements.
@@ -15,6 +15,7 @@ import ast
 import contextlib
 import functools
 import inspect
+import random
 import sys
 from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType
@@ -29,8 +30,8 @@ ValueT = TypeVar("ValueT")
 ELEMENTS_MAX: Final = 64
 """Larger sets are left alone, because each use of a set rebuilds it."""
 
-_TABLE_SIZES: Final = tuple(2**power for power in range(4, 13))
-"""The sizes of hash tables that are tried for another order."""
+_ATTEMPTS_MAX: Final = 256
+"""The histories of a set that are tried for another order. One of the first usually gives it."""
 
 _HOOK: Final = "_liferaft_arrange"
 _WRAPPED: Final = (
@@ -72,23 +73,32 @@ class SetOrder:
             self.has_met_set = True
             # The result depends only on the elements, so a running iteration is not disturbed.
             elements = sorted(value, key=hash)
-            first = _rebuild(value, elements, 0)
+            first = _rebuild(value, elements, ())
             # Look for an order with another first element, which `pop` and `next` return.
-            for size in _TABLE_SIZES if self._is_changed else ():
-                is_promising = min(elements, key=lambda each: hash(each) % size) is not first
-                if is_promising and _rebuild(value, elements, size // 4) is not first:
+            for attempt in range(_ATTEMPTS_MAX) if self._is_changed else ():
+                elements.reverse()
+                if _rebuild(value, elements, _padding(attempt)) is not first:
                     break
         return value
 
 
-def _rebuild(target: set[object], elements: list[object], padding: int) -> object:
-    """Fill a set again after it has held `padding` other elements; return its first element."""
+@functools.cache
+def _padding(attempt: int) -> range:
+    """Return integers that take adjacent slots of a hash table, and so displace other elements."""
+    draw = random.Random(attempt)
+    start = draw.getrandbits(30)
+    return range(start, start + round(2 ** draw.uniform(0, 8)))
+
+
+def _rebuild(target: set[object], elements: list[object], padding: Iterable[int]) -> object:
+    """Fill a set again while it also holds `padding`; return its first element."""
+    others = set(padding).difference(elements)
     target.clear()
-    target.update(set(range(padding)))  # The table gets four times as many slots.
-    for number in range(padding):
-        target.remove(number)  # Unlike `clear`, this keeps the size of the table.
+    target.update(others)
     for each in elements:
         target.add(each)
+    for number in others:
+        target.remove(number)  # Unlike `difference_update`, this moves no other element.
     return next(iter(target))
 
 
