@@ -57,6 +57,43 @@ def test_a_failed_message_is_a_warning() -> None:
     assert ["actors_failing"] == warnings(bench)
 
 
+def test_a_failed_message_is_a_warning_until_an_attempt_succeeds() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    worker.run(outcome=Failed)
+    bench.advance(2)
+    assert ["actors_failing"] == warnings(bench)
+    assert [1] == [each.attempts for each in bench.store.status().failing]
+
+    worker.commit(report(worker.turn()))
+    assert [] == warnings(bench)
+
+
+def test_a_mail_is_a_warning_from_its_second_crash_until_its_actor_is_deleted() -> None:
+    bench = Bench()
+    bench.submit(mail("a", "message"))
+    Hand(bench).die()
+    assert ["no_worker"] == warnings(bench)
+
+    Hand(bench).die()
+    assert ["no_worker", "actors_failing"] == warnings(bench)
+    assert "2 workers were lost" in bench.store.status().failing[0].error
+    bench.store.delete("A/a")
+    assert [] == warnings(bench)
+
+
+def test_the_backlog_of_one_busy_actor_is_a_warning() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    bench.submit(mail("a", "message"))
+    bench.submit(mail("a", "message"), mail("a", "message"))
+    bench.advance(40)
+    worker.commit(report(worker.turn()))
+    bench.advance(30)
+
+    assert ["mail_waits"] == warnings(bench)
+
+
 def test_a_method_and_the_mail_behind_it_are_warnings_after_a_minute() -> None:
     bench = Bench()
     worker = Hand(bench, slots=1)

@@ -52,11 +52,12 @@ def quota_warnings(recipe: str, quota: Quota) -> Iterator[Problem]:
     used_bytes = quota.used_bytes
     limit_bytes = quota.limit_bytes
     if used_bytes >= FULL_SHARE * limit_bytes:
+        level = "full" if used_bytes >= limit_bytes else "nearly full"
         yield Problem(
             "quota_full",
             facts={"recipe": recipe, "used_bytes": used_bytes, "limit_bytes": limit_bytes},
-            text=f"the quota of {recipe} is full or nearly full",
-            cause=f"it uses {used_bytes:,} of {limit_bytes:,} bytes",
+            text=f"the quota of {recipe} is {level}",
+            cause=f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit",
             action="delete data, or raise the quota",
             command=f"liferaft quota {recipe} SIZE",
             section="a-quota-is-full",
@@ -86,7 +87,7 @@ def _waiting_mail(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Proble
             "mail_waits",
             facts={"class": name},
             text=f"mail of {name} has waited for {figures.waiting_seconds:,.0f} s",
-            action="check whether its workers are busy, or their version is too old",
+            action="check whether its workers or one actor are busy, or the workers are too old",
             command=_command("status", name),
             section="mail-of-actors-waits",
         )
@@ -106,11 +107,11 @@ def _dead_letters(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Proble
 
 def _failing_actors(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
     if count := figures.retrying:
-        mails = "message or timer waits" if count == 1 else "messages or timers wait"
+        mails = "mail is" if count == 1 else "mails are"
         yield Problem(
             "actors_failing",
             facts={"class": figures.name, "count": count},
-            text=f"actors of {figures.name} are failing: {count:,} {mails} for another attempt",
+            text=f"actors of {figures.name} are failing: {count:,} {mails} being retried",
             action="read the errors, and correct their cause",
             command=_command("status", figures.name),
             section="actors-are-failing",

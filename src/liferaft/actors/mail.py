@@ -395,6 +395,11 @@ class Mail(Struct, frozen=True, gc=False, array_like=True):
         """The timers and the other mails of an actor run in the order of this value."""
         return self.ready, self.id
 
+    @property
+    def is_failing(self) -> bool:
+        """Whether the mail is a command that has failed, or is suspected of killing workers."""
+        return (self.failures > 0 or self.isolation is not None) and self.kind != "query"
+
 
 class DeadMail(Struct, frozen=True, gc=False, array_like=True, tag="dead"):
     """A dead letter, whose arguments are still encoded. Newer ones have greater ids."""

@@ -14,10 +14,11 @@ class ActorClassStatus(Struct, frozen=True):
     """The figures of one class of actors.
 
     `mails` counts those that wait or run, and the due timers that wait for a worker; in a long
-    backlog, these are estimated. `retrying` counts the messages and timers that have failed.
-    `waiting_seconds` is the age of the oldest mail that is next in line for a worker. `failures`
-    counts the attempts that were undone, `crashes` the turns that lost their worker, and `raised`
-    the declared exceptions of messages and timers.
+    backlog, these are estimated. `retrying` counts the mails that have failed or have lost two
+    workers, until they succeed or become dead letters. `waiting_seconds` is the age of the oldest
+    mail that is next in line for a worker or for its busy actor. `failures` counts the attempts
+    that were undone, `crashes` the turns that lost their worker, and `raised` the declared
+    exceptions of messages and timers.
     """
 
     name: str
@@ -53,7 +54,7 @@ class RunningMethod(Struct, frozen=True):
 
 
 class FailingMail(Struct, frozen=True):
-    """A message or timer whose `attempts` have failed. A dead letter has no `next_wall`."""
+    """A mail whose `attempts` have failed. A dead letter has no `next_wall`."""
 
     class_name: str
     key: str

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import msgspec
 from cyclopts import App, Parameter
 from cyclopts.validators import Number
+from msgspec.structs import replace
 
 from liferaft.actors import stubs
 from liferaft.actors.status import ActorsStatus, FailingMail
@@ -18,7 +19,7 @@ from liferaft.cli.call import read_arguments
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, details, local_time, printable, report, table
+from liferaft.cli.output import Json, details, local_time, printable, report, shortened, table
 from liferaft.cli.remote import RemoteObject, check_arguments
 from liferaft.cli.status import problem_lines
 from liferaft.errors import BadInput
@@ -182,7 +183,8 @@ def dead(
         if letter is None:
             letters = list(stored.dead_letters())
             rows = [
-                (d.id, local_time(d.failed_wall), d.key, d.method, d.error[:80]) for d in letters
+                (d.id, local_time(d.failed_wall), d.key, d.method, shortened(d.error))
+                for d in letters
             ]
             text = table([("ID", "FAILED", "KEY", "METHOD", "ERROR"), *rows])
             report(json, _plain(letters), text if rows else f"{name} has no dead letters")
@@ -255,12 +257,17 @@ def status_text(found: ActorsStatus, quota: Quota) -> str:
         [("CLASS", "ACTORS", "WORKERS", "MAILS", "RETRYING", "DEAD"), *classes],
         [("WORKER", "TURNS", "SLOTS", "CLASSES"), *workers],
         [("RUNNING FOR", "CLASS", "KEY", "METHOD", "WORKER"), *running],
-        _failing_rows(found.failing),
         [("SIZE", "CLASS", "KEY"), *large],
+        _failing_rows([replace(each, error=shortened(each.error)) for each in found.failing]),
     ]
+    parts = [table(rows) for rows in tables if rows[1:]]
+    if hidden := sum(each.retrying for each in found.classes) - len(found.failing):
+        parts[-1] += (
+            f"\nand {hidden:,} more; `liferaft actors show CLASS KEY` has those of an actor"
+        )
     problems = [*quota_warnings(ActorStore.__name__, quota), *actor_warnings(found)]
     warnings = "\n".join(problem_lines("warning", problems))
-    text = "\n\n".join([*(table(rows) for rows in tables if rows[1:]), warnings]).strip()
+    text = "\n\n".join([*parts, warnings]).strip()
     return text or "there are no actors and no workers: run `liferaft worker MODULE:CLASS`"
 
 
@@ -268,7 +275,7 @@ def _failing_rows(failing: list[FailingMail]) -> list[tuple[object, ...]]:
     rows: list[tuple[object, ...]] = [("NEXT ATTEMPT", "FAILED", "CLASS", "KEY", "METHOD", "ERROR")]
     for each in failing:
         when = local_time(each.next_wall) if each.next_wall else "none: dead letter"
-        rows.append((when, each.attempts, each.class_name, each.key, each.method, each.error[:80]))
+        rows.append((when, each.attempts, each.class_name, each.key, each.method, each.error))
     return rows
 
 

@@ -37,6 +37,11 @@ def local_time(wall: float) -> str:
     return datetime.fromtimestamp(wall, UTC).astimezone().isoformat(" ", "seconds")
 
 
+def shortened(text: str, length_max: int = 80) -> str:
+    """Return a text for a cell of a table. If it is too long, it ends with three dots."""
+    return text if len(text) <= length_max else f"{text[: length_max - 3]}..."
+
+
 def printable(text: str) -> str:
     """Escape the characters that would break a line or control the terminal."""
     return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

@@ -12,7 +12,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
-from liferaft.cli.output import Json, details, local_time, report, table
+from liferaft.cli.output import Json, details, local_time, report, shortened, table
 from liferaft.errors import BadInput
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
@@ -289,7 +289,10 @@ def drop(
 
 
 def _table(jobs: list[Job]) -> str:
-    rows = [(j.id, j.state, j.priority, j.attempt, j.body[:60], j.error[:80]) for j in jobs]
+    rows = [
+        (j.id, j.state, j.priority, j.attempt, shortened(j.body, 60), shortened(j.error))
+        for j in jobs
+    ]
     return table([("ID", "STATE", "PRIORITY", "ATTEMPTS", "VALUE", "ERROR"), *rows])
 
 

@@ -47,7 +47,7 @@ class ClassFigures(Struct):
         return any((self.workers, self.actors, self.mails, self.retrying, self.dead_letters))
 
     def count_retrying(self, actor: str, change: int) -> None:
-        """Change the number of an actor's messages and timers that wait for a repetition."""
+        """Change the number of an actor's failing mails, which wait or run again."""
         self.retrying += change
         if count := self.retrying_by_actor.pop(actor, 0) + change:
             self.retrying_by_actor[actor] = count

@@ -66,6 +66,7 @@ class Mailbox(Struct, gc=False, array_like=True):
     near: int
     mails: dict[str, Mail] = {}
     size_bytes: int = 0
+    failing: int = 0
     line: Line | None = None
     turn: int | None = None
     # A slow actor gives most mails of a full turn back, so its next turns have fewer.
@@ -122,9 +123,11 @@ class Mailboxes(StatePart):
         return mailbox.mails.get(call_id) or self._timer(mailbox, call_id)
 
     def rewrite(self, mailbox: Mailbox, mail: Mail) -> None:
-        """Replace a mail or a timer of a turn by a changed copy of the same size."""
+        """Replace a mail or a timer of a turn by a changed copy."""
         if mail.call_id in mailbox.mails:
+            self._count(mailbox, mailbox.mails[mail.call_id], -1)
             mailbox.mails[mail.call_id] = mail
+            self._count(mailbox, mail, 1)
         else:
             self.put_timer(mail)
 
@@ -141,10 +144,13 @@ class Mailboxes(StatePart):
 
     def empty(self, mailbox: Mailbox) -> None:
         """Remove all mails of an actor's mailbox."""
-        self._ledger.classes[mailbox.class_name].mails -= len(mailbox.mails)
+        figures = self._ledger.classes[mailbox.class_name]
+        figures.mails -= len(mailbox.mails)
+        figures.count_retrying(mailbox.key.actor, -mailbox.failing)
         self._ledger.quota.used_bytes -= mailbox.size_bytes
         mailbox.mails = {}
         mailbox.size_bytes = 0
+        mailbox.failing = 0
         if mailbox.turn is None:
             self._line_up(mailbox)
 
@@ -192,9 +198,8 @@ class Mailboxes(StatePart):
         size_bytes = 0
         for mail in islice(mailbox.mails.values(), mailbox.turn_mails_max):
             if mail.crashes:
-                return call_ids or [
-                    mail.call_id
-                ]  # It runs alone, to find out whether it is guilty.
+                # It runs alone, to find out whether it is guilty.
+                return call_ids or [mail.call_id]
             if timer is not None and timer.order < mail.order:
                 break
             if size_bytes >= BATCH_BYTES_MAX or mail.failed_on not in (None, line.failed_on):
@@ -251,6 +256,9 @@ class Mailboxes(StatePart):
         added_bytes = sign * mail_bytes(mail)
         figures.mails += sign
         mailbox.size_bytes += added_bytes
+        if mail.is_failing:
+            mailbox.failing += sign
+            figures.count_retrying(mail.actor, sign)
         if mail.kind == "query":
             figures.query_bytes += added_bytes
         else:

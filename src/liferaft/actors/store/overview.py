@@ -2,7 +2,7 @@
 
 import heapq
 from collections.abc import Iterator
-from itertools import groupby, islice, takewhile
+from itertools import chain, groupby, islice, takewhile, zip_longest
 from operator import attrgetter
 from typing import Final
 
@@ -85,7 +85,9 @@ class Overview(StatePart):
             if class_name is None or class_name in each.classes
         ]
         running = [each for each in self._running() if each.class_name in names]
-        actors = (actor for name in names for actor in self._figures(name).retrying_by_actor)
+        # The classes alternate, so that one with many failing actors does not hide the others.
+        rounds = zip_longest(*(self._figures(name).retrying_by_actor for name in names))
+        actors = filter(None, chain.from_iterable(rounds))
         # Of each actor, prefer a mail that will be repeated to a dead letter.
         failing = [
             max(self._failing(actor), key=lambda mail: mail.next_wall is not None)
@@ -108,9 +110,9 @@ class Overview(StatePart):
                 ("instances", "Actors that have a state.", each.actors),
                 ("workers", "Workers that run a class.", each.workers),
                 ("mails", "Mails that wait or run.", each.mails),
-                ("retrying_mails", "Failed messages and timers.", each.retrying),
+                ("retrying_mails", "Failed mails that wait or run again.", each.retrying),
                 ("dead_letters", "Mails that were given up.", each.dead_letters),
-                ("waiting_seconds", "Wait of a mail for a worker.", each.waiting_seconds),
+                ("waiting_seconds", "Wait of the oldest next mail.", each.waiting_seconds),
                 ("running_seconds", "Duration of a running method.", longest.get(name, 0.0)),
                 ("completed_mails", "Mails that were committed.", each.completed),
                 ("failed_attempts", "Attempts that were undone.", each.failures),
@@ -136,12 +138,22 @@ class Overview(StatePart):
             mails=figures.mails + self._mailboxes.count_due_timers(name),
             retrying=figures.retrying,
             dead_letters=figures.dead_letters,
-            waiting_seconds=max([0.0, *waits]),
+            waiting_seconds=max([0.0, *waits, *self._backlog_waits(name)]),
             completed=figures.completed,
             failures=figures.failures,
             crashes=figures.crashes,
             raised=figures.raised,
         )
+
+    def _backlog_waits(self, name: str) -> Iterator[float]:
+        """Yield the age of the next mail of the actors that run a method, for the oldest turns."""
+        for turn in islice(self._placement.assignments.values(), 10 * RUNNING_MAX):
+            mailbox = self._mailboxes.by_key[turn.mailbox]
+            if mailbox.class_name == name:
+                running = turn.call_ids[:1]
+                waiting = (each for each in mailbox.mails.values() if each.call_id not in running)
+                if mail := next(waiting, None):
+                    yield now() - mail.ready_wall
 
     def _running(self) -> list[RunningMethod]:
         """Return the methods of the oldest turns, the longest first."""
@@ -158,6 +170,10 @@ class Overview(StatePart):
         """Return the first failed timers, failed messages and dead letters of an actor."""
         timers = self._rows.read(actor).failed_timers()[:FAILING_MAX]
         found = [_failing_mail(each, is_repeated=True) for each in timers]
+        if mailbox := self._mailboxes.of_actor(actor):
+            mails = (each for each in mailbox.mails.values() if each.is_failing)
+            count = min(mailbox.failing, FAILING_MAX - len(found))
+            found += [_failing_mail(each, is_repeated=True) for each in islice(mails, count)]
         others = islice(self._failed.of_actor(actor), FAILING_MAX - len(found))
         found += [_failing_mail(each.mail, is_repeated=isinstance(each, Retry)) for each in others]
         return found
@@ -170,5 +186,5 @@ def _failing_mail(mail: Mail, *, is_repeated: bool) -> FailingMail:
         mail.method,
         attempts=mail.failures + mail.crashes,
         next_wall=mail.ready_wall if is_repeated else None,
-        error=mail.error,
+        error=mail.error if mail.isolation is None else f"{mail.crashes} workers were lost with it",
     )

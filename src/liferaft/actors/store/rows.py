@@ -45,7 +45,7 @@ class Row(Struct, frozen=True, gc=False, array_like=True):
 
     def failed_timers(self) -> list[Mail]:
         """Return the timers that wait for a repetition."""
-        return [each for each in self.timers if each.failures]
+        return [each for each in self.timers if each.is_failing]
 
 
 def in_order(timers: Iterable[Mail]) -> tuple[Mail, ...]:

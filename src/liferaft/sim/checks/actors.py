@@ -105,6 +105,7 @@ def _recount(state: Mapping[str, Any]) -> Counter[tuple[str, str]]:
         counts[class_of(failed.mail.actor), counter] += 1
     for mail in chain(*(each.mails.values() for each in state["_mailboxes.by_key"].values())):
         counts[class_of(mail.actor), "mails"] += 1
+        counts[class_of(mail.actor), "retrying"] += mail.is_failing
         if mail.kind == "query":
             counts[class_of(mail.actor), "query_bytes"] += mail_bytes(mail)
     return counts
