@@ -1,6 +1,7 @@
 """Stored enums, flags and named tuples keep their meaning when their classes change."""
 
 import asyncio
+import enum
 from collections import deque
 from typing import Any
 
@@ -9,14 +10,16 @@ import pytest
 
 import liferaft
 from liferaft import acall, asend
+from liferaft.actors.classes import ActorClass
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.state.attribute_types import check_restorable
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.values import ValueCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
-from tests.rpc.modules import module_of
+from tests.rpc.modules import module_of, run_cell
 
 SOURCE = """
 import enum, typing, liferaft, pydantic
@@ -157,6 +160,64 @@ def test_a_container_that_pydantic_would_store_by_value_is_refused(item: str) ->
 
     with pytest.raises(UnsupportedType, match="cannot be stored by name"):
         ValueCodec(pydantic.create_model("Queue", items=field), is_stored=True)
+
+
+def test_a_class_with_such_a_container_is_refused_at_once() -> None:
+    code = release()
+    run_cell(
+        code,
+        """
+        class Queue(pydantic.BaseModel):
+            items: Deque[Status]
+
+        class Desk:
+            def add(self, queue: Queue) -> None: ...
+        """,
+    )
+
+    with pytest.raises(liferaft.InterfaceError, match=r"Desk\.add.*stored by name"):
+        ActorClass(code.Desk())
+    with pytest.raises(liferaft.ConfigurationError, match=r"Desk\.queue.*stored by name"):
+        check_restorable("Desk.queue", code.Queue)
+
+
+def flag(members: dict[str, int]) -> Any:
+    return enum.IntFlag("Right", members)
+
+
+def loaded_as(cls: Any, value: Any) -> Any:
+    data = encode(ValueCodec(type(value), is_stored=True).pack(value))
+    return ValueCodec(cls, is_stored=True).decode(data)
+
+
+@pytest.mark.parametrize(
+    ("old", "stored", "new", "loaded"),
+    [
+        ({"READ": 1, "WRITE": 3, "ADMIN": 7}, 7, {"READ": 1, "WRITE": 3, "X": 7, "ADMIN": 15}, 15),
+        ({"READ": 1, "WRITE": 3, "ADMIN": 7}, 3, {"READ": 1, "ADMIN": 3, "WRITE": 5}, 5),
+        ({"A": 3, "B": 6, "C": 5}, 7, {"A": 1, "B": 2, "C": 8}, 11),
+        ({"A": 1, "B": 2, "ALL": 3}, 3, {"A": 1, "B": 2, "C": 4, "ALL": 7}, 3),
+        ({"A": 1, "ALL": -1}, -1, {"A": 2, "ALL": -1}, -1),
+        ({"A": 1}, 9, {"A": 2, "ALL": -1}, 10),
+    ],
+)
+def test_a_flag_keeps_its_members_of_several_bits(
+    old: dict[str, int], stored: int, new: dict[str, int], loaded: int
+) -> None:
+    assert loaded == loaded_as(flag(new), flag(old)(stored))
+
+
+def test_unnamed_bits_do_not_become_a_member_of_several_bits() -> None:
+    with pytest.raises(ValueError, match="now uses the unnamed bits 12"):
+        loaded_as(flag({"A": 1, "ADMIN": 12}), flag({"A": 1})(13))
+
+
+@pytest.mark.parametrize("members", [{"A": 1, "AB": 3}, {"2": 2}, {"A|B": 2}, {".A": 2}])
+def test_a_flag_that_could_not_be_read_is_not_written(members: dict[str, int]) -> None:
+    cls = flag(members)
+
+    with pytest.raises(ValueError, match="cannot be stored"):
+        ValueCodec(cls, is_stored=True).pack(cls(2))
 
 
 def test_a_value_without_a_name_is_refused() -> None:

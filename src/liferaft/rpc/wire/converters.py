@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import is_dataclass
 from decimal import Decimal
 from itertools import chain, repeat
-from operator import attrgetter
+from operator import attrgetter, or_
 from typing import Any, Final, Self
 from uuid import UUID
 
@@ -66,6 +66,8 @@ STAND_IN: Final = "__liferaft_stand_in__"
 encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
 
 _FOLD: Final = "_fold=1"
+_KEEP_MEMBER: Final = "."
+"""Precedes the stored name of a member in a model that otherwise holds the values of members."""
 _NONE: Final = type(None)
 _ABSENT: Final = (_NONE, msgspec.UnsetType)
 _BUFFERS: Final = (bytes, bytearray, memoryview)
@@ -313,53 +315,34 @@ class _Literal(Converter):
         return all(map(self._values.__contains__, zip(map(type, values), values, strict=True)))
 
 
+class _Name(enum.Enum):
+    """The outline of a stored enum. With `str`, a union with a `Literal` would get no tags."""
+
+    ANY = "any"
+
+
 class _Enum(Converter):
-    """A stored enum member, as its name.
+    """A stored enum member, as its name."""
 
-    A flag has the names of its members, joined by "|", and then any further bits as a number.
-    """
-
-    is_native, outline = False, str
+    is_native, outline = False, _Name
 
     def __init__(self, cls: Any, compiler: "Compiler") -> None:
         super().__init__(cls, compiler)
         self.name = cls.__name__
         self._members = dict(cls.__members__)  # It includes the aliases.
-        self._is_flag = issubclass(cls, enum.Flag)
 
     def pack(self, value: Any) -> Any:
         if type(value) is not self.hint:
             raise self._mismatch(value)
-        if self._is_flag:
-            return self._pack_flag(value.value)
         name = value._name_
         if self._members.get(name) is not value:
             raise Mismatch(f"{value!r} has no name in `{self.name}`, so it cannot be stored")
+        if name.startswith(_KEEP_MEMBER):
+            raise Mismatch(f"the name {name!r} in `{self.name}` cannot be stored: rename it")
         return name
 
-    def _pack_flag(self, bits: int) -> str:
-        names = []
-        # The single bits come first, because a name such as ALL may get further members.
-        for member in (*self.hint, *self._members.values()):
-            if member.value and bits & member.value == member.value:
-                names.append(member._name_)
-                bits &= ~member.value
-        return "|".join([*sorted(names), *([str(bits)] if bits else [])])
-
     def unpack(self, value: Any) -> Any:
-        if not self._is_flag:
-            return self._member(value)
-        bits = 0
-        for name in filter(None, value.split("|")):
-            if not name.isdecimal():
-                bits |= self._member(name).value
-            elif any(int(name) & each.value for each in self.hint):
-                raise Mismatch(f"a member of `{self.name}` now uses the unnamed bits {name}")
-            else:
-                bits |= int(name)
-        return _call(self.hint, bits)
-
-    def _member(self, name: str) -> Any:
+        name = value.removeprefix(_KEEP_MEMBER)
         if name not in self._members:
             raise Mismatch(
                 f"`{self.name}` has no member {name!r:.80}: keep the name, if only as an alias"
@@ -370,39 +353,109 @@ class _Enum(Converter):
         return str
 
 
-class _ModelEnum(Converter):
-    """A stored enum that a call leaves to pydantic: in a `Literal`, or with `use_enum_values`.
+class _Flag(Converter):
+    """A stored flag: the names of its members, joined by "|", and any further bits as a number."""
 
-    It is encoded as ("member", name), or as ("value", name) if the field holds the member's value.
-    `others` are the remaining choices of a `Literal`.
-    """
+    is_native, outline = False, _Name
 
-    is_native, outline = False, Any
-
-    def __init__(self, cls: Any, compiler: "Compiler", others: Sequence[Any]) -> None:
+    def __init__(self, cls: Any, compiler: "Compiler") -> None:
         super().__init__(cls, compiler)
-        self._enum = _Enum(cls, compiler)
-        self._others = others
         self.name = cls.__name__
+        self._enum = _Enum(cls, compiler)
+        names = {each.value: each._name_ for each in cls.__members__.values()}
+        # Omit a member that only combines others: a name such as ALL may get further members.
+        self._members = sorted(
+            (name, bits)
+            for bits, name in names.items()
+            if bits != _combined(part for part in names if part != bits and part & bits == part)
+        )
+        # A negative member, such as `ALL = -1`, gives no meaning to any particular bit.
+        self._named_bits = _combined(bits for bits in names if bits > 0)
 
     def pack(self, value: Any) -> Any:
-        if type(value) is self.hint:
-            return "member", self._enum.pack(value)
-        if value in self._others:
-            return value
-        return "value", self._enum.pack(_call(self.hint, value))
+        if type(value) is not self.hint:
+            raise self._mismatch(value)
+        names = []
+        whole = unnamed = value.value
+        for name, bits in self._members:
+            if whole & bits == bits:
+                if not name or name.isdecimal() or "|" in name:
+                    raise Mismatch(
+                        f"the name {name!r} in `{self.name}` cannot be stored: rename it"
+                    )
+                names.append(self._enum.pack(self.hint[name]))
+                unnamed &= ~bits
+        if unnamed < 0 or unnamed & self._named_bits:
+            raise Mismatch(
+                f"{value!r} has only a part of a member, so it cannot be stored: give each of its"
+                f" bits a name in `{self.name}`"
+            )
+        return "|".join([*names, str(unnamed)] if unnamed else names)
 
     def unpack(self, value: Any) -> Any:
-        match value:
-            case ["member", str(name)]:
-                return self._enum.unpack(name)
-            case ["value", str(name)]:
-                return self._enum.unpack(name).value
-        # A description calls this type `Any`, so the gateway sends the member's value.
-        return value if value in self._others else _call(self.hint, value)
+        bits = 0
+        for name in filter(None, value.removeprefix(_KEEP_MEMBER).split("|")):
+            if not name.isdecimal():
+                bits |= self._enum.unpack(name).value
+            elif int(name) & self._named_bits:
+                raise Mismatch(f"a member of `{self.name}` now uses the unnamed bits {name}")
+            else:
+                bits |= int(name)
+        return _call(self.hint, bits)
 
     def _wire_type(self) -> Any:
-        return Any
+        return str
+
+
+def _combined(bits: Iterable[int]) -> int:
+    return functools.reduce(or_, bits, 0)
+
+
+class _ModelEnum(Converter):
+    """An enum in a model with `use_enum_values`, or a `Literal` of the members of one enum.
+
+    It is encoded and described as the plain enum. So a field may change between these forms, and a
+    client that has only a description, such as the gateway, stores names too.
+    """
+
+    is_native = False
+
+    def __init__(self, hint: Any, compiler: "Compiler", members: Converter) -> None:
+        super().__init__(hint, compiler)
+        self.name = members.name
+        self.outline = members.outline
+        self.parts = [members]
+        self._choices = typing.get_args(hint)
+        self._accepts_values = compiler.uses_enum_values or not compiler.is_stored
+        # Validation replaces a member by its value, and a strict model accepts only members. A
+        # state is not validated.
+        self._restores_values = (
+            compiler.uses_enum_values and compiler.is_stored and not compiler.has_limits
+        )
+
+    def pack(self, value: Any) -> Any:
+        members = self.parts[0]
+        is_member = isinstance(value, enum.Enum)
+        if self._accepts_values and not is_member:
+            value = _call(members.hint, value)
+        packed = members.pack(value)
+        self._check_choice(value)
+        # A default or an assigned value stays a member, because pydantic does not validate it.
+        return _KEEP_MEMBER + packed if is_member and self._restores_values else packed
+
+    def unpack(self, value: Any) -> Any:
+        member = self.parts[0].unpack(value)
+        self._check_choice(member)
+        if self._restores_values and not value.startswith(_KEEP_MEMBER):
+            return member.value
+        return member
+
+    def _check_choice(self, member: Any) -> None:
+        if self._choices and member not in self._choices:
+            raise Mismatch(f"Expected one of {list(self._choices)}, got {member!r}")
+
+    def _wire_type(self) -> Any:
+        return self.parts[0].wire_type()
 
 
 class _Items(Converter):
@@ -1021,6 +1074,11 @@ class Compiler:
         self._model: Any = None
         self._aliases: list[Any] = []
 
+    @property
+    def uses_enum_values(self) -> bool:
+        """Whether the annotation that is being compiled is in a model with `use_enum_values`."""
+        return self._model is not None and bool(self._model.model_config.get("use_enum_values"))
+
     def compile(
         self, hint: Any, constraints: Sequence[Any] = (), limits: Limits = _NO_LIMITS
     ) -> Converter:
@@ -1039,7 +1097,7 @@ class Compiler:
             converter = self.compile(without_aliases(hint), constraints, limits)
             self._aliases.pop()
             return converter
-        hint = _NONE if hint is None else hint
+        hint = _NONE if hint is None else self._grouped_by_enum(hint)
         checked = checkable(limits, hint, has_length=_has_length(hint)) if limits else {}
         if checked:
             constraints = merged(constraints, checked)
@@ -1057,6 +1115,28 @@ class Compiler:
         if checked:
             converter.is_native = False  # msgspec does not find the limits in the annotation.
         return converter
+
+    def _grouped_by_enum(self, hint: Any) -> Any:
+        """Rewrite the literals of a model's field as a union with one `Literal` for each enum."""
+        if self._model is None:
+            return hint
+        others: list[Any] = []
+        groups: dict[type | None, list[Any]] = {}
+        for each in typing.get_args(hint) if typing.get_origin(hint) in _UNIONS else [hint]:
+            if typing.get_origin(each) is not typing.Literal:
+                others.append(each)
+                continue
+            for choice in typing.get_args(each):
+                if choice is None:
+                    others.append(None)
+                else:
+                    cls = type(choice) if isinstance(choice, enum.Enum) else None
+                    groups.setdefault(cls, []).append(choice)
+        enums = [cls for cls in groups if cls is not None]
+        if not enums or not (self.is_stored or all(map(self._is_scalar, enums))):
+            return hint
+        literals = [typing.Literal[tuple(choices)] for choices in groups.values()]
+        return typing.Union[*literals, *others]
 
     def _compile_annotated(
         self, hint: Any, metadata: Sequence[object], constraints: Sequence[Any], limits: Limits
@@ -1107,9 +1187,9 @@ class Compiler:
             return self.records[hint]
         if arrays.is_array_type(cls):
             return _Array(hint, self)
+        if members := self._compile_enum(hint):
+            return members
         if self._is_scalar(hint):
-            if self.is_stored and isinstance(cls, enum.EnumType):
-                return _Enum(cls, self)
             return (
                 _Literal(hint, self) if cls is typing.Literal else _Scalar(hint, self, constraints)
             )
@@ -1131,20 +1211,26 @@ class Compiler:
                 return _Custom(hint, self, codec)
         raise UnsupportedType(unsupported_text(cls))
 
+    def _compile_enum(self, hint: Any) -> Converter | None:
+        """Return the converter of an enum or of a `Literal` of its members, if it is no scalar."""
+        is_literal = self._model is not None and typing.get_origin(hint) is typing.Literal
+        cls, *others = {type(each) for each in typing.get_args(hint)} if is_literal else [hint]
+        if others or not isinstance(cls, enum.EnumType):
+            return None
+        if not (self._is_scalar(cls) or self.is_stored):
+            return None  # A call leaves values such as floats to pydantic.
+        is_plain = not (is_literal or self.uses_enum_values)
+        if not self.is_stored:
+            return None if is_plain else _ModelEnum(hint, self, _Scalar(cls, self, ()))
+        members = _Flag(cls, self) if issubclass(cls, enum.Flag) else _Enum(cls, self)
+        return members if is_plain else _ModelEnum(hint, self, members)
+
     def _compile_stored_field(self, hint: Any) -> Converter | None:
         """Return a converter for a type in a model that a call would leave to pydantic."""
         if is_model_date(hint) and not self.has_limits:
             converter = _Scalar(dt.date, self, ())
             converter.is_native = False
             return converter
-        if isinstance(hint, enum.EnumType):
-            return _ModelEnum(hint, self, ())
-        choices = typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ()
-        enums = {type(each) for each in choices if isinstance(each, enum.Enum)}
-        if len(enums) == 1:
-            return _ModelEnum(
-                enums.pop(), self, [c for c in choices if not isinstance(c, enum.Enum)]
-            )
         if _has_names(hint, set()):
             raise UnsupportedType(
                 f"the enums and named tuples in {hint} cannot be stored by name: use a plain `list`"
@@ -1164,8 +1250,7 @@ class Compiler:
             if self._model is None:
                 raise
             return False
-        holds_values = self._model is not None and self._model.model_config.get("use_enum_values")
-        return cls is typing.Literal or not holds_values
+        return True
 
 
 def _has_names(hint: Any, seen: set[type]) -> bool:
@@ -1173,6 +1258,8 @@ def _has_names(hint: Any, seen: set[type]) -> bool:
     if isinstance(hint, enum.EnumType | enum.Enum):
         return True
     parts = list(typing.get_args(hint))
+    if typing.get_origin(hint) is typing.Annotated:
+        return _has_names(parts[0], seen)
     if isinstance(hint, type) and hint not in seen and (layout := layout_of(hint, is_exact=False)):
         if issubclass(hint, tuple):
             return True

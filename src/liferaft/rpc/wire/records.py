@@ -5,6 +5,7 @@ their fields in different ways. `layout_of` describes all of them by one `Layout
 imports attrs or pydantic: a program that has such a class has imported its library already.
 """
 
+import copy
 import dataclasses
 import functools
 import sys
@@ -328,25 +329,70 @@ def _construct(cls: Any, values: dict[str, Any], unset: set[str]) -> Any:
     if declared := extra.keys() & cls.model_fields.keys():
         raise ValueError(f"{cls.__name__}.{min(declared)} is a field, but was stored as an extra")
     given = (values.keys() | extra.keys()) - unset
-    for name, field in cls.model_fields.items():
-        # The default of a new field may need a conversion to its type.
-        if name not in values and (
-            field.validate_default or cls.model_config.get("validate_default")
-        ):
-            default = field.get_default(call_default_factory=True, validated_data=values)
-            values[name] = (
-                sys.modules["pydantic"].TypeAdapter(field.annotation).validate_python(default)
-            )
-    # `model_construct` has parameters with these names, and takes a name for another field's alias.
-    passed = {
-        name: each for name, each in (extra | values).items() if name not in ("cls", "_fields_set")
+    fields: dict[str, Any] = {}
+    for name in cls.model_fields:
+        fields[name] = values[name] if name in values else _default_of(cls, name, fields)
+    # Create the model as unpickling does. `model_construct` cannot take a field named `cls`, and
+    # mistakes the name of one field for the alias of another.
+    model = cls.__new__(cls)
+    state = {
+        "__dict__": fields,
+        "__pydantic_fields_set__": given,
+        "__pydantic_extra__": extra if cls.model_config.get("extra") == "allow" else None,
+        "__pydantic_private__": None,
     }
-    model = cls.model_construct(given, **passed)
-    vars(model).update(values)
-    if extra:
-        model.model_extra.clear()
-        model.model_extra.update(extra)
+    sys.modules["pydantic"].BaseModel.__setstate__(model, state)
+    model.model_post_init(None)
     return model
+
+
+def _default_of(cls: Any, name: str, earlier: dict[str, Any]) -> Any:
+    """Return the value of a field that a stored model lacks, given the fields before it."""
+    field = cls.model_fields[name]
+    default = field.get_default(call_default_factory=True, validated_data=earlier)
+    is_validated = field.validate_default
+    if is_validated is None:
+        is_validated = cls.model_config.get("validate_default")
+    if not is_validated:
+        return default
+    validate = _field_validator(cls, name)
+    try:
+        value, again = (validate(earlier | {name: copy.copy(default)})[0][name] for _ in range(2))
+    except ValueError:
+        return default  # A condition such as `FutureDate` must not make a state unreadable.
+    kind: Any = type(value)
+    if kind.__eq__ is not object.__eq__ and value is not again and (value != again) is True:
+        # Each node would load another state.
+        raise ValueError(
+            f"{cls.__name__}.{name} is missing, and its validators give it another value each time:"
+            " give it a constant default"
+        )
+    return value
+
+
+@functools.lru_cache
+def _field_validator(cls: Any, name: str) -> Any:
+    """Return a function that takes a model's fields up to `name`, and validates only that one.
+
+    A `TypeAdapter` would lack the model's `field_validator` methods.
+    """
+    core = sys.modules["pydantic_core"]
+    build = core.core_schema
+    schema = cls.__pydantic_core_schema__
+    definitions = schema.get("definitions", [])
+    config = None
+    # Skip the validators of the whole model, which wrap the schema of its fields.
+    while schema["type"] != "model-fields":
+        config = schema.get("config", config)
+        if schema["type"] == "definition-ref":
+            schema = {each["ref"]: each for each in definitions}[schema["schema_ref"]]
+        else:
+            schema = schema["schema"]
+    names = list(cls.model_fields)
+    fields = {each: build.model_field(build.any_schema()) for each in names[: names.index(name)]}
+    fields[name] = build.model_field(schema["fields"][name]["schema"])
+    reduced = build.definitions_schema(build.model_fields_schema(fields), definitions)
+    return core.SchemaValidator(reduced, config).validate_python
 
 
 def _validate(cls: Any, values: dict[str, Any]) -> Any:
