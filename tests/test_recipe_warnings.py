@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 import liferaft
-from liferaft.actors.mail import Failed, MailEffects
+from liferaft.actors.mail import Failed, MailEffects, Slots, WorkerClass
+from liferaft.actors.status import ActorCode
 from liferaft.recipe_warnings import actor_warnings, quota_warnings, read_warnings
 from liferaft.recipes.quota import Quota
-from tests.actors.store_bench import Bench, Hand, mail, report, sent, timer
+from tests.actors.store_bench import OUTLINE, Bench, Hand, mail, report, sent, timer
 from tests.docs.pages import PAGES
 
 
@@ -119,6 +120,46 @@ def test_a_large_actor_is_named_until_it_shrinks_or_is_deleted() -> None:
     worker.run("a", state=b"small")
     bench.store.delete("A/b")
     assert [] == large(bench)
+
+
+@pytest.mark.parametrize(("delay", "kinds"), [(1, ["mail_waits"]), (1000, [])])
+def test_due_timers_behind_a_running_one_are_a_backlog_of_their_class(
+    delay: float, kinds: list[str]
+) -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    worker.run(effects=MailEffects(timers=(sent(delay=1), sent(delay=1), sent(delay=delay))))
+    bench.advance(40)
+    worker.commit(report(worker.turn()))
+    bench.advance(40)
+
+    assert kinds == warnings(bench)
+    assert 0 == bench.store.status("Other").classes[0].waiting_seconds
+
+
+def test_a_timer_that_kills_workers_is_failing() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    worker.run(effects=timer(1))
+    worker.die()
+    assert 0 == bench.figures.retrying
+
+    Hand(bench).die()
+    assert 1 == bench.figures.retrying
+    assert ["2 workers were lost with it"] == [each.error for each in bench.store.status().failing]
+
+
+def test_the_failing_actors_of_one_class_do_not_hide_those_of_another() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    for key in range(25):
+        worker.run(str(key), outcome=Failed)
+    other = bench.store.add_worker("other", {"B": WorkerClass(ActorCode(1, "b"), OUTLINE, b"b")})
+    bench.submit(replace(mail(kind="message"), actor="B/a"))
+    bench.store.commit(other, Slots(1, 1), [])
+    bench.store.commit(other, Slots(1, 1), [report(bench.store.turns(other, 0)[0], Failed)])
+
+    assert ["A", "B"] + 18 * ["A"] == [each.class_name for each in bench.store.status().failing]
 
 
 @pytest.mark.parametrize("timer_bytes", [100_000, 700_000])

@@ -3,9 +3,17 @@
 import pytest
 
 from liferaft import ConfigurationError
-from liferaft.actors.mail import ClassOutline, Failed, GivenBack, Interrupted, WorkerClass
+from liferaft.actors.mail import (
+    ClassOutline,
+    Failed,
+    GivenBack,
+    Interrupted,
+    Late,
+    Unfit,
+    WorkerClass,
+)
 from liferaft.types import ActorCode
-from tests.actors.store_bench import Bench, Hand, mail, methods, report
+from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report
 
 
 def test_idle_workers_take_turns(bench: Bench) -> None:
@@ -60,6 +68,50 @@ def test_a_failed_message_does_not_wait_in_front_of_new_mail(bench: Bench) -> No
     bench.submit(mail(method="new"))
 
     assert ["m", "new"] == methods(worker.turn())
+
+
+def test_new_mail_does_not_wait_for_the_repetition_of_another_actor(bench: Bench) -> None:
+    Hand(bench, slots=1)
+    bench.submit(mail("endless"))
+    worker = Hand(bench)
+    worker.run("a", outcome=Failed)
+    bench.advance(0.5)
+    worker.run("b", outcome=Failed)
+    bench.advance(2)
+    assert [] == worker.turns()
+
+    bench.submit(mail("b", method="new"))
+    assert ["m", "new"] == methods(worker.turn())
+
+
+def test_an_interruption_counts_as_an_attempt_but_not_as_a_lost_worker(bench: Bench) -> None:
+    bench.submit(mail(kind="message"))
+    worker = Hand(bench)
+    for attempt in (1, 2, 3):
+        turn = worker.turn()
+        assert attempt == turn.mails[0].attempt
+        worker.commit(report(turn, Interrupted))
+    worker.die()
+    assert [] == bench.store.status().failing
+
+    for _ in range(4):
+        Hand(bench).die()
+    bench.store.remove_dead("A", 0, None, True)
+    assert 1 == Hand(bench).turn().mails[0].attempt
+
+
+@pytest.mark.parametrize(("outcome", "kind"), [(Late, "timed_out"), (Unfit, "unknown")])
+def test_an_interrupted_call_is_never_reported_as_not_executed(
+    bench: Bench, outcome: type, kind: str
+) -> None:
+    bench.submit(mail(time_left=1.0))
+    worker = Hand(bench)
+    worker.commit(report(worker.turn(), Interrupted))
+    worker.commit(report(worker.turn(), outcome))
+
+    answers = bench.answers()
+    assert [kind] == kinds(answers)
+    assert "Nothing was executed" not in str(answers)
 
 
 def test_interrupted_mails_become_no_suspects(bench: Bench) -> None:

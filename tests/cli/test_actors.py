@@ -13,12 +13,13 @@ from msgspec.structs import replace
 from openapi_spec_validator import validate
 
 import liferaft
+from liferaft.actors.mail import Failed
 from liferaft.actors.status import ActorsStatus, RunningMethod
 from liferaft.cli import main
 from liferaft.cli.actors import status_text
 from liferaft.http import Gateway
 from liferaft.recipes.quota import Quota
-from tests.actors.store_bench import Bench
+from tests.actors.store_bench import Bench, Hand
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import Provisioned
 from tests.cli.recipes import LIFERAFT, Up, line_of
@@ -205,6 +206,7 @@ def test_the_quota_of_actors_can_be_changed(run: Command) -> None:
         status = json.loads(run("status --json"))
         assert ("healthy", []) == (status["health"], status["problems"])
         assert "quota_full" in [each["kind"] for each in status["warnings"]]
+        assert f"\nwarnings: {len(status['warnings'])}, see below\n" in run("status")
 
 
 def test_the_log_names_a_large_actor_once_and_the_status_while_it_is_large(
@@ -329,3 +331,23 @@ def test_only_the_role_admin_changes_a_quota(tmp_path: Path, command: Command) -
         for recipe in recipes:
             assert "needs the role admin" in command(f"quota {recipe} 1GiB {client}", 5)
             assert "1,024.0 MiB" in command(f"quota {recipe} 1GiB {admin}")
+
+
+def test_the_status_counts_the_failing_mails_that_it_does_not_list() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    for key in range(20):
+        worker.run(str(key), outcome=Failed)
+    assert " more;" not in status_text(bench.store.status(), bench.store.quota())
+
+    for key in "abc":
+        worker.run(key, outcome=Failed)
+    assert "\nand 3 more;" in status_text(bench.store.status(), bench.store.quota())
+
+
+@pytest.mark.parametrize(("length", "shown"), [(80, 80 * "x"), (81, 77 * "x" + "...")])
+def test_the_status_shortens_long_errors(length: int, shown: str) -> None:
+    bench = Bench()
+    Hand(bench).run(outcome=Failed, error=length * "x")
+
+    assert shown in status_text(bench.store.status(), bench.store.quota()).split()

@@ -367,9 +367,9 @@ class Mail(Struct, frozen=True, gc=False, array_like=True):
     """A call, query, message or timer of an actor that has not finished.
 
     The mail can run from the log time `ready` on: that of its arrival, or for a timer its due time.
-    No attempt may begin after `deadline`. `failures` and `crashes` count its attempts. The last
-    failure had the `error`, on the worker with the number `failed_on`. `unfit` has the fingerprints
-    of the classes that could not decode the mail or its actor.
+    No attempt may begin after `deadline`. `failures`, `crashes` and `interruptions` count its
+    attempts. The last failure had the `error`, on the worker with the number `failed_on`. `unfit`
+    has the fingerprints of the classes that could not decode the mail or its actor.
     """
 
     actor: str
@@ -389,6 +389,12 @@ class Mail(Struct, frozen=True, gc=False, array_like=True):
     error: str = ""
     failed_on: int | None = None
     isolation: Isolation | None = None
+    interruptions: int = 0
+
+    @property
+    def attempts(self) -> int:
+        """The number of attempts that have ended. Each may have had outside effects."""
+        return self.failures + self.crashes + self.interruptions
 
     @property
     def order(self) -> tuple[float, int]:

@@ -108,7 +108,7 @@ class FailedMail(StatePart):
         """Answer the caller of a failed mail, plan its next attempt, or make it a dead letter."""
         mail = self._mailboxes.take(mailbox, report.call_id)
         self._ledger.classes[mailbox.class_name].failures += 1
-        if mail.crashes and mail.kind == "call" and isinstance(report, Unfit):
+        if mail.attempts and mail.kind == "call" and isinstance(report, Unfit):
             # The report says that nothing was executed, but knows only of its own attempt.
             text = "its worker was lost, and no other has a class that fits it"
             self._clients.respond(mail, MailError("unknown", f"{text}. {MAY_HAVE_RUN}"))
@@ -154,7 +154,7 @@ class FailedMail(StatePart):
         """Note that a mail may have run. It has not caused the stop, so it becomes no suspect."""
         self._ledger.classes[mailbox.class_name].crashes += 1
         mail = self._mailboxes.read(mailbox, call_id)
-        self._mailboxes.rewrite(mailbox, replace(mail, crashes=max(1, mail.crashes)))
+        self._mailboxes.rewrite(mailbox, replace(mail, interruptions=mail.interruptions + 1))
 
     def end_back_off(self, alarm: RetryAlarm) -> None:
         """Let a failed message run again."""
@@ -176,7 +176,7 @@ class FailedMail(StatePart):
         """Drop a dead letter, or give it all its attempts again."""
         self._remove(letter)
         if is_retried:
-            self._repeat(letter.id, replace(letter.mail, failures=0, crashes=0))
+            self._repeat(letter.id, replace(letter.mail, failures=0, crashes=0, interruptions=0))
 
     def dead_timers(self, actor: str) -> list[DeadMail]:
         """Return the dead letters of an actor that were timers."""

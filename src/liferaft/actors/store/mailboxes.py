@@ -52,6 +52,8 @@ class Line(Struct, frozen=True, gc=False, array_like=True):
     unfit: tuple[str, ...]
     failed_on: int | None
     isolation: Isolation | None
+    # The next mail is a repetition, and a first attempt waits behind it.
+    delays_new_mail: bool = False
 
 
 class Mailbox(Struct, gc=False, array_like=True):
@@ -109,7 +111,7 @@ class Mailboxes(StatePart):
             mail = replace(mail, call_id=f"{mail.call_id}-{mail.id}")
         mailbox.mails[mail.call_id] = mail
         self._count(mailbox, mail, 1)
-        if mailbox.turn is None and mailbox.line is None:
+        if mailbox.turn is None and (mailbox.line is None or mailbox.line.failed_on is not None):
             self._line_up(mailbox)
 
     def note_due_timer(self, actor: str) -> None:
@@ -314,6 +316,9 @@ class Mailboxes(StatePart):
             mail.failed_on,
             mail.isolation,
         )
+        if mail.failed_on is not None:
+            newest = next(reversed(mailbox.mails.values()), mail)
+            line = replace(line, delays_new_mail=newest.failed_on is None)
         if line != mailbox.line:
             self._leave_line(mailbox)
             self.lines.setdefault(line, {})[mailbox.key] = mail.ready_wall

@@ -146,14 +146,18 @@ class Overview(StatePart):
         )
 
     def _backlog_waits(self, name: str) -> Iterator[float]:
-        """Yield the age of the next mail of the actors that run a method, for the oldest turns."""
+        """Yield the ages of the next mail and the next timer of the actors in the oldest turns."""
         for turn in islice(self._placement.assignments.values(), 10 * RUNNING_MAX):
             mailbox = self._mailboxes.by_key[turn.mailbox]
-            if mailbox.class_name == name:
-                running = turn.call_ids[:1]
-                waiting = (each for each in mailbox.mails.values() if each.call_id not in running)
-                if mail := next(waiting, None):
-                    yield now() - mail.ready_wall
+            if mailbox.class_name != name:
+                continue
+            running = turn.call_ids[:1]
+            timers = self._rows.read(mailbox.key.actor).timers if mailbox.has_timers else ()
+            for mails in (mailbox.mails.values(), timers):
+                for mail in mails:
+                    if mail.call_id not in running:
+                        yield now() - mail.ready_wall
+                        break
 
     def _running(self) -> list[RunningMethod]:
         """Return the methods of the oldest turns, the longest first."""
@@ -184,7 +188,7 @@ def _failing_mail(mail: Mail, *, is_repeated: bool) -> FailingMail:
         class_of(mail.actor),
         key_of(mail.actor),
         mail.method,
-        attempts=mail.failures + mail.crashes,
+        attempts=mail.attempts,
         next_wall=mail.ready_wall if is_repeated else None,
         error=mail.error if mail.isolation is None else f"{mail.crashes} workers were lost with it",
     )

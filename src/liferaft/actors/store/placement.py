@@ -354,9 +354,7 @@ class Placement(StatePart):
             return worker
         mail = self._mailboxes.next_mail(mailbox)
         assert mail is not None
-        newest = next(reversed(mailbox.mails.values()), mail)
-        delays_new_mail = newest.failed_on is None
-        if others and not delays_new_mail and monotonic() < mail.ready + AVOID_SECONDS:
+        if others and not line.delays_new_mail and monotonic() < mail.ready + AVOID_SECONDS:
             return None
         return _least_busy(able, line)
 
@@ -440,7 +438,7 @@ def _for_worker(mails: list[Mail], turn: Assignment) -> tuple[TurnMail, ...]:
     sent = []
     for mail in mails:
         time_left = None if mail.deadline is None else mail.deadline - turn.given
-        attempt = 1 + mail.failures + mail.crashes
+        attempt = 1 + mail.attempts
         sent.append(
             TurnMail(
                 mail.call_id, mail.kind, mail.method, mail.arguments, time_left, attempt, mail.trace

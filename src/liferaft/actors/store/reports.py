@@ -226,7 +226,7 @@ class Reports(StatePart):
     def _drop_late(self, mailbox: Mailbox, call_id: str) -> None:
         mail = self._mailboxes.take(mailbox, call_id)
         cause = self._placement.cause_of_delay(mail.actor)
-        if mail.crashes and mail.kind == "call":
+        if mail.attempts and mail.kind == "call":
             text = "its worker was lost, and the deadline passed before the next attempt"
             self._clients.respond(mail, MailError("timed_out", f"{text}. {MAY_HAVE_RUN}; {cause}"))
         else:
