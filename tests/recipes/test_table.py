@@ -19,8 +19,11 @@ def test_a_table_agrees_with_a_dictionary_while_it_grows_and_shrinks(seed: int) 
     for step in range(3000):
         key, end = draw.randrange(500), draw.choice((None, draw.randrange(500)))
         if draw.random() < (0.8 if step < 1000 else 0.05):
+            old = model.get(key)
             model[key] = Row(key, step)
-            table.store(rows, model[key], near=draw.choice((None, draw.randrange(30))))
+            assert old == table.store(
+                rows, model[key], near=draw.choice((None, draw.randrange(30)))
+            )
         else:
             assert model.pop(key, None) == table.remove(rows, key)
         start = draw.randrange(500)

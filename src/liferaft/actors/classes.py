@@ -184,7 +184,8 @@ class ActorClass:
             name: FieldCheck(codec.hint, is_snapshot=True, may_drop_empty=False)
             for name, codec in codecs.items()
         }
-        self._defaults = frozenset().union(*(field_defaults(each.hint) for each in codecs.values()))
+        defaults = {digest for each in codecs.values() for digest in field_defaults(each.hint)}
+        self._defaults = tuple(sorted(defaults))
         self._timer_methods = _private_methods(cls) | self._interface.methods
         self._method_names = {id(inspect.getattr_static(cls, n, None)): n for n in dir(cls)}
         methods = sorted(each.text for each in self._timer_methods.values())
@@ -260,7 +261,9 @@ class ActorClass:
                 attributes[name] = encode_checked(value, codec, where, check)
             except ConfigurationError as error:
                 raise InvalidState(f"{error}. {_GLOBALS_ADVICE}") from error
-        defaults = tuple(sorted(self._defaults.union(actor.unknown.defaults)))
+        defaults = self._defaults
+        if actor.unknown.defaults:
+            defaults = tuple(sorted({*defaults, *actor.unknown.defaults}))
         return encode(_State(attributes, defaults))
 
 

@@ -112,9 +112,12 @@ def check_request(request: Request) -> None:
     check_actor(request.actor)
     if not isinstance(request, MailRequest):
         return
-    check_name("the name of the method", request.method)
-    check_range("the size of the arguments in bytes", len(request.arguments), 0, VALUE_BYTES_MAX)
-    if request.time_left is not None:
+    # As in `check_actor`, a valid request needs no calls.
+    if not 0 < len(request.method) <= NAME_CHARACTERS_MAX:
+        check_name("the name of the method", request.method)
+    if (size_bytes := len(request.arguments)) > VALUE_BYTES_MAX:
+        check_range("the size of the arguments in bytes", size_bytes, 0, VALUE_BYTES_MAX)
+    if request.time_left is not None and not 0 <= request.time_left <= SECONDS_MAX:
         check_range("the deadline", request.time_left, 0, SECONDS_MAX)
     if request.trace is not None:
         check_name("the trace", request.trace)

@@ -45,9 +45,11 @@ def locate(table: Table[Row], key: object) -> tuple[Row | None, int]:
     return row, number
 
 
-def store(table: Table[Row], row: Row, near: int | None = None) -> None:
-    """Insert a row, or replace the row with the same key."""
-    _put(table, *_search(table, row.key, near), row)
+def store(table: Table[Row], row: Row, near: int | None = None) -> Row | None:
+    """Insert a row, or replace the row with the same key and return the old one."""
+    number, place, old = _search(table, row.key, near)
+    _put(table, number, place, old, row)
+    return old
 
 
 def update(
@@ -64,12 +66,15 @@ def _put(table: Table[Row], number: int, place: int, old: Row | None, new: Row) 
     block = list(table[number]) if table else []
     if old is not None:
         block[place] = new
+    else:
+        block.insert(place, new)
+    if not table:
+        table.append(tuple(block))
+    elif len(block) <= _BLOCK_ROWS_MAX:
         table[number] = tuple(block)
-        return
-    block.insert(place, new)
-    half = len(block) // 2
-    parts = [block[:half], block[half:]] if len(block) > _BLOCK_ROWS_MAX else [block]
-    table[number : number + 1] = map(tuple, parts)
+    else:
+        half = len(block) // 2
+        table[number : number + 1] = tuple(block[:half]), tuple(block[half:])
 
 
 def remove(table: Table[Row], key: object) -> Row | None:
@@ -105,11 +110,17 @@ def _search(table: Table[Row], key: Any, near: int | None = None) -> tuple[int, 
     """Return the number of the key's block, the key's position in it, and its row if it has one."""
     if not table:
         return 0, 0, None
-    if near is not None and near < len(table) and table[near][0].key <= key <= table[near][-1].key:
+    last = len(table) - 1
+    if (
+        near is not None
+        and near <= last
+        and (near == 0 or table[near - 1][-1].key < key)
+        and (near == last or key <= table[near][-1].key)
+    ):
         number = near
     else:
         # The search omits the last block, so that a key after all others belongs to that block.
-        number = bisect_left(table, key, 0, len(table) - 1, key=_last_key_of)
+        number = bisect_left(table, key, 0, last, key=_last_key_of)
     block = table[number]
     place = bisect_left(block, key, key=_key_of)
     return number, place, block[place] if place < len(block) and block[place].key == key else None

@@ -44,7 +44,7 @@ from liferaft.actors.store.sweep import SLICE, Sweep
 from liferaft.errors import BadInput, ConfigurationError, LimitReached, NotYet
 from liferaft.recipes.errors import Lost, check_name, check_range, check_room
 from liferaft.recipes.quota import Quota
-from liferaft.replicated.object_api import Gauge, after, cancel_timer, depends_on, query
+from liferaft.replicated.object_api import Gauge, after, cancel_timer, depends_on, now, query
 from liferaft.rpc.schema.interface import raises, role
 
 ItemT = TypeVar("ItemT")
@@ -108,11 +108,7 @@ class ActorStore:
         if client.lease.renew(self.CLIENT_LEASE):
             after(self.CLIENT_LEASE, self._remove_client, client_id)
         self._clients.confirm(client, received)
-        responses = [
-            Response(request.number, answer)
-            for request in requests
-            if (answer := self._admission.accept(client, batch, request)) is not None
-        ]
+        responses = self._admission.accept(client, batch, requests)
         self._clients.note_batch(client, batch, responses)
         self._end_command()
         return responses
@@ -163,7 +159,7 @@ class ActorStore:
         numbers = [each for each in self._placement.present(worker_id).turns if each > last]
         if not numbers:
             raise NotYet
-        return _page(map(self._placement.contents, numbers), _turn_bytes)
+        return _page(self._placement.contents(numbers), _turn_bytes)
 
     @role(WORKER_ROLE)
     @raises(BadInput, Lost)
@@ -175,8 +171,9 @@ class ActorStore:
         if worker.lease.renew(self.WORKER_LEASE):
             after(self.WORKER_LEASE, self._expire_worker, worker_id)
         worker.note_commit(slots)
+        now_wall = now()
         for report in reports:
-            self._reports.apply(worker, report)
+            self._reports.apply(worker, report, now_wall)
         self._end_command()
         return self._placement.receipt(worker)
 

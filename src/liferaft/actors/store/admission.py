@@ -8,6 +8,7 @@ from liferaft.actors.mail import (
     MailError,
     MailRequest,
     Request,
+    Response,
     Revised,
     Sender,
     Stored,
@@ -53,27 +54,43 @@ class MailAdmission(StatePart):
         self._placement = placement
         self._reports = reports
 
-    def accept(self, client: StoredClient, batch: int, request: Request) -> Answer | None:
-        """Handle a request. Return an answer if it is refused, or needs no further work."""
-        match request:
-            case MailRequest():
-                if request.kind != "message" and client.is_behind:
-                    return BEHIND
-                mail = self._mail_of(request, client, batch)
-                if request.idempotency_key is None:
-                    return self._add_mail(mail, key_bytes=0)
-                return self._add_once(mail, digest_of(mail.actor, request.idempotency_key))
-            case Wait():
-                if self._rows.read(request.actor).revision != request.revision:
-                    return Revised()
-                return BEHIND if client.is_behind else self._clients.add_wait(client, request)
-            case Withdrawal():
-                self._clients.withdraw_wait(client, request)
-                self._reports.withdraw(request.actor, client.call_id(request.batch, request.number))
-                return None
-
-    def _mail_of(self, request: MailRequest, client: StoredClient, batch: int) -> Mail:
+    def accept(self, client: StoredClient, batch: int, requests: list[Request]) -> list[Response]:
+        """Handle requests, and respond to those that are refused or need no further work."""
         arrival = monotonic()
+        arrival_wall = now()
+        responses = []
+        for request in requests:
+            if not isinstance(request, MailRequest):
+                answer = self._wait_or_withdraw(client, request)
+            elif request.kind != "message" and client.is_behind:
+                answer = BEHIND
+            else:
+                mail = self._mail_of(request, client, batch, arrival, arrival_wall)
+                if request.idempotency_key is None:
+                    answer = self._add_mail(mail, key_bytes=0)
+                else:
+                    answer = self._add_once(mail, digest_of(mail.actor, request.idempotency_key))
+            if answer is not None:
+                responses.append(Response(request.number, answer))
+        return responses
+
+    def _wait_or_withdraw(self, client: StoredClient, request: Wait | Withdrawal) -> Answer | None:
+        if isinstance(request, Withdrawal):
+            self._clients.withdraw_wait(client, request)
+            self._reports.withdraw(request.actor, client.call_id(request.batch, request.number))
+            return None
+        if self._rows.read(request.actor).revision != request.revision:
+            return Revised()
+        return BEHIND if client.is_behind else self._clients.add_wait(client, request)
+
+    def _mail_of(
+        self,
+        request: MailRequest,
+        client: StoredClient,
+        batch: int,
+        arrival: float,
+        arrival_wall: float,
+    ) -> Mail:
         sender = None
         deadline = None
         if request.kind != "message":
@@ -88,7 +105,7 @@ class MailAdmission(StatePart):
             client.call_id(batch, request.number),
             self._ledger.next_id(),
             arrival,
-            now(),
+            arrival_wall,
             deadline,
             sender,
             request.trace,
@@ -108,12 +125,13 @@ class MailAdmission(StatePart):
         if name not in self._ledger.classes and not self._ledger.make_room_for([name]):
             text = f"there are {CLASSES_MAX} classes of actors. Nothing was executed"
             return MailError("limit", text)
+        size_bytes = mail_bytes(mail)
         if mail.kind == "query":
             is_full = self._ledger.figures(name).query_bytes >= QUERY_BYTES_MAX
         else:
             mailbox = self._mailboxes.of_actor(mail.actor)
             is_full = mailbox is not None and len(mailbox.mails) >= MAILBOX_MAX
-            added_bytes = mail_bytes(mail) + key_bytes
+            added_bytes = size_bytes + key_bytes
             try:
                 self._ledger.quota.check("ActorStore", added_bytes, "delete actors or dead letters")
             except QuotaExceeded as error:
@@ -121,5 +139,5 @@ class MailAdmission(StatePart):
         if is_full:
             cause = self._placement.cause_of_delay(mail.actor)
             return MailError("overloaded", f"the mailbox is full. Nothing was executed: {cause}")
-        self._mailboxes.deliver(mail)
+        self._mailboxes.deliver(mail, size_bytes)
         return None

@@ -43,7 +43,7 @@ _UNREAD: Final = (
 BEHIND: Final = MailError("overloaded", f"{_UNREAD}. Nothing was changed")
 
 
-class StoredClient(Struct):
+class StoredClient(Struct, gc=False):
     """A client. `batch_responses` is the result of its last `submit`, whose number is `batch`.
 
     `received` counts the responses before `unread`. `waits` has the number of a `Wait` by actor.
@@ -126,13 +126,13 @@ class Clients(StatePart):
                 answer = MailError(
                     "unknown", f"the method has run, but its reply was dropped: {_UNREAD}"
                 )
-        self._add_response(client.id, Response(mail.sender.number, answer, revision))
+        self._add_response(client, Response(mail.sender.number, answer, revision))
 
     def add_wait(self, client: StoredClient, wait: Wait) -> MailError | None:
         """Let a client wait for the next change of an actor, or return why it cannot."""
         if wait.actor in client.waits:
             # The sweep has not yet reached the wait for an earlier revision.
-            self._add_response(client.id, Response(client.waits[wait.actor], Revised()))
+            self._add_response(client, Response(client.waits[wait.actor], Revised()))
         elif len(client.waits) >= WAITS_MAX:
             return MailError("limit", f"one client can wait for at most {WAITS_MAX:,} actors")
         else:
@@ -161,11 +161,10 @@ class Clients(StatePart):
         if self._revised:
             self._sweep.plan_now()
 
-    def _add_response(self, client_id: int, response: Response) -> None:
-        if client := self.by_id.get(client_id):
-            client.unread.append(response)
-            client.unread_bytes += response_bytes(response)
-            changed(client_id)
+    def _add_response(self, client: StoredClient, response: Response) -> None:
+        client.unread.append(response)
+        client.unread_bytes += response_bytes(response)
+        changed(client.id)
 
     def _forget_responses(self, client: StoredClient, count: int) -> None:
         if count == len(client.unread):
@@ -180,7 +179,7 @@ class Clients(StatePart):
         client_ids = list(islice(self._waiting.get(actor, ()), count))
         for client_id in client_ids:
             number = self._remove_wait(client_id, actor)
-            self._add_response(client_id, Response(number, Revised()))
+            self._add_response(self.by_id[client_id], Response(number, Revised()))
         if actor in self._waiting:
             self._revised[actor] = None
             self._sweep.plan_now()

@@ -48,7 +48,7 @@ class Deletions(StatePart):
             failed=self._failed.delete_all(actor),
         )
         if row.exists:
-            self._mailboxes.write_row(row, Row(actor))
+            self._mailboxes.write_row(Row(actor))
         if mailbox is not None:
             self._drop_all(mailbox)
         return deleted

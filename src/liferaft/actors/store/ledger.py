@@ -22,7 +22,7 @@ EXCESS_BYTES_MIN: Final = 16 * MIB
 refuses new mail before stored mail fails."""
 
 
-class ClassFigures(Struct):
+class ClassFigures(Struct, gc=False):
     """The counts of one class, as in `ActorClassStatus`, and its newest worker's description.
 
     `workers` includes those that are being removed, because they may still have turns.
@@ -67,7 +67,8 @@ class Ledger(StatePart):
 
     def next_id(self) -> int:
         """Return a new id or revision. A restored state must not reuse those after its backup."""
-        self.last_id = max(self.last_id + 1, generation())
+        lowest = generation()
+        self.last_id = self.last_id + 1 if self.last_id >= lowest else lowest
         return self.last_id
 
     def room_bytes(self) -> int:
@@ -90,5 +91,6 @@ class Ledger(StatePart):
 def mail_bytes(mail: Mail) -> int:
     """Return the memory that a mail counts for the quota."""
     # After a snapshot, its mailbox and its place in the line have their own copies of the name.
-    text = 3 * mail.actor + mail.method + mail.error + (mail.trace or "")
+    actor = mail.actor
+    text = f"{actor}{actor}{actor}{mail.method}{mail.error}{mail.trace or ''}"
     return MAIL_BYTES + len(mail.arguments) + (len(text) if text.isascii() else text_bytes(text))

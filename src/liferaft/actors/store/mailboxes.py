@@ -43,7 +43,7 @@ class MailboxKey(Struct, frozen=True, gc=False, array_like=True):
     query_id: str | None = None
 
 
-class Line(Struct, frozen=True, gc=False, array_like=True):
+class Line(Struct, frozen=True, cache_hash=True, gc=False, array_like=True):
     """The properties of a mailbox and its next mail that decide which workers can take it."""
 
     class_name: str
@@ -103,14 +103,14 @@ class Mailboxes(StatePart):
         """Return the mailbox for an actor's commands, if it has one."""
         return self.by_key.get(MailboxKey(actor))
 
-    def deliver(self, mail: Mail) -> None:
-        """Put a mail at the end of its mailbox."""
+    def deliver(self, mail: Mail, size_bytes: int | None = None) -> None:
+        """Put a mail at the end of its mailbox. `size_bytes` saves measuring it again."""
         key = MailboxKey(mail.actor, mail.call_id if mail.kind == "query" else None)
         mailbox = self.by_key.get(key) or self._create(key)
         while mail.call_id in mailbox.mails:  # A faulty worker has used an id twice.
             mail = replace(mail, call_id=f"{mail.call_id}-{mail.id}")
         mailbox.mails[mail.call_id] = mail
-        self._count(mailbox, mail, 1)
+        self._count(mailbox, mail, 1, size_bytes)
         if mailbox.turn is None and (mailbox.line is None or mailbox.line.failed_on is not None):
             self._line_up(mailbox)
 
@@ -136,7 +136,8 @@ class Mailboxes(StatePart):
     def take(self, mailbox: Mailbox, call_id: str) -> Mail:
         """Remove a mail or a timer, and return it."""
         if mail := mailbox.mails.pop(call_id, None):
-            self._count(mailbox, mail, -1)
+            # The last mail has the size of its mailbox.
+            self._count(mailbox, mail, -1, None if mailbox.mails else mailbox.size_bytes)
         else:
             mail = self._timer(mailbox, call_id)
             self._replace_timer(mail, [])
@@ -160,10 +161,10 @@ class Mailboxes(StatePart):
         """Add a timer to its actor, in the place of one with the same call id."""
         self._replace_timer(timer, [timer])
 
-    def write_row(self, old: Row, new: Row) -> None:
-        """Replace the row of an actor, and the copies in its mailbox."""
-        mailbox = self.by_key.get(MailboxKey(new.key))
-        self._rows.write(old, new, mailbox.near if mailbox else None)
+    def write_row(self, new: Row, mailbox: Mailbox | None = None) -> None:
+        """Replace the row of an actor, and the copies in its mailbox, if that exists."""
+        mailbox = mailbox or self.of_actor(new.key)
+        self._rows.write(new, mailbox.near if mailbox else None)
         if mailbox:
             mailbox.version = new.version
             mailbox.has_timers = bool(new.timers)
@@ -194,6 +195,8 @@ class Mailboxes(StatePart):
         mailbox.turn = number
         if line.kind == "timer":
             return [self._first_timer(mailbox).call_id]
+        if len(mailbox.mails) == 1:
+            return list(mailbox.mails)
         # A timer that this turn sets is due after the arrival of all its mails.
         timer = self._first_timer(mailbox) if mailbox.has_timers else None
         call_ids: list[str] = []
@@ -253,9 +256,11 @@ class Mailboxes(StatePart):
             self._list(mailbox)
         return mailbox
 
-    def _count(self, mailbox: Mailbox, mail: Mail, sign: int) -> None:
+    def _count(
+        self, mailbox: Mailbox, mail: Mail, sign: int, size_bytes: int | None = None
+    ) -> None:
         figures = self._ledger.classes[mailbox.class_name]
-        added_bytes = sign * mail_bytes(mail)
+        added_bytes = sign * (size_bytes or mail_bytes(mail))
         figures.mails += sign
         mailbox.size_bytes += added_bytes
         if mail.is_failing:
@@ -297,11 +302,11 @@ class Mailboxes(StatePart):
     def _replace_timer(self, old: Mail, new: list[Mail]) -> None:
         row = self._rows.read(old.actor)
         others = [each for each in row.timers if each.call_id != old.call_id]
-        self.write_row(row, replace(row, timers=in_order(others + new)))
+        self.write_row(replace(row, timers=in_order(others + new)))
 
     def _line_up(self, mailbox: Mailbox) -> None:
         """Put a mailbox without a turn into the line for its next mail, or remove it."""
-        mail = self.next_mail(mailbox)
+        mail = self.next_mail(mailbox) if mailbox.mails or mailbox.has_timers else None
         if mail is None:
             self._leave_line(mailbox)
             del self.by_key[mailbox.key]

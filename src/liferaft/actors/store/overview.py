@@ -162,12 +162,13 @@ class Overview(StatePart):
     def _running(self) -> list[RunningMethod]:
         """Return the methods of the oldest turns, the longest first."""
         running = []
+        now_wall = now()
         for turn in islice(self._placement.assignments.values(), 10 * RUNNING_MAX):
-            actor = turn.mailbox.actor
+            class_name, _, key = turn.mailbox.actor.partition("/")
             method = "(cancelled)" if turn.is_void else self._placement.running_mail(turn).method
             worker = self._placement.workers[turn.worker].name
-            seconds = max(0.0, now() - turn.began_wall)
-            running.append(RunningMethod(class_of(actor), key_of(actor), method, worker, seconds))
+            seconds = max(0.0, now_wall - turn.began_wall)
+            running.append(RunningMethod(class_name, key, method, worker, seconds))
         return sorted(running, key=attrgetter("seconds"), reverse=True)
 
     def _failing(self, actor: str) -> list[FailingMail]:

@@ -48,7 +48,7 @@ AVOID_SECONDS: Final = 5.0
 _FAILURES_MAX: Final = 1000
 
 
-class Assignment(Struct, array_like=True):
+class Assignment(Struct, gc=False, array_like=True):
     """The store's record of a turn, which it gave to a worker at the log time `given`.
 
     `call_ids` are the mails without a report. The first has been running since `began_wall`. A
@@ -71,7 +71,7 @@ class Assignment(Struct, array_like=True):
     withdrawn: tuple[str, ...] = ()
 
 
-class StoredWorker(Struct):
+class StoredWorker(Struct, gc=False):
     """A worker. Its `id` is secret, so a mail names it by its `number`."""
 
     id: int
@@ -235,9 +235,12 @@ class Placement(StatePart):
         """Return the turn that holds a mailbox, if there is one."""
         return None if mailbox.turn is None else self.assignments[mailbox.turn]
 
-    def contents(self, number: int) -> Turn:
-        """Return a turn as its worker gets it."""
-        turn = self.assignments[number]
+    def contents(self, numbers: Iterable[int]) -> Iterator[Turn]:
+        """Yield turns as their worker gets them."""
+        room_bytes = self._ledger.room_bytes()
+        return (self._contents_of(self.assignments[each], room_bytes) for each in numbers)
+
+    def _contents_of(self, turn: Assignment, room_bytes: int) -> Turn:
         actor = turn.mailbox.actor
         mailbox = self._mailboxes.by_key[turn.mailbox]
         # The actor may have changed since the turn of a query began. Its watch then waits with an
@@ -255,7 +258,7 @@ class Placement(StatePart):
             dead = self._failed.dead_timers(actor)
             if row.timers or dead:
                 timers = _for_worker([*row.timers, *(each.mail for each in dead)], turn)
-        return Turn(number, actor, row.state, row.version, timers, mails, self._ledger.room_bytes())
+        return Turn(turn.number, actor, row.state, row.version, timers, mails, room_bytes)
 
     def receipt(self, worker: StoredWorker) -> Receipt:
         """Return the result of a worker's commit."""
@@ -327,6 +330,8 @@ class Placement(StatePart):
         else:
             return
         able = self._candidates(line)
+        given = monotonic()
+        given_wall = now()
         # Iterate only once: each iteration of a dict first skips all entries that were deleted.
         for key in list(islice(waiting, SLICE)):
             mailbox = self._mailboxes.by_key[key]
@@ -336,7 +341,7 @@ class Placement(StatePart):
                 worker = self._choose_again(able, line, mailbox)
             if worker is None:
                 return
-            mails = self._give(mailbox, line, worker)
+            mails = self._give(mailbox, line, worker, given, given_wall)
             # The unit is a plain turn. Visiting 16 mails, or 64 workers, counts as one more.
             yield 1 + mails // 16 + len(able) // 64
 
@@ -390,10 +395,12 @@ class Placement(StatePart):
                 worker.draining_since = began
                 self._draining.append(worker.id)
                 return
-            self._give(self._mailboxes.by_key[key], line, worker)
+            self._give(self._mailboxes.by_key[key], line, worker, monotonic(), now())
             worker.last_attempt = worker.newest_turn
 
-    def _give(self, mailbox: Mailbox, line: Line, worker: StoredWorker) -> int:
+    def _give(
+        self, mailbox: Mailbox, line: Line, worker: StoredWorker, given: float, given_wall: float
+    ) -> int:
         """Begin a turn, and return the number of its mails."""
         is_query = line.kind == "query"
         revision = None
@@ -407,7 +414,7 @@ class Placement(StatePart):
         number = self._ledger.next_id()
         call_ids = self._mailboxes.begin_turn(mailbox, line, number)
         self.assignments[number] = Assignment(
-            number, worker.id, mailbox.key, call_ids, is_query, revision, monotonic(), now()
+            number, worker.id, mailbox.key, call_ids, is_query, revision, given, given_wall
         )
         worker.turns[number] = None
         worker.newest_turn = number
@@ -419,6 +426,8 @@ class Placement(StatePart):
 
 def _least_busy(able: list[StoredWorker], line: Line) -> StoredWorker | None:
     """Choose the worker with room that has the lowest load. Equal ones take turns."""
+    if len(able) == 1:
+        return able[0] if able[0].has_room_for(line) else None
     least = None
     lowest = None
     for each in able:

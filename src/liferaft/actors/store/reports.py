@@ -70,7 +70,7 @@ class Reports(StatePart):
         self._failed = failed
         self._placement = placement
 
-    def apply(self, worker: StoredWorker, report: Report) -> None:
+    def apply(self, worker: StoredWorker, report: Report, now_wall: float) -> None:
         """Apply a report, unless its turn has ended or its mail already has one."""
         if report.turn not in worker.turns:
             return
@@ -86,7 +86,7 @@ class Reports(StatePart):
         turn.call_ids.remove(report.call_id)
         turn.reported += 1
         if turn.call_ids and not isinstance(report, Late):
-            turn.began_wall = now()
+            turn.began_wall = now_wall
         if turn.stuck is not None and turn.stuck.call_id == report.call_id:
             turn.stuck = None
         may_continue = turn.is_void or self._end_attempt(worker, turn, report)
@@ -143,10 +143,10 @@ class Reports(StatePart):
                 worker, mailbox, Failed(turn.number, report.call_id, MailError("state", text), text)
             )
             return False  # The worker's later reports would include the changes of this mail.
+        if isinstance(report, Done):  # A class pattern takes several times as long.
+            self._complete(turn, mailbox, report, code.version)
+            return report.effects is None or not report.effects.is_deleted
         match report:
-            case Done():
-                self._complete(turn, mailbox, report, code.version)
-                return report.effects is None or not report.effects.is_deleted
             case Failed():
                 self._fail(worker, mailbox, report)
                 return True
@@ -186,7 +186,11 @@ class Reports(StatePart):
         effects = report.effects
         if effects is not None and effects.is_deleted:
             # The other mails were acknowledged, so they stay, and find a new actor.
-            self._mailboxes.write_row(self._rows.read(mail.actor), Row(mail.actor))
+            self._mailboxes.write_row(Row(mail.actor), mailbox)
+        elif report.state is not None and effects is None and not mailbox.has_timers:
+            # Nothing of the old row remains, so most commands need not read it.
+            new = Row(mail.actor, report.state, self._ledger.next_id(), version)
+            self._mailboxes.write_row(new, mailbox)
         elif report.state is not None or effects is not None:
             old = self._rows.read(mail.actor, mailbox.near)
             timers = old.timers if effects is None else self._timers_after(old.timers, effects)
@@ -194,7 +198,7 @@ class Reports(StatePart):
                 new = Row(mail.actor, old.state, old.revision, version, timers)
             else:
                 new = Row(mail.actor, report.state, self._ledger.next_id(), version, timers)
-            self._mailboxes.write_row(old, new)
+            self._mailboxes.write_row(new, mailbox)
         if effects is None:
             return
         # Otherwise an operator could retry a timer that its actor has cancelled.

@@ -76,16 +76,20 @@ class Rows(StatePart):
         row, near = table.locate(self._table, actor)
         return row or Row(actor), near
 
-    def write(self, old: Row, new: Row, near: int | None) -> None:
+    def write(self, new: Row, near: int | None) -> None:
         """Replace a row, move its alarm, and wake its clients. Use `Mailboxes.write_row`."""
+        if new.state is not None or new.timers:
+            old = table.store(self._table, new, near) or Row(new.key)
+        else:
+            old = table.remove(self._table, new.key) or Row(new.key)
         if old.state is not None and new.state is not None and old.timers is new.timers:
             # Most commands change only the state, and need not visit up to 1,000 timers.
-            table.store(self._table, new, near)
             self._ledger.quota.used_bytes += len(new.state) - len(old.state)
-            if len(new.state) >= _TRACKED_BYTES or new.key in self._sizes:
-                self._track_size(new)
+            may_be_large = len(new.state) >= _TRACKED_BYTES
         else:
-            self._replace(old, new, near)
+            self._note_change(old, new)
+            may_be_large = bool(new.timers) or len(new.state or b"") >= _TRACKED_BYTES
+        if may_be_large or new.key in self._sizes:
             self._track_size(new)
         if old.revision != new.revision:
             self._clients.wake(new.key)
@@ -111,7 +115,7 @@ class Rows(StatePart):
         else:
             self._sizes.pop(row.key, None)
 
-    def _replace(self, old: Row, new: Row, near: int | None) -> None:
+    def _note_change(self, old: Row, new: Row) -> None:
         actor = new.key
         figures = self._ledger.classes[class_of(actor)]
         if old.exists:
@@ -120,9 +124,6 @@ class Rows(StatePart):
         if new.exists:
             figures.actors += 1
             self._ledger.quota.used_bytes += _row_bytes(new)
-            table.store(self._table, new, near)
-        else:
-            table.remove(self._table, actor)
         if not (old.timers or new.timers):
             return
         if change := len(new.failed_timers()) - len(old.failed_timers()):

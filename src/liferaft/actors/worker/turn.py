@@ -130,7 +130,8 @@ class RunningTurn:
         self._unbegun: dict[str, TurnMail] = {}
         for mail in turn.mails:
             self._unbegun[mail.call_id] = mail
-            self.late_at = min(self.late_at, self._deadline_of(mail))
+            if mail.time_left is not None:
+                self.late_at = min(self.late_at, received + mail.time_left)
         self.timers: dict[str, TurnMail | SentMail] = {}
         if turn.timers:
             self.timers = {t.call_id: t for t in turn.timers if t.call_id not in self._unbegun}
@@ -248,12 +249,13 @@ class RunningTurn:
         self._position += 1
         if self._unbegun.pop(mail.call_id, None) is None:
             return None
-        seconds = self._deadline_of(mail) - self.client.process.monotonic()
-        if seconds <= 0:
-            self._on_report(self, Late(self.number, mail.call_id))
-            return None
-        if self.is_query and mail.time_left is not None:
-            deadline.set_time_left(seconds)  # A command has none, because it runs to its end.
+        if mail.time_left is not None:
+            seconds = self._received + mail.time_left - self.client.process.monotonic()
+            if seconds <= 0:
+                self._on_report(self, Late(self.number, mail.call_id))
+                return None
+            if self.is_query:
+                deadline.set_time_left(seconds)  # A command has none, because it runs to its end.
         attempt = Attempt(self, mail.call_id, mail.attempt)
         actor_context.set(attempt)
         cancellation.executing(self)
