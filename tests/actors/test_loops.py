@@ -102,6 +102,18 @@ def test_a_busy_loop_keeps_its_order_and_then_has_its_own_client_until_it_ends(
     assert 1 == count_clients(client)
 
 
+def test_a_loop_that_always_has_an_open_command_gets_its_own_client(
+    client: liferaft.Client, diaries: liferaft.Actors[Diary], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def use() -> None:
+        await asyncio.gather(*(liferaft.asend(diaries[key].note, 1) for key in "abcd"))
+        assert 2 == count_clients(client)
+
+    monkeypatch.setattr(loops, "BORROWED_MIN", 3)
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        runner.run(use())
+
+
 SCRIPT = """
 import asyncio, sys, liferaft, liferaft.actors.session
 liferaft.actors.session.LEAVE_SECONDS = 60

@@ -340,8 +340,8 @@ def test_the_status_counts_the_failing_mails_that_it_does_not_list() -> None:
         worker.run(str(key), outcome=Failed)
     assert " more;" not in status_text(bench.store.status(), bench.store.quota())
 
-    for key in "abc":
-        worker.run(key, outcome=Failed)
+    for key in range(20, 23):
+        worker.run(str(key), outcome=Failed)
     assert "\nand 3 more;" in status_text(bench.store.status(), bench.store.quota())
 
 

@@ -26,10 +26,14 @@ BORROWED_MIN: Final = 200
 
 
 class _Borrower(Struct):
-    """A loop's requests through the background loop, and its unanswered commands among them."""
+    """A loop's requests through the background loop, and its unanswered commands by actor."""
 
     requests: int = 0
-    open_commands: int = 0
+    open_commands: dict[str, int] = {}
+
+    def count_commands(self, actor: str, change: int) -> None:
+        if count := self.open_commands.pop(actor, 0) + change:
+            self.open_commands[actor] = count
 
 
 _borrowers: Final = WeakKeyDictionary[asyncio.AbstractEventLoop, _Borrower]()
@@ -37,7 +41,7 @@ _borrowers: Final = WeakKeyDictionary[asyncio.AbstractEventLoop, _Borrower]()
 
 def ask(client: Client, request: MailRequest | Wait, end: float) -> Awaitable[Response]:
     """Send a request, and wait for its answer until the time `end` of the running loop."""
-    if borrower := _borrower(client):
+    if borrower := _borrower(client, request.actor):
         return _ask_in_background(borrower, client, request, end)
     return session_for(client).ask(request, end)
 
@@ -56,15 +60,17 @@ async def close(client: Client) -> None:
         await _in_background(lambda: close_if_idle(client))
 
 
-def _borrower(client: Client) -> _Borrower | None:
+def _borrower(client: Client, actor: str | None = None) -> _Borrower | None:
     """Return the record of the running loop if it must use the background loop."""
     # The simulator has no other loop, and `LocalActors` has no connections.
     if type(client.process) is not Process or Bridge.is_running_here():
         return None
     loop = asyncio.get_running_loop()
     found = _borrowers.get(loop) or _borrowers.setdefault(loop, _Borrower())
-    # In another session, a message could overtake an earlier one.
-    return found if found.requests < BORROWED_MIN or found.open_commands else None
+    # In another session, a message could overtake an earlier one. Only the same actor counts,
+    # because a busy loop always has an open command.
+    may_overtake = bool(found.open_commands) if actor is None else actor in found.open_commands
+    return found if found.requests < BORROWED_MIN or may_overtake else None
 
 
 async def _ask_in_background(
@@ -73,13 +79,13 @@ async def _ask_in_background(
     seconds = end - asyncio.get_running_loop().time()  # The two loops may have different clocks.
     commands = 1 if isinstance(request, MailRequest) and request.kind != "query" else 0
     borrower.requests += 1
-    borrower.open_commands += commands
+    borrower.count_commands(request.actor, commands)
     try:
         return await _in_background(
             lambda: session_for(client).ask(request, asyncio.get_running_loop().time() + seconds)
         )
     finally:
-        borrower.open_commands -= commands
+        borrower.count_commands(request.actor, -commands)
 
 
 async def _in_background(start: Callable[[], Awaitable[ResultT]]) -> ResultT:
