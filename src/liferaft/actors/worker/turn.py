@@ -131,7 +131,7 @@ class RunningTurn:
         for mail in turn.mails:
             self._unbegun[mail.call_id] = mail
             if mail.time_left is not None:
-                self.late_at = min(self.late_at, received + mail.time_left)
+                self.late_at = min(self.late_at, self._deadline_of(mail))
         self.timers: dict[str, TurnMail | SentMail] = {}
         if turn.timers:
             self.timers = {t.call_id: t for t in turn.timers if t.call_id not in self._unbegun}
@@ -250,7 +250,7 @@ class RunningTurn:
         if self._unbegun.pop(mail.call_id, None) is None:
             return None
         if mail.time_left is not None:
-            seconds = self._received + mail.time_left - self.client.process.monotonic()
+            seconds = self._deadline_of(mail) - self.client.process.monotonic()
             if seconds <= 0:
                 self._on_report(self, Late(self.number, mail.call_id))
                 return None
