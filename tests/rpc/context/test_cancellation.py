@@ -209,10 +209,12 @@ class TallyObject:
     """Yields its second number only after the call is cancelled."""
 
     def __init__(self) -> None:
+        self.resumed = threading.Event()
         self.ended = threading.Event()
 
     def count(self) -> Iterator[int]:
         yield 1
+        self.resumed.set()
         while not liferaft.cancelled():
             self.ended.wait(BLINK)
         self.ended.set()
@@ -225,6 +227,7 @@ async def test_a_blocking_generator_sees_that_its_reader_left() -> None:
         stub = await liferaft.aconnect(Tally, server.address)
         numbers = stub.count()
         assert 1 == await anext(numbers)
+        assert await waited(tally.resumed)  # Otherwise it would be closed at its first `yield`.
         await numbers.aclose()  # type: ignore[attr-defined] # a stub's stream has it
         assert await waited(tally.ended)
         await liferaft.aclose(stub)
