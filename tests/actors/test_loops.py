@@ -11,6 +11,7 @@ import pytest
 
 import liferaft
 from liferaft.actors import loops, session
+from liferaft.actors.session import MailSession
 from liferaft.actors.store import ActorStore as RealStore
 from liferaft.testing import LocalClusterFactory
 
@@ -110,6 +111,28 @@ def test_a_loop_that_always_has_an_open_command_gets_its_own_client(
         assert 2 == count_clients(client)
 
     monkeypatch.setattr(loops, "BORROWED_MIN", 3)
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        runner.run(use())
+
+
+def test_no_message_overtakes_those_that_waited_for_the_connection(
+    diaries: liferaft.Actors[Diary], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connect = MailSession._connect
+    later: list[asyncio.Future[None]] = []
+
+    async def connect_and_send(session: MailSession, seconds: float) -> object:
+        outcome = await connect(session, seconds)
+        later.append(asyncio.ensure_future(liferaft.asend(diaries["a"].note, 2)))
+        return outcome
+
+    async def use() -> None:
+        await liferaft.asend(diaries["a"].note, 1)
+        await asyncio.gather(*later)
+        assert [1, 2] == (await diaries["a"].note(3))[:2]
+
+    monkeypatch.setattr(MailSession, "_connect", connect_and_send)
+    monkeypatch.setattr(loops, "BORROWED_MIN", 0)
     with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
         runner.run(use())
 

@@ -9,6 +9,7 @@ from liferaft.actors.mail import (
     GivenBack,
     Interrupted,
     Late,
+    Slots,
     Unfit,
     WorkerClass,
 )
@@ -112,6 +113,15 @@ def test_an_interrupted_call_is_never_reported_as_not_executed(
     answers = bench.answers()
     assert [kind] == kinds(answers)
     assert "Nothing was executed" not in str(answers)
+
+
+def test_the_deletion_of_its_actor_leaves_an_interrupted_call_unknown(bench: Bench) -> None:
+    bench.submit(mail("a"))
+    worker = Hand(bench)
+    bench.store.commit(worker.id, Slots(0, 0), [report(worker.turn(), Interrupted)])
+    bench.store.delete("A/a")
+
+    assert ["unknown"] == kinds(bench.answers())
 
 
 def test_interrupted_mails_become_no_suspects(bench: Bench) -> None:

@@ -12,6 +12,7 @@ import atexit
 import itertools
 import math
 import os
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -126,6 +127,7 @@ class MailSession(AsyncHelper[ActorStore]):
         self._own_loop = asyncio.get_running_loop()
         self._clock = self._own_loop.time
         self._requests = OpenRequests()
+        self._early = OrderedDict[asyncio.Event, None]()
         self._unreported: ClusterReplaced | None = None
         self._client_id: int | None = None
         self._batches = itertools.count(1)
@@ -156,9 +158,8 @@ class MailSession(AsyncHelper[ActorStore]):
         if error := self._unreported:
             self._unreported = None
             raise error
-        if self._stub is None:
-            with self._in_use():
-                await self._connected(None if end == math.inf else max(end - self._clock(), 1e-3))
+        if self._stub is None or self._early:
+            await self._connect_in_order(end)
         seconds = end - self._clock()
         if seconds <= 0:
             return Response(
@@ -191,6 +192,20 @@ class MailSession(AsyncHelper[ActorStore]):
             if not pending.waiters and pending.request.number in self._requests.by_number:
                 self._requests.withdraw(pending)
                 self._requests.remove(pending)
+
+    async def _connect_in_order(self, end: float) -> None:
+        """Wait for the connection, and then for the requests that have waited longer for it."""
+        is_first = asyncio.Event()
+        self._early[is_first] = None
+        try:
+            with self._in_use():
+                await self._connected(None if end == math.inf else max(end - self._clock(), 1e-3))
+                if next(iter(self._early)) is not is_first:
+                    await is_first.wait()
+        finally:
+            del self._early[is_first]
+            if self._early:
+                next(iter(self._early)).set()
 
     async def end_if_idle(self) -> None:
         """End the session now, unless it is in use."""

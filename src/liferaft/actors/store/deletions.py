@@ -76,6 +76,6 @@ class Deletions(StatePart):
             turn.is_void = True
             given = set(turn.call_ids)
         for mail in mailbox.mails.values():
-            may_have_run = mail.crashes or mail.call_id in given
+            may_have_run = mail.attempts or mail.call_id in given
             self._clients.respond(mail, _DELETED_IN_TURN if may_have_run else _DELETED)
         self._mailboxes.empty(mailbox)
