@@ -72,6 +72,7 @@ def count_clients(client: liferaft.Client) -> int:
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "LEAVE_SECONDS", 60)
+    monkeypatch.setattr(session, "IDLE_SECONDS", 3600)
 
 
 def test_loops_for_single_calls_share_one_client(

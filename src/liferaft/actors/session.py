@@ -247,8 +247,12 @@ class MailSession(AsyncHelper[ActorStore]):
 
     async def _run(self) -> None:
         failure: Exception = StubClosed("the event loop of this call is ending")
+        is_loop_ending = False
         try:
             await run_together(self._exchange(), self._wait_until_idle())
+        except asyncio.CancelledError:
+            is_loop_ending = self._on_end is not None  # `end_if_idle` resets that first.
+            raise
         except Exception as error:  # noqa: BLE001 - the waiting calls raise it
             failure = error
         finally:
@@ -258,16 +262,20 @@ class MailSession(AsyncHelper[ActorStore]):
             self._requests.lose_answers(failure)
             self._requests.fail_all(failure)
             try:
-                await self._leave(withdrawals[:BATCH_ITEMS_MAX])
+                await self._leave(withdrawals[:BATCH_ITEMS_MAX], is_loop_ending=is_loop_ending)
             finally:
                 await self.close()
 
-    async def _leave(self, withdrawals: list[Request]) -> None:
+    async def _leave(self, withdrawals: list[Request], *, is_loop_ending: bool) -> None:
         """Withdraw the calls that were just cancelled, and let the store forget this client."""
         if self._stub is None or self._client_id is None:
             return
         # After an error, the store forgets the client at the end of its lease.
         with suppress(LiferaftError), deadline(LEAVE_SECONDS):
+            if is_loop_ending:
+                # `asyncio.run` has also cancelled the task of the connection.
+                await self._client.aclose(self._stub)
+                self._stub = await self._client.aconnect(ActorStore, ActorStore.__name__)
             if withdrawals:
                 batch = next(self._batches)
                 await acall(self._stub.submit, self._client_id, batch, self._received, withdrawals)
