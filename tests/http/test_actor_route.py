@@ -1,6 +1,10 @@
-"""The gateway's timeouts for actors. tests/cli/test_actors.py tests its other answers."""
+"""The gateway's timeouts and schemas for actors. tests/cli/test_actors.py tests the rest."""
+
+import enum
+from typing import Literal
 
 import httpx
+import pydantic
 import pytest
 
 import liferaft
@@ -26,3 +30,23 @@ async def test_the_status_tells_whether_a_late_call_may_have_run(cluster: Simula
 def test_a_class_is_refused_in_place_of_its_actors() -> None:
     with pytest.raises(liferaft.ConfigurationError, match=r"pass Actors\(Class\)"):
         Gateway().host_actors(Probe)  # type: ignore[arg-type] # the mistake under test
+
+
+def test_literals_of_one_enum_have_a_schema() -> None:
+    class Size(enum.StrEnum):
+        S = "s"
+        L = "l"
+
+    class Filter(pydantic.BaseModel):
+        low: Literal[Size.S, "all"]
+        high: Literal[Size.L, "all"]
+        tagged_low: Literal[Size.S] | str
+        tagged_high: Literal[Size.L] | str
+
+    class Shop:
+        def find(self, wanted: Filter) -> None: ...
+
+    gateway = Gateway()
+    gateway.host_actors(liferaft.Actors(Shop))
+
+    assert 4 == len(gateway.openapi()["components"]["schemas"]["Filter"]["properties"])

@@ -2,17 +2,25 @@
 
 import datetime as dt
 import enum
+import math
+import pathlib
+import time
 import uuid
 from collections import deque
+from types import GenericAlias
 from typing import Annotated, Any, Literal, Self
 
+import msgspec
 import pydantic
 import pytest
 from pydantic import AfterValidator, BeforeValidator, Field
 
 import liferaft
+from liferaft.replicated.state.encoding import _decode
+from liferaft.replicated.state.field_check import FieldCheck, field_defaults
 from liferaft.rpc.wire.codec import encode
-from liferaft.rpc.wire.values import PublicTypes, ValueCodec
+from liferaft.rpc.wire.converters import UnsupportedType
+from liferaft.rpc.wire.values import JsonCodec, PublicTypes, ValueCodec
 
 PAST = dt.date(2020, 1, 1)
 
@@ -28,6 +36,10 @@ class Side(enum.Enum):
 class Level(enum.IntEnum):
     A = 1
     B = 2
+
+
+class Kind(enum.StrEnum):
+    CAT = "cat"
 
 
 class Ratio(enum.Enum):
@@ -56,7 +68,7 @@ def loaded_as(cls: Any, value: Any, *, is_mail: bool = False) -> Any:
         [Side, Literal[Side.A], Literal[Side.A] | Literal[Side.B]],  # noqa: PYI030
         [Side | None, Literal[Side.A, None]],  # noqa: PYI061
         [Side | int, Literal[Side.A] | int],
-        [Side | Level, Literal[Side.A, Level.B]],
+        [Side, Literal[Side.A], Literal[Side.A, "all"], Literal[Side.A, Level.B, 7]],
     ],
 )
 def test_the_forms_of_an_enum_read_each_other(forms: list[Any], is_mail: bool) -> None:
@@ -95,7 +107,9 @@ def test_a_literal_refuses_other_members() -> None:
         model(Side, strict=True, use_enum_values=True)(x=Side.A),
         model(Literal[Side.A, Level.B])(x=Level.B),
         model(Literal[Side.A, None])(x=None),  # noqa: PYI061
-        model(Literal[Level.A, "A"])(x="A"),
+        model(Literal[Level.A, "B"])(x="B"),
+        model((Literal[Kind.CAT], "cat"))(),
+        model((Literal[Kind.CAT, "all"], "cat"))(),
         model(Level | Literal["A"])(x="A"),
         model(deque[Annotated[int, Side.A]])(x=[1]),
     ],
@@ -110,6 +124,23 @@ def test_a_client_with_only_the_public_types_means_the_same_member(cls: Any) -> 
 
     assert cls(x=Side.A) == loaded_as(cls, public(x=Side.A), is_mail=True)
     assert Side.A is loaded_as(public, cls(x=Side.A), is_mail=True).x
+
+
+def test_a_literal_refuses_choices_of_one_name() -> None:
+    with pytest.raises(UnsupportedType, match="would be stored as 'A'"):
+        ValueCodec(model(Literal[Level.A, "A"]), is_stored=True)
+
+
+@pytest.mark.parametrize("choice", [Kind.CAT, "all"])
+def test_a_call_sends_the_plain_value_of_a_mixed_literal(choice: str) -> None:
+    cls = model(Literal[Kind.CAT, "all"])
+    narrow = model(Literal[choice])
+
+    assert cls(x=choice) == ValueCodec(cls).decode(
+        encode(ValueCodec(narrow).pack(narrow(x=choice)))
+    )
+    assert cls(x=choice) == JsonCodec(cls).decode(f'{{"x": "{choice}"}}'.encode())
+    assert cls(x=choice) == loaded_as(cls, PublicTypes().of(cls)(x=str(choice)), is_mail=True)
 
 
 def test_only_mail_checks_the_condition_of_a_date() -> None:
@@ -142,6 +173,8 @@ liferaft.codec(Voucher, lambda _: 1, lambda _: Voucher())
         (Annotated[list[str], BeforeValidator(lambda text: text.split())], "a b", ["a", "b"]),
         (Annotated[str, AfterValidator(str.lower)], Field("EUR", alias="currency"), "eur"),
         (pydantic.FutureDate, PAST, PAST),
+        (pydantic.FutureDate, "2020-01-01", PAST),
+        (int, Field("0", gt=0), 0),
         (Voucher | None, None, None),
         (Side, Side.A, "B"),
     ],
@@ -177,6 +210,41 @@ def test_a_validator_may_not_give_each_node_another_default() -> None:
 
     with pytest.raises(ValueError, match="give it a constant default"):
         loaded_as(model((hint, None), validate_default=True), Empty())
+
+
+def new_field_on_a_replica(hint: Any, default: Any) -> Any:
+    cls = model((hint, default), validate_default=True)
+    codec = ValueCodec(GenericAlias(tuple, (cls, dict[int, int])), has_limits=False, is_stored=True)
+    loaded: Any = _decode(codec, encode(({}, {})), "Shop.order", ())
+    return loaded.x
+
+
+def test_a_replica_refuses_a_default_that_a_validator_changes() -> None:
+    hint = Annotated[int, BeforeValidator(lambda given: given or int(time.time()))]
+
+    assert 5 == new_field_on_a_replica(hint, "5")
+    for each in (hint, hint | None):
+        with pytest.raises(liferaft.ConfigurationError, match="validate_default=False"):
+            new_field_on_a_replica(each, 0)
+
+
+def test_a_replica_converts_a_default_to_its_type() -> None:
+    assert math.isnan(new_field_on_a_replica(float, "nan"))
+    assert pathlib.Path("a") == new_field_on_a_replica(pathlib.Path, "a")
+    assert "a" == new_field_on_a_replica(pydantic.SecretStr, "a").get_secret_value()
+    assert "a" == new_field_on_a_replica(pydantic.HttpUrl, "http://a").host
+    assert Side.A is new_field_on_a_replica(Side, "B")
+    assert Empty() == new_field_on_a_replica(Empty, Empty())
+
+
+def test_a_field_with_the_validated_default_of_an_enum_may_be_dropped() -> None:
+    cls = model((Side, Side.A), use_enum_values=True, validate_default=True)
+    pack = ValueCodec(cls, has_limits=False, is_stored=True).pack
+    check = FieldCheck(pydantic.create_model("Model"), is_snapshot=True).check
+
+    check(encode(pack(cls())), field_defaults(cls))
+    with pytest.raises(msgspec.ValidationError, match="has data"):
+        check(encode(pack(cls(x=Side.B))), field_defaults(cls))
 
 
 def test_model_post_init_sees_a_field_named_cls() -> None:

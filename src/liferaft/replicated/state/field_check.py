@@ -10,6 +10,7 @@ go back to the class from before it was added. The old class cannot know the def
 snapshot has digests of the defaults of the class that wrote it (`default_digest`).
 """
 
+import enum
 import hashlib
 import re
 from collections.abc import Collection
@@ -19,7 +20,7 @@ import msgspec
 from msgspec import UNSET, Raw
 
 from liferaft.rpc.wire.converters import Compiler, encode, make_decoder
-from liferaft.rpc.wire.records import Field, Layout
+from liferaft.rpc.wire.records import Field, Layout, validates_default, validator_changes_default
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 
 _CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, bytearray, int, float)
@@ -56,6 +57,9 @@ def _encoded_defaults(owner: type, field: Field) -> list[bytes]:
     if field.is_required or not is_constant:
         return []
     default = field.default if factory is None else factory()
+    if isinstance(default, enum.Enum) and validates_default(owner, field.name):
+        model: Any = owner
+        default = default.value if model.model_config.get("use_enum_values") else default
     try:
         compiler = Compiler(is_exact=True, has_limits=False, is_stored=True)
         packed = compiler.compile_field(owner, field.name, field.hint).pack(default)
@@ -69,7 +73,8 @@ class FieldCheck:
     """Checks encoded values of one type, from a snapshot or from the arguments of a command.
 
     The default factories in `deterministic` are allowed in addition to the constant ones. With
-    `may_drop_empty`, an unknown field may be None or empty, even if that is not its default.
+    `may_drop_empty`, an unknown field may be None or empty, even if that is not its default. With
+    `is_replicated`, a snapshot may not lack a field whose default a validator changes.
     """
 
     def __init__(
@@ -80,7 +85,9 @@ class FieldCheck:
         is_stored: bool = False,
         deterministic: Collection[object] = (),
         may_drop_empty: bool = True,
+        is_replicated: bool = False,
     ) -> None:
+        self._is_replicated = is_replicated
         self._hint = hint
         self._is_snapshot = is_snapshot
         self._is_stored = is_stored or is_snapshot
@@ -130,6 +137,12 @@ class FieldCheck:
             for slot, field in zip(slots, layout.fields, strict=True)
             if field.factory not in self._allowed and not _returns_literal(field.factory)
         }
+        cls: type = layout.cls
+        validated = {
+            slot: field.name
+            for slot, field in zip(slots, layout.fields, strict=True)
+            if self._is_replicated and validates_default(cls, field.name)
+        }
         self.is_needed |= self._is_snapshot or bool(needed)
         known = (*struct.__struct_encode_fields__, config.tag_field)
         dropped = {
@@ -155,6 +168,12 @@ class FieldCheck:
                         f"{name}.{key} is missing, and its default factory may give each node"
                         f" another value: {advice}"
                     )
+            for slot, key in validated.items():
+                if getattr(record, slot) is UNSET and validator_changes_default(cls, key):
+                    raise ValueError(
+                        f"{name}.{key} is missing, and its validators may give each node another"
+                        " value: give it its final value as default, with `validate_default=False`"
+                    )
 
         # All fields are optional here, so that a renamed field is reported with its old name.
         fields: list[Any] = [(slot, Any, UNSET) for slot in slots]
@@ -163,7 +182,7 @@ class FieldCheck:
             name,
             fields,
             bases=(struct,),
-            namespace={"__post_init__": check} if needed or dropped else {},
+            namespace={"__post_init__": check} if needed or dropped or validated else {},
             kw_only=True,
             forbid_unknown_fields=self._is_snapshot,
         )

@@ -11,6 +11,7 @@ descriptions and JSON; it omits details that matter only to Python, such as whet
 annotated as `int` is really a `bool`.
 """
 
+import contextlib
 import datetime as dt
 import enum
 import functools
@@ -426,7 +427,6 @@ class _ModelEnum(Converter):
         self.outline = members.outline
         self.parts = [members]
         self._choices = typing.get_args(hint)
-        self._accepts_values = compiler.uses_enum_values or not compiler.is_stored
         # Validation replaces a member by its value, and a strict model accepts only members. A
         # state is not validated.
         self._restores_values = (
@@ -436,7 +436,7 @@ class _ModelEnum(Converter):
     def pack(self, value: Any) -> Any:
         members = self.parts[0]
         is_member = isinstance(value, enum.Enum)
-        if self._accepts_values and not is_member:
+        if not is_member:
             value = _call(members.hint, value)
         packed = members.pack(value)
         self._check_choice(value)
@@ -456,6 +456,59 @@ class _ModelEnum(Converter):
 
     def _wire_type(self) -> Any:
         return self.parts[0].wire_type()
+
+
+class _MixedLiteral(Converter):
+    """A stored `Literal` in a model, with members of an enum and other choices.
+
+    It has no tags, so that it can gain and lose choices. A member is stored as its name, and any
+    other choice as itself.
+    """
+
+    name, is_native, outline = "Literal", False, Any
+
+    def __init__(self, hint: Any, compiler: "Compiler") -> None:
+        super().__init__(hint, compiler)
+        choices = typing.get_args(hint)
+        members = [each for each in choices if isinstance(each, enum.Enum)]
+        self.parts = [compiler.compile(typing.Literal[each]) for each in members]
+        self._others = [(type(each), each) for each in choices if not isinstance(each, enum.Enum)]
+        # A description calls this type `Any`, so a client without the class sends values in mail.
+        self._by_value = {
+            each.value: each for each in members if compiler.has_limits and type(each.value) is str
+        }
+        for choice in choices:
+            stored = self.pack(choice)
+            if len(self._meanings(stored)) > 1:
+                raise UnsupportedType(
+                    f"two choices of {hint} would be stored as {stored!r}: rename a member"
+                )
+
+    def pack(self, value: Any) -> Any:
+        if (type(value), value) in self._others:
+            return value
+        for part in self.parts:
+            with contextlib.suppress(Mismatch):
+                return part.pack(value)
+        raise self._mismatch(value)
+
+    def unpack(self, value: Any) -> Any:
+        if meanings := self._meanings(value):
+            return meanings[0]
+        if type(value) is str and value in self._by_value:
+            return self._by_value[value]
+        raise Mismatch(f"{value!r:.80} is not the name of a choice of {self.hint}")
+
+    def _meanings(self, stored: Any) -> list[Any]:
+        found = [stored] if (type(stored), stored) in self._others else []
+        if type(stored) is str:
+            for part in self.parts:
+                with contextlib.suppress(Mismatch):
+                    found.append(part.unpack(stored))
+        return found
+
+    def _wire_type(self) -> Any:
+        return Any
 
 
 class _Items(Converter):
@@ -852,9 +905,10 @@ class _Tagged(Converter):
         self.name, self.parts = member.name, [member]
         tag = f"{member.name}{same_name_count + 1}" if same_name_count else member.name
         name = f"Tagged_{''.join(filter(str.isalnum, tag))}"
-        self._struct = compiler.tagged_structs.setdefault(
-            (tag, str(member.hint)), _make_struct(name, [("value", Any)], {}, tag=tag)
-        )
+        struct = _make_struct(name, [("value", Any)], {}, tag=tag)
+        # A JSON schema tells classes of the same name apart by their qualified names.
+        struct.__qualname__ = f"{name}_{len(compiler.tagged_structs)}"
+        self._struct = compiler.tagged_structs.setdefault((tag, str(member.hint)), struct)
 
     def pack(self, value: Any) -> Any:
         return self._struct(value=self.parts[0].pack(value))
@@ -1097,7 +1151,7 @@ class Compiler:
             converter = self.compile(without_aliases(hint), constraints, limits)
             self._aliases.pop()
             return converter
-        hint = _NONE if hint is None else self._grouped_by_enum(hint)
+        hint = _NONE if hint is None else self._merge_literals(hint)
         checked = checkable(limits, hint, has_length=_has_length(hint)) if limits else {}
         if checked:
             constraints = merged(constraints, checked)
@@ -1116,12 +1170,12 @@ class Compiler:
             converter.is_native = False  # msgspec does not find the limits in the annotation.
         return converter
 
-    def _grouped_by_enum(self, hint: Any) -> Any:
-        """Rewrite the literals of a model's field as a union with one `Literal` for each enum."""
+    def _merge_literals(self, hint: Any) -> Any:
+        """Rewrite a model's literals with enum members as one `Literal`, with None beside it."""
         if self._model is None:
             return hint
         others: list[Any] = []
-        groups: dict[type | None, list[Any]] = {}
+        choices: list[Any] = []
         for each in typing.get_args(hint) if typing.get_origin(hint) in _UNIONS else [hint]:
             if typing.get_origin(each) is not typing.Literal:
                 others.append(each)
@@ -1130,13 +1184,11 @@ class Compiler:
                 if choice is None:
                     others.append(None)
                 else:
-                    cls = type(choice) if isinstance(choice, enum.Enum) else None
-                    groups.setdefault(cls, []).append(choice)
-        enums = [cls for cls in groups if cls is not None]
+                    choices.append(choice)
+        enums = [type(each) for each in choices if isinstance(each, enum.Enum)]
         if not enums or not (self.is_stored or all(map(self._is_scalar, enums))):
             return hint
-        literals = [typing.Literal[tuple(choices)] for choices in groups.values()]
-        return typing.Union[*literals, *others]
+        return typing.Union[typing.Literal[tuple(choices)], *others]
 
     def _compile_annotated(
         self, hint: Any, metadata: Sequence[object], constraints: Sequence[Any], limits: Limits
@@ -1232,6 +1284,8 @@ class Compiler:
             converter.is_native = False
             return converter
         if _has_names(hint, set()):
+            if typing.get_origin(hint) is typing.Literal:
+                return _MixedLiteral(hint, self)
             raise UnsupportedType(
                 f"the enums and named tuples in {hint} cannot be stored by name: use a plain `list`"
                 " or `dict`"

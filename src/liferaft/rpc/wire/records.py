@@ -7,6 +7,7 @@ imports attrs or pydantic: a program that has such a class has imported its libr
 
 import copy
 import dataclasses
+import enum
 import functools
 import sys
 import typing
@@ -23,6 +24,8 @@ from liferaft.rpc.wire.generics import bindings_by_class, hints_of, substitute
 _UNSET_FIELDS: Final = "_unset"
 _EXTRA_FIELDS: Final = "model_extra"
 _CACHED_HASH: Final = "_attrs_cached_hash"
+_CONDITIONS: Final = ("now_op", "gt", "ge", "lt", "le", "min_length", "max_length", "pattern")
+"""Keys of a pydantic schema that reject values but do not convert them."""
 
 
 class Field(NamedTuple):
@@ -346,22 +349,38 @@ def _construct(cls: Any, values: dict[str, Any], unset: set[str]) -> Any:
     return model
 
 
+def validates_default(cls: Any, name: str) -> bool:
+    """Return whether a record class is a model that validates the default of this field."""
+    field = cls.model_fields.get(name) if is_model(cls) else None
+    if field is None or field.is_required():
+        return False
+    own = field.validate_default
+    return bool(cls.model_config.get("validate_default") if own is None else own)
+
+
+@functools.lru_cache
+def validator_changes_default(cls: Any, name: str) -> bool:
+    """Return whether the validators of a field do more to its default than convert its type."""
+    try:
+        default = cls.model_fields[name].get_default(call_default_factory=True, validated_data={})
+        return _differ(_default_of(cls, name, {}), _converted(cls, name, default))
+    except (LookupError, AttributeError, TypeError, ValueError):
+        return True  # A validator needs other fields, or has no constant result.
+
+
 def _default_of(cls: Any, name: str, earlier: dict[str, Any]) -> Any:
     """Return the value of a field that a stored model lacks, given the fields before it."""
     field = cls.model_fields[name]
     default = field.get_default(call_default_factory=True, validated_data=earlier)
-    is_validated = field.validate_default
-    if is_validated is None:
-        is_validated = cls.model_config.get("validate_default")
-    if not is_validated:
+    if not validates_default(cls, name):
         return default
-    validate = _field_validator(cls, name)
+    validate = _field_validator(cls, name, tuple(earlier))
     try:
         value, again = (validate(earlier | {name: copy.copy(default)})[0][name] for _ in range(2))
     except ValueError:
-        return default  # A condition such as `FutureDate` must not make a state unreadable.
-    kind: Any = type(value)
-    if kind.__eq__ is not object.__eq__ and value is not again and (value != again) is True:
+        # A condition such as `FutureDate` must not make a state unreadable.
+        return _converted(cls, name, default)
+    if _differ(value, again):
         # Each node would load another state.
         raise ValueError(
             f"{cls.__name__}.{name} is missing, and its validators give it another value each time:"
@@ -370,9 +389,44 @@ def _default_of(cls: Any, name: str, earlier: dict[str, Any]) -> Any:
     return value
 
 
+def _differ(one: Any, other: Any) -> bool:
+    kind: Any = type(one)
+    if kind.__eq__ is object.__eq__ and not isinstance(one, enum.Enum):
+        return kind is not type(other)
+    return (one != other) is True and repr(one) != repr(other)  # NaN is unequal to itself.
+
+
+def _converted(cls: Any, name: str, default: Any) -> Any:
+    """Convert a default to the type of its field, if that needs none of the user's validators."""
+    convert = _field_validator(cls, name, (), only_converts=True)
+    try:
+        return convert({name: copy.copy(default)})[0][name]
+    except ValueError:
+        return default
+
+
+def _without_validators(schema: Any) -> Any:
+    """Copy a pydantic schema without conditions, nested records and the user's validators."""
+    if type(schema) in (list, tuple):
+        return type(schema)(map(_without_validators, schema))
+    if type(schema) is not dict:
+        return schema
+    kind = schema.get("type")
+    if kind in ("model", "dataclass", "typed-dict", "call"):
+        return {"type": "any"} | {key: schema[key] for key in schema.keys() & {"ref"}}
+    if type(schema.get("function")) is dict:
+        module = getattr(schema["function"].get("function"), "__module__", None) or ""
+        if not module.startswith("pydantic."):
+            inner = _without_validators(schema.get("schema", {"type": "any"}))
+            return inner | {key: schema[key] for key in schema.keys() & {"ref"}}
+    return {k: _without_validators(v) for k, v in schema.items() if k not in _CONDITIONS}
+
+
 @functools.lru_cache
-def _field_validator(cls: Any, name: str) -> Any:
-    """Return a function that takes a model's fields up to `name`, and validates only that one.
+def _field_validator(
+    cls: Any, name: str, earlier: tuple[str, ...], *, only_converts: bool = False
+) -> Any:
+    """Return a function that takes the `earlier` fields and `name`, and validates only `name`.
 
     A `TypeAdapter` would lack the model's `field_validator` methods.
     """
@@ -388,9 +442,11 @@ def _field_validator(cls: Any, name: str) -> Any:
             schema = {each["ref"]: each for each in definitions}[schema["schema_ref"]]
         else:
             schema = schema["schema"]
-    names = list(cls.model_fields)
-    fields = {each: build.model_field(build.any_schema()) for each in names[: names.index(name)]}
-    fields[name] = build.model_field(schema["fields"][name]["schema"])
+    own = schema["fields"][name]["schema"]
+    if only_converts:
+        own, definitions = _without_validators((own, definitions))
+    fields = {each: build.model_field(build.any_schema()) for each in earlier}
+    fields[name] = build.model_field(own)
     reduced = build.definitions_schema(build.model_fields_schema(fields), definitions)
     return core.SchemaValidator(reduced, config).validate_python
 
