@@ -97,11 +97,13 @@ def run_nodes_in_this_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let `main.run(["node", ...])` leave signals and logging alone, for a node that fails."""
 
     class NodeInThisThread:
-        def __init__(self, serve: Callable[[asyncio.Event], Coroutine[Any, Any, None]]) -> None:
+        def __init__(
+            self, serve: Callable[[asyncio.Event, None], Coroutine[Any, Any, None]]
+        ) -> None:
             self._serve = serve
 
         def run_until_stopped(self) -> None:
-            asyncio.run(self._serve(asyncio.Event()))
+            asyncio.run(self._serve(asyncio.Event(), None))
 
     monkeypatch.setattr(run_node, "NodeThread", NodeInThisThread)
     monkeypatch.setattr(run_node, "log_to_stderr", lambda *_: None)

@@ -78,6 +78,39 @@ async def test_an_endless_command_is_named_and_can_be_skipped(tmp_path: Path) ->
             await liferaft.aclose(plan)
 
 
+SHOP = """
+class Shop:
+    def price(self) -> int:
+        import prices
+
+        return prices.PRICE
+"""
+
+PRICES = """
+import sys, time
+
+time.sleep(7)
+print("prices are imported", file=sys.stderr)
+PRICE = 1
+"""
+
+
+async def test_a_slow_import_at_the_start_is_not_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The node imports `prices` on its event loop, for the fingerprint of the class.
+    (tmp_path / "shop.py").write_text(SHOP)
+    (tmp_path / "prices.py").write_text(PRICES)
+    monkeypatch.chdir(tmp_path)
+
+    async with LocalCluster(1, objects=["shop:Shop"], directory=tmp_path) as cluster:
+        log = cluster.log_file("n1").read_text()
+
+    assert "prices are imported" in log
+    assert "most recent call first" not in log
+    assert "stuck" not in log
+
+
 async def test_the_stack_is_written_although_the_command_holds_the_gil(tmp_path: Path) -> None:
     async with asyncio.timeout(60), cluster_of(tmp_path, 1) as cluster:
         plan = await liferaft.aconnect(Plan, cluster.address, timeout=30.0)

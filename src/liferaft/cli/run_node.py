@@ -15,6 +15,7 @@ from liferaft.node.loader import load_objects
 from liferaft.node.log_format import log_to_stderr
 from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.node.settings import NodeSettings
+from liferaft.node.watchdog import Watchdog
 from liferaft.operating_system import check_can_run_node, notify_service_manager
 from liferaft.transport.descriptors import raise_limit
 
@@ -56,10 +57,10 @@ def run(
             print(text, flush=True)
         notify_service_manager("READY=1")
 
-    async def serve(stop: asyncio.Event) -> None:
+    async def serve(stop: asyncio.Event, watchdog: Watchdog) -> None:
         if stop_with_stdin:
             watch_stdin(stop)
-        await serve_node(options, stop=stop, on_listening=announce)
+        await serve_node(options, stop=stop, on_listening=announce, watchdog=watchdog)
 
     NodeThread(serve).run_until_stopped()
     return ExitStatus.OK

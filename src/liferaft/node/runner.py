@@ -113,12 +113,14 @@ async def serve_node(
     observers: Sequence[Observer] = (),
     make_disk: Callable[[Callable[[float], None]], TimedDisk | MemoryDisk] = TimedDisk,
     socket_path: str = "",
+    watchdog: Watchdog | None = None,
 ) -> None:
     """Run the node until `stop` is set, then stop it cleanly.
 
     `on_listening` is called with a sentence for the log when the node accepts connections.
     `make_disk` gets the function that records the duration of a sync.
     With `socket_path`, the node also listens at that Unix socket.
+    `watchdog` watches the event loop from the recovery until the node has stopped.
 
     Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
     """
@@ -151,6 +153,10 @@ async def serve_node(
             guard=stack.enter_context(guarding()),
         )
         node.observers.extend([recorder, ElectionLog(node.event_log), *observers])
+        if watchdog is not None:
+            # Not earlier: the steps above import modules and parse the hosted classes, which takes
+            # seconds on a busy machine. Not later: a command of the stored log may never end.
+            stack.enter_context(watchdog.watching())
         await node.start()
         stack.push_async_callback(node.stop)
         node.driver.after_acknowledging = SharedCore().give_way
@@ -317,9 +323,10 @@ class NodeThread(threading.Thread):
     the main thread, a handler could interrupt a command on one replica and not on the others.
 
     `serve` is called with an `asyncio.Event`, and must run the node until that event is set.
+    Its second argument is the `watchdog` for `serve_node`.
     """
 
-    def __init__(self, serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
+    def __init__(self, serve: Callable[[asyncio.Event, Watchdog], Awaitable[None]]) -> None:
         super().__init__(name="liferaft-node")
         self._serve = serve
         self._watchdog = Watchdog()
@@ -397,8 +404,7 @@ class NodeThread(threading.Thread):
         self._loop = asyncio.get_running_loop()
         if self._is_stop_requested:  # `request_stop` was called before the event loop existed
             return
-        with self._watchdog.watching():
-            await self._serve(self._must_stop)
+        await self._serve(self._must_stop, self._watchdog)
 
     def _call_handler(
         self,

@@ -38,6 +38,7 @@ from liferaft.node.embedded.messages import (
 from liferaft.node.embedded.process import remove_socket
 from liferaft.node.loader import make_objects
 from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
+from liferaft.node.watchdog import Watchdog
 from liferaft.operating_system import end_descriptor
 from liferaft.raft.effects import RoleChanged
 from liferaft.storage.memory import MemoryDisk
@@ -161,7 +162,7 @@ class _Program:
         self._reporter.finish()
         self._exit(status)
 
-    async def _serve(self, stop: asyncio.Event) -> None:
+    async def _serve(self, stop: asyncio.Event, watchdog: Watchdog) -> None:
         report = self._reporter.report
         await serve_node(
             self._options,
@@ -170,6 +171,7 @@ class _Program:
             observers=[self._observe],
             make_disk=(lambda _: MemoryDisk()) if self._start.is_in_memory else _ApplicationDisk,
             socket_path=self._start.socket_path,
+            watchdog=watchdog,
         )
 
     def _observe(self, observation: Observation) -> None:
