@@ -5,6 +5,8 @@
 - `replication` has the sections for replicated key-value stores. The package `stores` runs the
   clusters of liferaft, etcd and PySyncObj for them.
 - `long_run` writes at a constant rate for ten minutes, and `locks` compares locks.
+- `stability` counts elections and failed writes under pauses and network delay, and `lock_holders`
+  counts the locks that are lost when the leader is killed.
 - `rpc` compares remote calls with other libraries. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - The package `actors` measures actors, beside Restate and PostgreSQL.

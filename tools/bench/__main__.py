@@ -64,15 +64,17 @@ def compare(
     sections
         Any of first-call, python-clients, connections, writes, reads, consistency, sizes, clients,
         slow-follower, long-run, memory, store-size, methods, locks, etcd-api, monitoring, failover,
-        upgrade, rpc, idle, actors, actor-messages, actor-workers, actor-watches, actor-size,
-        actor-methods and simulation, or a pattern such as `'actor*'`. The default is all of them.
+        stability, lock-holders, upgrade, rpc, idle, actors, actor-messages, actor-workers,
+        actor-watches, actor-size, actor-methods and simulation, or a pattern such as `'actor*'`.
+        The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds
-        Duration of one measurement. The sections consistency and rpc use a quarter of it, and
-        long-run 600 times as much.
+        Duration of one measurement. The sections consistency and rpc use a quarter of it,
+        stability 8 times as much, lock-holders 20 times, and long-run 600 times.
     in_flight
-        Number of concurrent calls of a client, instead of the section's own; can be repeated.
+        Number of concurrent calls of a client, or of lock holders, instead of the section's own;
+        can be repeated.
     size_bytes
         Size of the values in the key-value stores.
     writes

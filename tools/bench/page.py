@@ -19,7 +19,7 @@ from tools.bench.actors.systems import postgres_programs
 from tools.bench.builds import WORKING_TREE
 from tools.bench.locks import ZOOKEEPER_JAR
 from tools.bench.plots import write_plot
-from tools.bench.samples import Results, Sample
+from tools.bench.samples import COUNT, Results, Sample
 from tools.bench.sections import SECTIONS, Section, Table
 from tools.bench.summary import TOPICS, Row, Topic
 
@@ -39,9 +39,9 @@ These figures help you to decide whether liferaft is fast enough. All nodes and 
 adds its round trips to each call. A node executes all commands on one core: for more throughput,
 use [several clusters](../guides/replicated/throughput-and-scaling-out.md#several-clusters).
 
-A figure is the median of several rounds, except for the size of the store. The last column
-compares liferaft with the best other system in the row. [Measurements](../{MEASUREMENTS})
-has the spread, the exact setup, and more cases."""
+A figure is the median of several rounds, except for counts and the size of the store. The last
+column compares liferaft with the best other system in the row.
+[Measurements](../{MEASUREMENTS}) has the spread, the exact setup, and more cases."""
 
 _MEASUREMENTS_INTRODUCTION: Final = f"""\
 # Measurements
@@ -56,8 +56,8 @@ sections, run for example `python -m tools.bench compare 'actor*'` and then
 
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
 and the highest value in parentheses. A bold number is the ratio of two medians. Figures are
-comparable only within one table, and only for this setup: one machine, without network delay.
-[Cost of a write](write-cost.md) explains what limits the throughput."""
+comparable only within one table, and only for this setup: one machine, without network delay
+unless a row names one. [Cost of a write](write-cost.md) explains what limits the throughput."""
 
 
 def describe_origin(command: str) -> str:
@@ -137,7 +137,12 @@ def _summary(results: Mapping[str, Results]) -> Iterator[str]:
     yield _SUMMARY_INTRODUCTION
     for topic in TOPICS:
         yield from (f"## {topic.title}", inspect.cleandoc(topic.text))
-        head = ["", WORKING_TREE.name, *topic.others, *(["liferaft is"] if topic.others else [])]
+        head = [
+            "",
+            WORKING_TREE.name,
+            *topic.others,
+            *(["liferaft is"] if topic.has_verdict else []),
+        ]
         yield _markdown([head, *(_summary_row(topic, row, results) for row in topic.rows)])
         for name, case in dict.fromkeys((row.section, row.case) for row in topic.rows):
             yield from _failed_calls(each for each in results[name].samples if each.case == case)
@@ -158,9 +163,9 @@ def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list
         best((medians[each] for each in systems if each in medians), default=None)
         for systems in topic.others.values()
     ]
-    cells = [row.label, "not measured" if ours is None else f"{ours:{_style(ours)}}"]
-    cells += ["" if each is None else f"{each:{_style(each)}}" for each in others]
-    if topic.others:
+    cells = [row.label, "not measured" if ours is None else f"{ours:{_style(row.figure, ours)}}"]
+    cells += ["" if each is None else f"{each:{_style(row.figure, each)}}" for each in others]
+    if topic.has_verdict:
         rival = best(filter(None, others[: topic.rivals]), default=None)
         cells.append(_verdict(ours, rival, best(ours, rival)) if ours and rival else "")
     return cells
@@ -209,7 +214,8 @@ def _format_table(table: Table, results: Results) -> str:
     rows = [["", *cases]]
     for system, own in systems.items():
         compared = {} if own is reference else reference
-        rows.append([system, *(_cell(own.get(case), compared.get(case)) for case in cases)])
+        cells = (_cell(table.figure, own.get(case), compared.get(case)) for case in cases)
+        rows.append([system, *cells])
     if not table.has_system_rows:
         rows = [list(column) for column in zip(*rows, strict=True)]
     title = table.title + (f" (bold: ratio to {table.reference})" if reference else "")
@@ -221,15 +227,17 @@ def _markdown(rows: list[list[str]]) -> str:
     return "\n".join(f"| {' | '.join(row)} |" for row in (rows[0], rule, *rows[1:]))
 
 
-def _style(value: float) -> str:
+def _style(figure: str, value: float) -> str:
+    if figure == COUNT:
+        return ",.0f"
     return ",.0f" if value >= 100 else ".1f" if value >= 10 else ".2f"
 
 
-def _cell(values: list[float] | None, reference: list[float] | None) -> str:
+def _cell(figure: str, values: list[float] | None, reference: list[float] | None) -> str:
     if not values:
         return ""
     middle = median(values)
-    style = _style(middle)
+    style = _style(figure, middle)
     text = f"{middle:{style}}"
     if len(values) > 1:
         text += f" ({min(values):{style}}-{max(values):{style}})"

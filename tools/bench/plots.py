@@ -35,14 +35,16 @@ def latency_against_throughput(axes: "Axes", results: Results) -> None:
 
 
 def failover_gaps(axes: "Axes", results: Results) -> None:
-    """Draw a bar for the median of each system, and a point for each round."""
-    for system, cases in results.rounds("gap").items():
-        (gaps,) = cases.values()
-        axes.barh(system, median(gaps), height=0.5, color="lightsteelblue")
-        axes.plot(gaps, [system] * len(gaps), "o", color="black")
+    """Draw a bar for the median of each system and case, and a point for each round."""
+    systems = results.rounds("gap")
+    for case, system in dict.fromkeys((each.case, each.system) for each in results.samples):
+        gaps = systems[system][case]
+        label = f"{system}\n{case}"
+        axes.barh(label, median(gaps), height=0.5, color="lightsteelblue")
+        axes.plot(gaps, [label] * len(gaps), "o", color="black")
     axes.invert_yaxis()
     axes.set(xlabel="ms (bar: median, points: rounds)")
-    axes.set_title("Time without writes after the leader is killed")
+    axes.set_title("Time without writes after the leader fails")
 
 
 def latency_and_memory(axes: "Axes", results: Results) -> None:

@@ -152,29 +152,44 @@ async def memory(options: Options) -> AsyncIterator[Sample]:
 
 
 async def failover(options: Options) -> AsyncIterator[Sample]:
-    """Measure the time from killing the leader until the next successful write."""
+    """Measure the time from killing or freezing the leader until the next successful write."""
     ours = Liferaft(options.builds[0], "--profile", options.profile)
-    stores = [ours, *_etcd(options), *_pysyncobj(options)]
+    stores = [ours, *_etcd(options, needs_h2load=False), *_pysyncobj(options)]
     async with _running(stores):
-        for store in in_turns(stores, options.rounds):
-            # Let the connections of the node that was restarted last become ready.
-            await asyncio.sleep(options.seconds / 2)
-            leader = await store.leader()
-            await store.write_once(NODES[leader - 1])
-            killed_at = time.perf_counter()
-            await store.kill(leader)
-            await store.write_once(NODES[leader - 1])
-            yield Sample("kill -9", store.name, {"gap": 1e3 * (time.perf_counter() - killed_at)})
-            await store.start(leader)
-            await store.leader()
+        for case, failed in {"kill -9": _killed, "SIGSTOP": _frozen}.items():
+            for store in in_turns(stores, options.rounds):
+                # Let the connections of the node that has returned last become ready.
+                await asyncio.sleep(options.seconds / 2)
+                leader = await store.leader()
+                await store.write_once(NODES[leader - 1])
+                failed_at = time.perf_counter()
+                async with failed(store, leader):
+                    await store.write_once(NODES[leader - 1])
+                    gap = time.perf_counter() - failed_at
+                await store.leader()
+                yield Sample(case, store.name, {"gap": 1e3 * gap})
+
+
+@asynccontextmanager
+async def _killed(store: Store, node: int) -> AsyncIterator[None]:
+    await store.kill(node)
+    yield
+    await store.start(node)
+
+
+@asynccontextmanager
+async def _frozen(store: Store, node: int) -> AsyncIterator[None]:
+    with store.frozen(node):
+        yield
 
 
 def _stores(options: Options) -> list[Store]:
     return [*map(Liferaft, options.builds), *_etcd(options)]
 
 
-def _etcd(options: Options) -> list[Store]:
-    return [etcd.Etcd()] if "etcd" not in options.without and etcd.is_installed() else []
+def _etcd(options: Options, *, needs_h2load: bool = True) -> list[Store]:
+    is_wanted = "etcd" not in options.without
+    return [etcd.Etcd()] if is_wanted and etcd.is_installed(needs_h2load=needs_h2load) else []
 
 
 def _pysyncobj(options: Options) -> list[Store]:

@@ -1,7 +1,7 @@
 """The options and the results of a section of the benchmark."""
 
 from collections.abc import Iterator, Sequence
-from typing import Self, TypeVar
+from typing import Final, Self, TypeVar
 
 import msgspec
 
@@ -9,6 +9,9 @@ from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.load import Measurement
 
 Item = TypeVar("Item")
+
+COUNT: Final = "count"
+"""The name of a figure that is shown as a whole number."""
 
 
 class Options(msgspec.Struct, frozen=True):

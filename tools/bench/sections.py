@@ -7,6 +7,7 @@ import msgspec
 
 from tools.bench import (
     first_call,
+    lock_holders,
     locks,
     long_run,
     monitoring,
@@ -15,10 +16,11 @@ from tools.bench import (
     replication,
     rpc,
     simulation,
+    stability,
     upgrade,
 )
 from tools.bench.actors import calls, restate, store
-from tools.bench.samples import Options, Sample
+from tools.bench.samples import COUNT, Options, Sample
 
 
 class Table(msgspec.Struct, frozen=True):
@@ -234,15 +236,46 @@ SECTIONS: Final = {
         """,
     ),
     "failover": Section(
-        "Time without writes after the leader is killed",
+        "Time without writes after the leader fails",
         replication.failover,
-        (Table("gap", "Time until the next successful write, ms"),),
+        (Table("gap", "Time until the next successful write, ms", "liferaft"),),
         """
-        After the kill, a client begins a write every 20 ms until one succeeds. The result depends
-        mostly on how a system detects the failure. etcd and PySyncObj have their default election
-        timeouts: 1 to 2 s and 0.4 to 1.4 s. Shorter timeouts would shorten their pauses.
+        The leader is killed, or frozen with SIGSTOP. Then a client begins a write every 20 ms until
+        one succeeds. The result depends mostly on how a system detects the failure: the address of
+        a killed process refuses connections, but a frozen process is silent. Each system has its
+        default election timeout, which is 1 to 2 s for etcd and 0.4 to 1.4 s for PySyncObj.
+
+        liferaft's stub is connected to the leader that fails, and must find the new one. The other
+        systems get their writes at a follower, so their clients need not detect the failure.
         """,
         plots.failover_gaps,
+    ),
+    "stability": Section(
+        "Pauses and network delay",
+        stability.stability,
+        (
+            Table(COUNT, "Elections and failed writes"),
+            Table("longest", "Longest wait of a successful write, ms"),
+        ),
+        """
+        One client connects to the leader of a new cluster with default settings. It begins 200
+        writes per second for about 8 s, whether or not earlier ones are answered. A write fails if
+        it gets an error, or no answer within 10 s. liferaft's stub sends a write again by itself;
+        etcd's client does not. Each new term counts as an election. There is one round.
+
+        SIGSTOP and SIGCONT pause the nodes. The second condition imitates the CPU limit of a
+        container. In the third, the nodes reach each other through TCP relays that delay all data.
+        """,
+    ),
+    "lock-holders": Section(
+        "Held locks when the leader is killed",
+        lock_holders.lock_holders,
+        (Table(COUNT, "Lost locks and elections"),),
+        """
+        Each holder has its own lock, its own session with the default `ttl` of 15 s, and its own
+        connection with mutual TLS. All are in one Python process. The holders check their locks
+        20 s after the kill, so each needs a renewal at the new leader. There is one round.
+        """,
     ),
     "upgrade": Section(
         "Time without writes during a change of the class",

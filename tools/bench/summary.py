@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 from tools.bench.actors.calls import LOADS
 from tools.bench.long_run import WHOLE_RUN
+from tools.bench.samples import COUNT
+from tools.bench.stability import CONDITIONS, WRITES_PER_SECOND
 
 
 class Row(NamedTuple):
@@ -31,6 +33,11 @@ class Topic(NamedTuple):
     rows: tuple[Row, ...]
     others: Mapping[str, tuple[str, ...]] = {}
     rivals: int | None = None
+
+    @property
+    def has_verdict(self) -> bool:
+        """Whether a last column compares liferaft with other systems."""
+        return bool(list(self.others)[: self.rivals])
 
 
 TOPICS: Final = (
@@ -55,12 +62,11 @@ TOPICS: Final = (
         {"etcd": ("etcd",)},
     ),
     Topic(
-        "Writes, reads and failover",
+        "Writes and reads",
         """
         Here **etcd has a C++ load generator**, which leaves it nearly all of the CPU time, while
         liferaft keeps its Python clients. PySyncObj does not sync, and has no linearizable reads.
-        The time after a kill depends mostly on the election timeout: each system has its default,
-        and liferaft's is the shortest. The CPU time includes snapshots.
+        The CPU time includes snapshots.
         """,
         (
             Row("Writes per second, one at a time", "writes", "1 in flight"),
@@ -70,17 +76,40 @@ TOPICS: Final = (
             Row("Writes per second, one client with 256 in flight", "writes", "256 in flight"),
             Row("CPU time per write of 64 KiB, µs", "sizes", "64 KiB, 64 in flight", "cpu"),
             Row("Linearizable reads per second, 64 in flight", "reads", "64 in flight"),
-            Row("Time without writes after the leader is killed, ms", "failover", "kill -9", "gap"),
         ),
         {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
+    ),
+    Topic(
+        "Failover",
+        """
+        The time without writes, with the default timeouts of each system. The address of a killed
+        process refuses connections. A frozen process is silent, like a machine that has lost power.
+        """,
+        (
+            Row("The leader is killed, ms", "failover", "kill -9", "gap"),
+            Row("The leader is frozen, ms", "failover", "SIGSTOP", "gap"),
+        ),
+        {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
+    ),
+    Topic(
+        "Pauses and network delay",
+        f"""
+        A client begins {WRITES_PER_SECOND} writes per second, for about 8 s under each condition.
+        Both systems have their default settings. No node fails, so the best result is 0.
+        """,
+        tuple(
+            Row(f"{case}: {counted}", "stability", f"{case}: {counted}", COUNT)
+            for case in CONDITIONS
+            for counted in ("elections", "failed writes")
+        ),
+        {"etcd": ("etcd",)},
+        rivals=0,
     ),
     Topic(
         "Ten minutes of writes",
         """
         64 clients write at half of their highest rate, while the nodes take snapshots. They do not
-        wait for replies, and repeat no write. So if the machine stalls for more than an eighth of a
-        second, the leader [refuses writes](../reference/limits.md#overload-of-a-cluster), which
-        count as failed calls.
+        wait for replies, so a stall of the machine delays all writes that begin during it.
         """,
         (
             Row("Writes per second", "long-run", WHOLE_RUN),

@@ -15,7 +15,7 @@ def test_the_measurements_have_tables_and_two_plots(tmp_path: Path) -> None:
         for system, rates in {"liferaft": (9000, 2000, 3000), "etcd": (900, 1000, 1700)}.items()
         for rate in rates
     ]
-    gaps = [Sample("kill -9", "liferaft", {"gap": 25})]
+    gaps = [Sample(case, "liferaft", {"gap": 25}) for case in ("kill -9", "SIGSTOP")]
 
     write_pages(tmp_path, {"writes": Results("A.", writes), "failover": Results("B.", gaps)})
 
@@ -49,7 +49,7 @@ def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path
     assert "| Linearizable reads per second, 64 in flight | 200 |  |  |  |" in lines
     assert "| Handovers per second | not measured |  |  |  |" in lines
     assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
-    assert len(lines) <= 130
+    assert len(lines) <= 150
 
 
 def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
@@ -66,3 +66,14 @@ def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> 
     for page in (SUMMARY, MEASUREMENTS):
         assert (tmp_path / "whole" / page).read_bytes() == (tmp_path / page).read_bytes()
     assert b"| 300 | 100 | 900 | 3.0 times better |" in (tmp_path / SUMMARY).read_bytes()
+
+
+def test_counts_are_whole_numbers_without_a_ratio(tmp_path: Path) -> None:
+    case = "The leader pauses five times for 0.6 s: elections"
+    samples = [Sample(case, "liferaft", {"count": 5.0}), Sample(case, "etcd", {"count": 0.0})]
+    write_pages(tmp_path, {})
+
+    write_pages(tmp_path, {"stability": Results("A.", samples)}, only=["stability", "failover"])
+
+    for page in (SUMMARY, MEASUREMENTS):
+        assert f"| {case} | 5 | 0 |\n" in (tmp_path / page).read_text(encoding="utf-8")

@@ -3,13 +3,14 @@
 import asyncio
 import math
 import os
+import signal
 import sys
 import tempfile
 import time
 from abc import ABC, abstractmethod
 from asyncio.subprocess import Process
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
@@ -20,6 +21,7 @@ from liferaft.testing.processes import free_addresses
 from liferaft.transport.tls import Tls
 from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.load import Calls, closed_loop
+from tools.bench.stores.relay import relaying
 from tools.bench.worker import Worker, running, worker_command
 from tools.processes import children_of, cpu_seconds
 
@@ -33,6 +35,8 @@ IDLE_INTERVAL: Final = 0.05
 IDLE_INTERVALS_MAX: Final = 100
 
 Connection = TypeVar("Connection")
+Put = Callable[[bytes, bytes], Awaitable[object]]
+"""Writes a key and a value."""
 
 
 class Load(msgspec.Struct, frozen=True):
@@ -67,14 +71,17 @@ class Store(ABC):
     """A cluster that runs inside an `async with` block. Each system has a subclass.
 
     With `is_secure`, all connections use mutual TLS, with the certificates of `liferaft init`.
+    Without it, `round_trip` can add that many seconds to each round trip between two nodes.
     """
 
     _permanent_children = 0
     """The child processes of an idle node. A further one writes a snapshot."""
 
-    def __init__(self, name: str, *, is_secure: bool = False) -> None:
+    def __init__(self, name: str, *, is_secure: bool = False, round_trip: float = 0.0) -> None:
+        assert not (is_secure and round_trip)
         self.name: Final = name
         self.is_secure: Final = is_secure
+        self._round_trip = round_trip
         self._stack = AsyncExitStack()
         self._processes: dict[int, Process] = {}
         self._clients: list[Worker] = []
@@ -98,9 +105,14 @@ class Store(ABC):
     async def __aenter__(self) -> Self:
         temporary = tempfile.TemporaryDirectory(prefix="liferaft-bench-")
         self._directory = Path(self._stack.enter_context(temporary))
-        addresses = free_addresses(2 * len(NODES))
-        self._addresses, self._peer_addresses = addresses[::2], addresses[1::2]
+        addresses = free_addresses(3 * len(NODES))
+        self._addresses = addresses[::3]
+        self._peer_addresses = addresses[1::3]
+        self._advertised = addresses[2::3] if self._round_trip else self._raft_addresses()
         try:
+            if self._round_trip:
+                for relay, target in zip(self._advertised, self._raft_addresses(), strict=True):
+                    await self._stack.enter_async_context(relaying(relay, target, self._round_trip))
             if self.is_secure:
                 await self._write_folders()
             for node in NODES:
@@ -113,6 +125,10 @@ class Store(ABC):
 
     async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
+
+    def _raft_addresses(self) -> list[str]:
+        """Return the addresses at which the nodes listen for each other."""
+        return self._addresses
 
     async def _write_folders(self) -> None:
         nodes = (f"n{node}={self._addresses[node]}" for node in NODES)
@@ -148,6 +164,17 @@ class Store(ABC):
         """Kill a node with SIGKILL."""
         self._processes[node].kill()
         await self._processes[node].wait()
+
+    @contextmanager
+    def frozen(self, *nodes: int) -> Iterator[None]:
+        """Stop nodes with SIGSTOP inside a `with` block. Their connections stay open."""
+        for node in nodes:
+            self._processes[node].send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for node in nodes:
+                self._processes[node].send_signal(signal.SIGCONT)
 
     async def leader(self) -> int:
         """Wait until all nodes name the same leader, and return it."""

@@ -20,7 +20,7 @@ from liferaft.errors import LiferaftError
 from liferaft.transport.tls import Credentials
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores import etcd_client
-from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Store, until_success
+from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Put, Store, until_success
 from tools.bench.stores.grpc_client import connect_grpc, grpc_message, protobuf
 from tools.bench.worker import running
 
@@ -32,24 +32,31 @@ _CONDITION: Final = b"\x08\x03\x10\x02" + protobuf(KEYS[0], first=3) + b"\x30\x0
 """A `Compare` that always holds: the `mod_revision` of the key is not 1."""
 
 
-def is_installed() -> bool:
-    """Return whether etcd and h2load can be run here."""
-    return all(map(shutil.which, ("etcd", "h2load")))
+def is_installed(*, needs_h2load: bool = True) -> bool:
+    """Return whether etcd can be run here. Only `Etcd.run` needs h2load."""
+    return all(map(shutil.which, ["etcd", "h2load"] if needs_h2load else ["etcd"]))
 
 
 class Etcd(Store):
     """Three etcd processes with default settings, and a quota that is enough for large values."""
 
-    def __init__(self, name: str = "etcd", *, is_secure: bool = False) -> None:
-        super().__init__(name, is_secure=is_secure)
+    def __init__(
+        self, name: str = "etcd", *, is_secure: bool = False, round_trip: float = 0.0
+    ) -> None:
+        super().__init__(name, is_secure=is_secure, round_trip=round_trip)
         self._nodes_by_id: dict[str, int] = {}
+
+    @override
+    def _raft_addresses(self) -> list[str]:
+        return self._peer_addresses
 
     @override
     def _command(self, node: int) -> list[str]:
         scheme = "https" if self.is_secure else "http"
         client = f"{scheme}://{self._addresses[node]}"
-        peers = [f"{scheme}://{each}" for each in self._peer_addresses]
-        peer, members = peers[node], ",".join(f"n{each}={peers[each]}" for each in NODES)
+        peers = [f"{scheme}://{each}" for each in self._advertised]
+        peer = f"{scheme}://{self._peer_addresses[node]}"
+        members = ",".join(f"n{each}={peers[each]}" for each in NODES)
         secure: list[str] = []
         if tls := self.tls_of(f"n{node}"):
             for side in ("--", "--peer-"):
@@ -59,7 +66,7 @@ class Etcd(Store):
             *("setpriv", "--pdeathsig", "KILL"),  # etcd must end even if the benchmark is killed
             *("etcd", "--name", f"n{node}", "--data-dir", f"{self._directory}/etcd{node}"),
             *("--listen-client-urls", client, "--advertise-client-urls", client),
-            *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+            *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peers[node]),
             *("--initial-cluster", members, "--quota-backend-bytes", str(8 * 2**30)),
             *("--logger", "zap", "--log-level", "error", *secure),
         ]
@@ -96,6 +103,16 @@ class Etcd(Store):
     async def write_once(self, node: int) -> None:
         with closing(await connect_grpc(self._addresses[node], PUT)) as client:
             await until_success(lambda: client.call(grpc_message(KEYS[0])))
+
+    async def connect_to_leader(self) -> Put:
+        """Open a connection that ends with the cluster."""
+        client = await connect_grpc(self._addresses[await self.leader()], PUT)
+        self._stack.callback(client.close)
+        return lambda key, value: client.call(grpc_message(key, value))
+
+    async def term(self) -> int:
+        """Wait for a leader, and return its term."""
+        return int((await self._post(await self.leader(), "maintenance/status"))["raftTerm"])
 
     async def _h2load(self, load: Load, url: str, client: int) -> str:
         log = self._directory / f"calls{client}"

@@ -19,7 +19,7 @@ from liferaft.sim.dictionary import Dictionary
 from liferaft.transport.tls import Tls
 from tools.bench.builds import Build
 from tools.bench.load import Calls
-from tools.bench.stores.base import KEYS, NODES, Load, Store, run_on_connections, until_success
+from tools.bench.stores.base import KEYS, NODES, Load, Put, Store, run_on_connections, until_success
 
 READS: Final[Mapping[str, Reads]] = {
     "linearizable": "linearizable",
@@ -37,9 +37,16 @@ class Liferaft(Store):
     """
 
     def __init__(
-        self, build: Build, *options: str, is_plain: bool = False, is_secure: bool = False
+        self,
+        build: Build,
+        *options: str,
+        is_plain: bool = False,
+        is_secure: bool = False,
+        round_trip: float = 0.0,
     ) -> None:
-        super().__init__(build.name + ", plain dict" * is_plain, is_secure=is_secure)
+        super().__init__(
+            build.name + ", plain dict" * is_plain, is_secure=is_secure, round_trip=round_trip
+        )
         self._is_plain = is_plain
         self._build = build
         self._options = options
@@ -48,13 +55,14 @@ class Liferaft(Store):
     @override
     def _command(self, node: int) -> list[str]:
         hosted = Dictionary if self._is_plain else KeyValue
-        peers = ",".join(f"n{each}={self._addresses[each]}" for each in NODES)
+        peers = ",".join(f"n{each}={self._advertised[each]}" for each in NODES)
         folder = f"{self._directory}/n{node}"
         settings = ["--id", f"n{node}", "--peers", peers, "--data", folder]
+        settings += ["--listen", self._addresses[node]]
         if self.is_secure:
             # The port that `init` has chosen for the metrics may be in use.
             free = self._peer_addresses[node]
-            settings = ["--config", f"{folder}/liferaft.toml", "--http-listen", free]
+            settings = ["--config", self.config_of(f"n{node}"), "--http-listen", free]
         return [
             *(*self._build.python, "-m", "liferaft", "node", "--stop-with-stdin", *settings),
             *("--object", f"{hosted.__module__}:{hosted.__name__}", *self._options),
@@ -80,6 +88,31 @@ class Liferaft(Store):
             self._stub = await aconnect(KeyValue, ",".join(self._addresses))
             self._stack.push_async_callback(aclose, self._stub)
         await until_success(functools.partial(self._stub.put, KEYS[0], b""))
+
+    async def connect_to_leader(self) -> Put:
+        """Open a stub that ends with the cluster."""
+        stub: Any = await aconnect(KeyValue, self._addresses[await self.leader()])
+        self._stack.push_async_callback(aclose, stub)
+        put: Put = stub.put
+        return put
+
+    async def term(self) -> int:
+        """Wait for a leader, and return its term."""
+        (client,) = await self.started_clients(1, self._build)
+        address = self._addresses[await self.leader()]
+        return await client.run(_ask_for_term, address, self.tls_of("admin"))
+
+    def config_of(self, folder: str) -> str:
+        """Return the configuration file of a secure node or client, such as "n0" or "client"."""
+        return f"{self._directory}/{folder}/liferaft.toml"
+
+
+async def _ask_for_term(address: str, tls: Tls | None) -> int:
+    admin = await aconnect(NodeAdmin, address, name=NODE_OBJECT, tls=tls)
+    try:
+        return (await admin.status()).current_term
+    finally:
+        await aclose(admin)
 
 
 async def _ask_for_leader(address: str, tls: Tls | None) -> int | None:
