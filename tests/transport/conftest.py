@@ -6,12 +6,26 @@ from collections.abc import Callable, Mapping
 import pytest
 import uvloop
 
+from tests.certificates import Files
+
 TESTS_OF_SOCKETS = {
     "test_base.py",
     "test_system.py",
     "test_tcp.py",
+    "test_tls_openssl.py",
+    "test_tls_stream.py",
     "test_unix.py",
 }
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
+    return Files(tmp_path_factory.mktemp("ours"))
+
+
+@pytest.fixture(scope="module")
+def strangers(tmp_path_factory: pytest.TempPathFactory) -> Files:
+    return Files(tmp_path_factory.mktemp("theirs"))
 
 
 def pytest_asyncio_loop_factories(

@@ -10,13 +10,14 @@ from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import HIGH_WATER_BYTES, Network, Transport
 from liferaft.transport.leaky import LeakyNetwork
 from liferaft.transport.system import SystemNetwork
+from tests.certificates import Files
 from tests.transport.recorder import Acceptor, Recorder, end_all, make_pair, pass_turns
 from tools.memory_network import MemoryNetwork
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
 
 
-@pytest.fixture(params=["tcp", "unix", "memory", "leaky tcp", "leaky memory"])
+@pytest.fixture(params=["tcp", "tls", "unix", "memory", "leaky tcp", "leaky memory"])
 def kind(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
@@ -28,7 +29,9 @@ def small_frames(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def network(kind: str) -> Network:
+def network(kind: str, files: Files) -> Network:
+    if kind == "tls":
+        return SystemNetwork(tls=files.both())
     inner: Network = MemoryNetwork() if kind.endswith("memory") else SystemNetwork()
     return LeakyNetwork(inner, seed=1) if kind.startswith("leaky") else inner
 

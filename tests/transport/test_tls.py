@@ -25,9 +25,8 @@ from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.stream import StreamTransport
 from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tls import Credentials, Tls
+from tests.certificates import LOCAL, Files
 from tests.rpc.objects import connection_of
-
-LOCAL = ("localhost", "127.0.0.1")
 
 
 class Echo(Protocol):
@@ -42,46 +41,6 @@ class EchoObject:
     async def count(self, to: int) -> AsyncIterator[int]:
         for number in range(to):
             yield number
-
-
-class Files:
-    """The directory of a certificate authority, with certificates for a server and a client."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        make_authority(directory, name="ours")
-        for name in ("host", "caller"):
-            self.issue(name)
-
-    @property
-    def authority(self) -> str:
-        return str(self.directory / "authority.crt")
-
-    def issue(self, name: str, *, hosts: tuple[str, ...] = LOCAL, force: bool = False) -> None:
-        issue_certificate(self.directory, name, hosts=hosts, days=30, force=force)
-
-    def host(self, name: str = "host", *, is_mutual: bool = False) -> Tls:
-        certificate = str(self.directory / f"{name}.crt")
-        key = str(self.directory / f"{name}.key")
-        authority = self.authority if is_mutual else ""
-        return Tls(certificate=certificate, key=key, authority=authority)
-
-    def caller(self, name: str = "", *, host_name: str = "") -> Tls:
-        if not name:
-            return Tls(authority=self.authority, name=host_name)
-        certificate = str(self.directory / f"{name}.crt")
-        key = str(self.directory / f"{name}.key")
-        return Tls(certificate=certificate, key=key, authority=self.authority)
-
-
-@pytest.fixture(scope="module")
-def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
-    return Files(tmp_path_factory.mktemp("ours"))
-
-
-@pytest.fixture(scope="module")
-def strangers(tmp_path_factory: pytest.TempPathFactory) -> Files:
-    return Files(tmp_path_factory.mktemp("theirs"))
 
 
 async def serve(tls: Tls | None) -> CalleeStub:
@@ -107,20 +66,17 @@ async def said_over(host: CalleeStub, tls: Tls | None, seconds: float = 0.25) ->
         await liferaft.aclose(stub)
 
 
-async def test_closing_does_not_wait_for_a_peer_that_reads_nothing(
-    files: Files, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("liferaft.transport.stream.TLS_CLOSE_TIMEOUT", 0.05)
+async def test_closing_does_not_wait_for_a_peer_that_reads_nothing(files: Files) -> None:
     accepted: asyncio.Queue[Any] = asyncio.Queue()
     listener = await SystemNetwork(tls=files.host()).listen(
         parse_address("127.0.0.1:0"), accepted.put_nowait
     )
     here = await SystemNetwork(tls=files.caller()).connect(listener.address)
     frozen = await accepted.get()
-    frozen._stream._ssl_protocol._transport.pause_reading()
+    frozen._stream.pause_reading()
 
     here.close()
-    async with asyncio.timeout(20):  # asyncio waits for 30 s
+    async with asyncio.timeout(20):
         await here.wait_closed()
 
     frozen.abort()
@@ -137,7 +93,7 @@ def test_a_connect_that_is_cancelled_after_the_handshake_does_not_wait_for_the_p
 
     def wait_for_the_end_without_answering(listening: socket.socket) -> None:
         with listening.accept()[0] as raw:
-            raw.settimeout(20)  # the client's loop would wait for 30 s
+            raw.settimeout(20)
             # The client may close the socket before it has sent its last part of the handshake.
             with contextlib.suppress(ssl.SSLEOFError):
                 context.wrap_socket(raw.dup(), server_side=True).close()

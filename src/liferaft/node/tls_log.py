@@ -1,4 +1,4 @@
-"""Reports the TLS handshakes that fail on a node, which neither asyncio nor uvloop does."""
+"""Reports the TLS handshakes that fail on a node, which its listeners do not report."""
 
 import ssl
 from collections.abc import Callable

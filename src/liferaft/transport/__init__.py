@@ -10,6 +10,8 @@ does not know which transport is in use: a `Network` makes the connections, from
     exposure     which listeners may use an address other than loopback
     names        host names with several IP addresses
     tls          certificates
+    tls_session  TlsSession: the encryption of one connection, without I/O
+    tls_stream   TlsStream: runs the handshake and a TlsSession below a StreamTransport
     stream       StreamTransport: one connected socket. Batches writes, limits memory and time
     loan         SocketLoan: the event loop lends an idle socket to a thread
     frames       the length prefix of a frame, and FrameSplitter

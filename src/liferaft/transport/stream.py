@@ -1,7 +1,7 @@
 """`StreamTransport`: one connected socket, TCP or Unix, as a `Transport`.
 
-The class is the `asyncio.Protocol` of the socket. Besides framing, it batches writes and limits
-what the peer can consume.
+The class is the `asyncio.Protocol` of the socket, or of its `TlsStream`. Besides framing, it
+batches writes and limits what the peer can consume.
 
 Writes are batched to save system calls while keeping latency low. The frames that are sent in one
 iteration of the event loop are written together at its end, in groups of `FRAMES_PER_WRITE_MAX`, so
@@ -50,13 +50,11 @@ from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX, 
 from liferaft.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
 from liferaft.transport.loan import SocketLoan
 from liferaft.transport.tls import Certificate, certificate_of
+from liferaft.transport.tls_stream import Handshakes, TlsStream
 
 FRAME_TIMEOUT = 10.0
 """Seconds that a peer has to finish sending a frame, plus the frame's transfer time at
 `BYTES_PER_SECOND_MIN`. The same timeout applies to a peer that has stopped reading."""
-
-TLS_CLOSE_TIMEOUT = 1.0
-"""Seconds to wait for the peer's answer to the end of TLS. A frozen peer never answers."""
 
 UNCOUNTED_BYTES_MAX = 16 * 1024
 """Bytes that each connection may hold without being counted in a budget."""
@@ -181,10 +179,6 @@ class StreamTransport(asyncio.Protocol):
         return self._is_closed
 
     @property
-    def _is_encrypted(self) -> bool:
-        return self._stream.get_extra_info("sslcontext") is not None
-
-    @property
     def incomplete_bytes(self) -> int:
         """Received bytes of the incomplete frame."""
         return 0 if self._is_closed else self._splitter.held_bytes
@@ -247,28 +241,34 @@ class StreamTransport(asyncio.Protocol):
             self.flush()
 
     def lend(self, on_end: Callable[[], None], *, lock_timeout: float = -1) -> SocketLoan | None:
-        """Lend the socket to a thread; return None unless it is idle and without TLS.
+        """Lend the socket to a thread; return None unless it is idle.
 
         The loan ends when this side sends or closes on the event loop; `on_end` is called then.
         """
         socket = self._stream.get_extra_info("socket")
-        if not CAN_LEND_SOCKETS or socket is None or self._is_encrypted or self._is_closed:
+        if not CAN_LEND_SOCKETS or socket is None or self._is_closed or self._loan is not None:
             return None
         if self._outgoing or self.unsent_bytes or self._backlog or self._splitter.is_inside_frame:
             return None
+        tls = self._stream if isinstance(self._stream, TlsStream) else None
+        session = None if tls is None else tls.session
+        if session is not None and not session.is_idle:
+            return None  # The thread would wait at the socket for data that has already left it.
 
         def ended(unsent: bytes | None) -> None:
             self._loan = None
             if unsent is None:
                 self._end(ConnectionLost(f"a call to {self.peer} was interrupted"))
                 self.abort()
+            elif tls is not None:
+                tls.write_records(unsent)
             elif unsent:
                 self._write_one(unsent)
             self._resume_reading()
             on_end()
 
         try:
-            self._loan = SocketLoan(socket.fileno(), ended, lock_timeout)
+            self._loan = SocketLoan(socket.fileno(), ended, lock_timeout, session)
         except OSError:
             return None  # The process has no free descriptor.
         self._pause_reading()
@@ -310,21 +310,10 @@ class StreamTransport(asyncio.Protocol):
             return
         self._is_closed = True
         self.flush()
-        if self._is_encrypted:
-            # Close in the next loop iteration. If the peer has already ended TLS, uvloop's
-            # transport fails when it is closed from inside `data_received`.
-            self._loop.call_soon(self._close_transport)
-        else:
-            self._stream.close()
+        self._stream.close()
         waiting_bytes = self._stream.get_write_buffer_size()
         if waiting_bytes:
             self._watch_closing(waiting_bytes)
-        elif self._is_encrypted:
-            self._close_timer = self._loop.call_later(TLS_CLOSE_TIMEOUT, self.abort)
-
-    def _close_transport(self) -> None:
-        if not self._lost.is_set():
-            self._stream.close()
 
     def abort(self) -> None:
         """Close the connection at once and drop unsent frames."""
@@ -502,6 +491,8 @@ class StreamTransport(asyncio.Protocol):
 
     def _resume_reading(self) -> None:
         """Read from the socket again, unless too many received frames or unsent replies wait."""
+        if self._loan is not None:
+            return  # The thread reads. The end of the loan resumes reading.
         is_held = self._is_backlog_long or (self._is_sending_paused and self._accept is not None)
         if self._receiver is not None and not is_held and not self._stream.is_closing():
             self._stream.resume_reading()
@@ -617,8 +608,11 @@ def advice_for_used(address: Address) -> str:
 class StreamListener:
     """A `Listener` on the sockets of asyncio servers."""
 
-    def __init__(self, servers: list[asyncio.Server], address: Address) -> None:
+    def __init__(
+        self, servers: list[asyncio.Server], address: Address, handshakes: Handshakes | None = None
+    ) -> None:
         self.address = address
+        self._handshakes = handshakes
         self._servers = servers
         self._sockets_closed = [
             close_on_fork(each.fileno()) for server in servers for each in server.sockets
@@ -626,12 +620,14 @@ class StreamListener:
         _listening[address] = os.getpid()
 
     async def close(self) -> None:
-        """Stop accepting and free the address. Accepted connections stay open."""
+        """Stop accepting and free the address. Connections that `accept` has got stay open."""
         _listening.pop(self.address, None)
         for server in self._servers:
             await stop_accepting(server)
         for closed in self._sockets_closed:
             closed()
+        if self._handshakes is not None:
+            await self._handshakes.close()
 
 
 async def stop_accepting(server: asyncio.Server) -> None:

@@ -11,7 +11,6 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
-from typing import Any
 
 from liferaft.errors import AddressError, TlsFailed, Unreachable
 from liferaft.operating_system import TCP_NOTSENT_LOWAT
@@ -20,7 +19,9 @@ from liferaft.transport.base import Transport
 from liferaft.transport.exposure import Exposure, check_exposure
 from liferaft.transport.names import resolve
 from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport, advice_for_used
-from liferaft.transport.tls import HANDSHAKE_TIMEOUT, Credentials
+from liferaft.transport.tls import Credentials
+from liferaft.transport.tls_session import TlsSession
+from liferaft.transport.tls_stream import Handshakes, TlsStream
 
 BACKLOG = 1024
 """Connections that may wait to be accepted. The kernel's limit (somaxconn) may be lower."""
@@ -46,20 +47,8 @@ async def connect_tcp(
         if credentials is None:
             stream, _ = await loop.create_connection(lambda: transport, ip, address.port)
         else:
-            stream, _ = await loop.create_connection(
-                lambda: transport,
-                ip,
-                address.port,
-                ssl=credentials.context,
-                server_hostname=credentials.tls.name or address.host,
-                ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
-            )
-    except asyncio.CancelledError:
-        # If the TLS handshake has just ended, the loop would wait for the peer to end TLS too. No
-        # caller waits for that, so the socket could still be open when the loop is closed.
-        if transport.peer:
-            transport.abort()
-        raise
+            session = TlsSession(credentials.context, credentials.tls.name or address.host)
+            stream = await _connect_tls(TlsStream(transport, session), ip, address.port)
     except ssl.SSLError as error:
         raise TlsFailed(f"cannot connect to {where} with TLS: {_tls_reason(error)}") from error
     except ConnectionError as error:
@@ -77,6 +66,19 @@ async def connect_tcp(
     return transport
 
 
+async def _connect_tls(stream: TlsStream, ip: str, port: int) -> asyncio.Transport:
+    """Connect the stream, and return it after its handshake; raises `OSError`."""
+    await asyncio.get_running_loop().create_connection(lambda: stream, ip, port)
+    try:
+        error = await stream.wait_handshake()
+    except asyncio.CancelledError:
+        stream.abort()
+        raise
+    if error is not None:
+        raise error
+    return stream
+
+
 async def listen_tcp(
     address: Address,
     accept: Callable[[Transport], None],
@@ -86,28 +88,33 @@ async def listen_tcp(
 ) -> StreamListener:
     """Call `accept` with each new connection; raises `AddressError` if it cannot listen there."""
     shares = StreamShares()
+    handshakes = Handshakes()
+    if credentials is not None:
+        # Send no session tickets; clients do not use them. A client that closes its socket before
+        # it has read them would reset the connection, and lose the frames that it has sent.
+        credentials.context.num_tickets = 0
 
-    def make_transport() -> StreamTransport:
-        if credentials is not None:
-            credentials.refresh()  # asyncio makes the protocol before it starts the handshake
-        return StreamTransport(
+    def make_protocol() -> asyncio.Protocol:
+        transport = StreamTransport(
             frame_timeout=frame_timeout,
             describe=_describe_accepted,
             accept=accept,
             shares=shares,
         )
+        if credentials is None:
+            return transport
+        return TlsStream(transport, TlsSession(credentials.context, server_name=None), handshakes)
 
     loop = asyncio.get_running_loop()
-    options: dict[str, Any] = {"backlog": BACKLOG}
-    if credentials is not None:
-        options.update(ssl=credentials.context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT)
     try:
         sockets = _bind(address, await resolve(address))
     except (OSError, UnicodeError) as error:
         raise AddressError(_advice(address, error)) from error
     bound = Address(kind="tcp", host=address.host, port=sockets[0].getsockname()[1])
-    servers = [await loop.create_server(make_transport, sock=each, **options) for each in sockets]
-    return StreamListener(servers, bound)
+    servers = [
+        await loop.create_server(make_protocol, sock=each, backlog=BACKLOG) for each in sockets
+    ]
+    return StreamListener(servers, bound, handshakes)
 
 
 def open_listener(address: Address, exposure: Exposure) -> socket.socket:

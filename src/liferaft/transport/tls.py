@@ -17,9 +17,6 @@ from liferaft.errors import ConfigurationError
 
 logger = logging.getLogger("liferaft.transport")
 
-HANDSHAKE_TIMEOUT: Final = 5.0
-"""Time limit of the TLS handshake, in seconds."""
-
 
 class Tls(msgspec.Struct, frozen=True):
     """Paths of certificate files in PEM format.
@@ -102,10 +99,10 @@ class Credentials:
     @property
     def context(self) -> ssl.SSLContext:
         """The SSL context for the next handshake. Reading this property reloads changed files."""
-        self.refresh()
+        self._refresh()
         return self._context
 
-    def refresh(self) -> None:
+    def _refresh(self) -> None:
         """Load changed files; if they are not usable, keep the previous certificates."""
         files = self._state_of_files()
         if files != self._files:

@@ -10,6 +10,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -27,6 +28,8 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.frames import FrameSplitter
+from liferaft.transport.tls import Credentials, Tls
+from tests.certificates import Files
 from tests.frames import encode_frame
 from tests.rpc.objects import connection_of
 
@@ -38,6 +41,7 @@ class Tally:
     def __init__(self) -> None:
         self.numbers: list[int] = []
         self.address = ""
+        self.tls: Tls | None = None
         self.has_begun = False
         self.is_cancelled = threading.Event()
 
@@ -64,7 +68,7 @@ class Tally:
         self.is_cancelled.set()
 
     def nested(self) -> int:
-        stub: Any = liferaft.connect(Tally, self.address, token=TOKEN)
+        stub: Any = liferaft.connect(Tally, self.address, tls=self.tls, token=TOKEN)
         with stub:
             return int(stub.add(0))
 
@@ -76,7 +80,9 @@ class Tally:
 class Scene:
     def __init__(self, server: CalleeStub, tally: Tally) -> None:
         self.server, self.tally, self.reused = server, tally, 0
-        self.stub: Any = liferaft.connect(Tally, server.address, token=TOKEN, timeout=60)
+        self.stub: Any = liferaft.connect(
+            Tally, server.address, tls=tally.tls, token=TOKEN, timeout=60
+        )
 
     def lend(self) -> None:
         """Make calls until both ends have just made one without their event loops."""
@@ -87,9 +93,15 @@ class Scene:
                 return
 
 
+@pytest.fixture(params=["plain", "tls"])
+def tls(request: pytest.FixtureRequest, tmp_path: Path) -> Tls | None:
+    return Files(tmp_path).both() if request.param == "tls" else None
+
+
 @pytest.fixture
-def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
+def scene(tls: Tls | None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     tally, reuse = Tally(), ObjectDispatcher.reuse
+    tally.tls = tls
 
     def counted(*arguments: Any) -> bool:
         is_reused = reuse(*arguments)
@@ -103,7 +115,9 @@ def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     monkeypatch.setattr("liferaft.transport.loan.SocketLoan.wait.__defaults__", (0.05,))
     monkeypatch.setattr("liferaft.transport.loan.IDLE_MAX", 0.1)
     limits, tokens = liferaft.Limits(frame_bytes_max=100_000), liferaft.Tokens({TOKEN: ["user"]})
-    with liferaft.serve(tally, "127.0.0.1:0", threads=1, limits=limits, tokens=tokens) as server:
+    with liferaft.serve(
+        tally, "127.0.0.1:0", threads=1, limits=limits, tokens=tokens, tls=tls
+    ) as server:
         tally.address, made = server.address, Scene(server, tally)
         with made.stub:
             made.lend()
@@ -191,7 +205,11 @@ def test_a_worker_leaves_an_unusual_call_to_the_event_loop(
 ) -> None:
     other, (host, port) = Tally(), scene.server.address.split(":")
     scene.server.host(other, name="Other")
-    with socket.create_connection((host, int(port)), timeout=30) as connected:
+    connected = socket.create_connection((host, int(port)), timeout=30)
+    if scene.tally.tls is not None:
+        context = Credentials(scene.tally.tls, is_server=False).context
+        connected = context.wrap_socket(connected, server_hostname=host)
+    with connected:
         client, number, before = PlainClient(connected), 0, scene.reused
         for name in ("Tally", "Other"):
             client.ask(wire.Bind(name, {}, is_resumed=False))
@@ -207,7 +225,9 @@ def test_a_worker_leaves_an_unusual_call_to_the_event_loop(
 
 
 def test_threads_can_share_the_stub_and_other_clients_are_served(scene: Scene) -> None:
-    other: Any = liferaft.connect(Tally, scene.server.address, token=TOKEN, timeout=60)
+    other: Any = liferaft.connect(
+        Tally, scene.server.address, tls=scene.tally.tls, token=TOKEN, timeout=60
+    )
     with other, ThreadPoolExecutor(3) as pool:
         stubs = [scene.stub, scene.stub, other]
         list(pool.map(lambda n: [stubs[n].add(100 * n + each) for each in range(100)], range(3)))
@@ -247,7 +267,8 @@ def interrupt(*_):
 
 is_armed, number, interrupts = False, 0, 0
 signal.signal(signal.SIGINT, interrupt)
-tally = liferaft.connect(Tally, sys.argv[1], timeout=60)
+tls = liferaft.Tls(*sys.argv[2:]) if sys.argv[2:] else None
+tally = liferaft.connect(Tally, sys.argv[1], tls=tls, timeout=60)
 print(flush=True)
 while interrupts < 300:
     number += 1
@@ -263,10 +284,12 @@ while interrupts < 300:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_ctrl_c_at_any_moment_leaves_the_stub_usable() -> None:
+def test_ctrl_c_at_any_moment_leaves_the_stub_usable(tls: Tls | None) -> None:
     tally, pauses = Tally(), random.Random(1)
-    with liferaft.serve(tally, "127.0.0.1:0") as server:
+    with liferaft.serve(tally, "127.0.0.1:0", tls=tls) as server:
         command = [sys.executable, "-c", INTERRUPTED, server.address]
+        if tls is not None:
+            command += [tls.certificate, tls.key, tls.authority]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as client:
             assert client.stdout is not None
             client.stdout.readline()

@@ -268,7 +268,7 @@ def _close_when_unused(connection: Connection, runner: LoopRunner) -> None:
     if connection.is_in_use:
         runner.loop.call_later(IN_USE_INTERVAL, _close_when_unused, connection, runner)
     elif isinstance(runner, Bridge):
-        # The last release closes the loop, so it must wait until the peer has ended TLS.
+        # The last release closes the loop, so it must wait until the socket is closed.
         runner.loop.create_task(connection.aclose()).add_done_callback(lambda _: runner.release())
     else:
         connection.close()

@@ -84,7 +84,7 @@ TOO_MANY: Final = "it has too many connections"
 REJECT_WITHIN: Final = 0.1
 """Seconds after which a rejected connection is aborted.
 
-A graceful TLS close waits for the client, but the server needs the file descriptor back.
+A graceful close waits until all frames have left, but the server needs the file descriptor back.
 """
 RESERVED_MAX: Final = 64
 """The maximum number of extra connections, beyond `Limits.connections_max`, that the server allows
