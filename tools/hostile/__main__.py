@@ -14,6 +14,7 @@ import msgspec
 
 from liferaft.node.child import watch_stdin
 from liferaft.operating_system import new_event_loop
+from liferaft.transport.tls import Tls
 from tools.hostile.attacks import ATTACKS, Target
 from tools.hostile.measure import Outcome, attack, measure, serve, table
 
@@ -22,7 +23,8 @@ def main(arguments: Sequence[str]) -> int:
     """Measure, or run as the server or the attackers, which the measurement starts."""
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         if arguments[:1] == ["host"]:
-            return runner.run(_serve())
+            files = arguments[1:]
+            return runner.run(_serve(Tls(*files) if files else None))
         if arguments[:1] == ["attack"]:
             target = msgspec.json.decode(arguments[2], type=Target)
             return runner.run(_attack(arguments[1], target))
@@ -38,6 +40,7 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
         choices=list(ATTACKS),
         help="run only this attack; can be repeated",
     )
+    parser.add_argument("--tls", action="store_true", help="use TLS, except in attacks on nodes")
     parser.add_argument("--json", action="store_true", help="print the result as one JSON object")
     return parser.parse_args(arguments)
 
@@ -45,7 +48,7 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
 async def _measure_all(options: argparse.Namespace) -> int:
     outcomes: list[Outcome] = []
     for name in options.attack or ATTACKS:
-        outcomes.append(await measure(name, options.seconds))
+        outcomes.append(await measure(name, options.seconds, has_tls=options.tls))
         if not options.json:
             _print(table(outcomes[-1:]))
     if options.json:
@@ -61,10 +64,10 @@ async def _measure_all(options: argparse.Namespace) -> int:
     return int(not all(outcome.is_withstood for outcome in outcomes))
 
 
-async def _serve() -> int:
+async def _serve(tls: Tls | None) -> int:
     ended = _stdin_ended()
     address = asyncio.get_running_loop().create_future()
-    serving = asyncio.ensure_future(serve(ended, address))
+    serving = asyncio.ensure_future(serve(ended, address, tls))
     _print(await address)
     await serving
     return 0

@@ -1,11 +1,12 @@
 """Attacks by clients that know only the address of a server.
 
 They write to plain sockets, so the library on their side does not enforce the protocol. They have
-no certificate and no token.
+no certificate and no token. Against a server with TLS, the attacks on frames run inside of TLS.
 """
 
 import asyncio
 import contextlib
+import ssl
 import struct
 from collections.abc import Awaitable, Callable, Mapping
 from random import Random
@@ -26,6 +27,7 @@ from liferaft.raft.types import NodeId
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import FRAME_BYTES_MAX
+from liferaft.transport.tls_session import TlsSession
 
 _LENGTH: Final = struct.Struct(">I")
 
@@ -50,6 +52,7 @@ class Target(msgspec.Struct, frozen=True):
     arguments: bytes = b"\x90"
     cluster: str = ""
     node_ids: tuple[NodeId, ...] = ()
+    has_tls: bool = False
 
 
 class Attacker:
@@ -59,6 +62,9 @@ class Attacker:
         self.target = target
         self.random = Random(0)
         self.done = 0
+        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.context.check_hostname = False
+        self.context.verify_mode = ssl.CERT_NONE
         self._reached = asyncio.Event()
 
     def add_actions(self, count: int = 1) -> None:
@@ -88,7 +94,9 @@ class Attacker:
             await asyncio.sleep(self.random.uniform(0, 2 * PAUSE))
 
     async def _connect_once(self, attack: "Attack") -> None:
-        reader, writer = await asyncio.open_connection(self.target.host, self.target.port)
+        target = self.target
+        context = self.context if target.has_tls and not attack.is_for_tls else None
+        reader, writer = await asyncio.open_connection(target.host, target.port, ssl=context)
         try:
             await attack.run(self, reader, writer)
         finally:
@@ -104,6 +112,8 @@ class Attack(msgspec.Struct, frozen=True):
     run: Run
     connections: int
     is_for_nodes: bool = False
+    is_for_tls: bool = False
+    """Whether it attacks TLS itself. It gets a plain socket to a server with TLS."""
 
 
 def framed(frame: wire.Frame) -> bytes:
@@ -234,6 +244,40 @@ async def sessions(
     attacker.add_actions()
 
 
+async def tls_stalls(
+    attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Stop before, inside or after the first message of the TLS handshake. Counts connections."""
+    session = TlsSession(attacker.context, attacker.target.host)
+    session.continue_handshake(b"")
+    hello = session.take_records()
+    writer.write(hello[: attacker.random.choice((0, len(hello) // 2, len(hello)))])
+    attacker.add_actions()
+    await _until_closed(reader)
+
+
+async def tls_records(
+    attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Send a truncated, a forged or a repeated TLS record. Counts connections."""
+    session = TlsSession(attacker.context, attacker.target.host)
+    received = b""
+    while not session.continue_handshake(received):
+        writer.write(session.take_records())
+        received = await reader.read(65536)
+        if not received:
+            return
+    greeting = session.encrypt(_greeting(attacker))
+    record = session.encrypt(_call(attacker, 1))
+    truncated = record[: attacker.random.randrange(1, len(record))]
+    forged = record[:-8] + attacker.random.randbytes(8)
+    writer.write(greeting + attacker.random.choice((truncated, forged, record + record)))
+    await writer.drain()
+    writer.write_eof()
+    attacker.add_actions()
+    await _until_closed(reader)
+
+
 async def huge_numbers(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
@@ -296,5 +340,7 @@ ATTACKS: Final[Mapping[str, Attack]] = {
     "cancel-flood": Attack(cancel_flood, connections=4),
     "never-reads": Attack(never_reads, connections=4),
     "sessions": Attack(sessions, connections=50),
+    "tls-stalls": Attack(tls_stalls, connections=500, is_for_tls=True),
+    "tls-records": Attack(tls_records, connections=50, is_for_tls=True),
     "huge-numbers": Attack(huge_numbers, connections=4, is_for_nodes=True),
 }

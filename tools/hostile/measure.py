@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import os
 import sys
+import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
@@ -16,12 +17,14 @@ import msgspec
 
 from liferaft import api
 from liferaft.errors import LiferaftError
+from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.child import ChildProcess
 from liferaft.rpc.wire.codec import encode
 from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.processes import LocalCluster
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.stream import LARGE_FRAMES_MAX
+from liferaft.transport.tls import Tls
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 from tools.processes import resident_bytes
 
@@ -79,16 +82,17 @@ class Outcome(msgspec.Struct, frozen=True):
         )
 
 
-async def measure(name: str, seconds: float) -> Outcome:
+async def measure(name: str, seconds: float, *, has_tls: bool = False) -> Outcome:
     """Start a server, attack it for `seconds`, and return the result.
 
+    `has_tls` does not apply to attacks on nodes, and attacks on TLS imply it.
     Raises `TimeoutError` if the attackers do not begin.
     """
-    async with _serve(name) as (pid, target, address):
+    async with _serve(name, has_tls=has_tls) as (pid, target, address, tls):
         load = Load()
         async with contextlib.AsyncExitStack() as stack:
             for number in range(CLIENTS):
-                stub: Any = await api.aconnect(Dictionary, address, name="KeyValue")
+                stub: Any = await api.aconnect(Dictionary, address, name="KeyValue", tls=tls)
                 stack.push_async_callback(api.aclose, stub)
                 load.add(stub, number)
             async with load:
@@ -104,7 +108,7 @@ async def measure(name: str, seconds: float) -> Outcome:
                 attackers.close_stdin()
                 done = int(await attackers.read_line() or 0)
                 await attackers.wait()
-                is_alive = await _answers(address)
+                is_alive = await _answers(address, tls)
     return Outcome(
         attack=name,
         seconds=seconds,
@@ -161,7 +165,7 @@ class Load:
 
 
 @contextlib.asynccontextmanager
-async def _serve(name: str) -> AsyncIterator[tuple[int, Target, str]]:
+async def _serve(name: str, *, has_tls: bool) -> AsyncIterator[tuple[int, Target, str, Tls | None]]:
     """Start a cluster for an attack on nodes, otherwise a plain server."""
     if ATTACKS[name].is_for_nodes:
         async with LocalCluster(
@@ -171,14 +175,23 @@ async def _serve(name: str) -> AsyncIterator[tuple[int, Target, str]]:
             leader = status.node_id
             others = tuple(node for node in cluster.nodes if node != leader)
             target = _target(cluster.addresses[leader], status.cluster_id, (leader, *others))
-            yield cluster.pid(leader), target, cluster.address
+            yield cluster.pid(leader), target, cluster.address, None
         return
-    child = await _start("host")
-    try:
-        address = await child.read_line()
-        yield child.pid, _target(address), address
-    finally:
-        await child.stop()
+    with tempfile.TemporaryDirectory() as directory:
+        server_files: list[str] = []
+        client_tls = None
+        if has_tls or ATTACKS[name].is_for_tls:
+            make_authority(Path(directory), name="hostile")
+            issue_certificate(Path(directory), "server", hosts=("127.0.0.1",), days=30)
+            server_files = [f"{directory}/server.crt", f"{directory}/server.key"]
+            client_tls = Tls(authority=f"{directory}/authority.crt")
+        child = await _start("host", *server_files)
+        try:
+            address = await child.read_line()
+            target = msgspec.structs.replace(_target(address), has_tls=client_tls is not None)
+            yield child.pid, target, address, client_tls
+        finally:
+            await child.stop()
 
 
 def _target(address: str, cluster: str = "", node_ids: tuple[str, ...] = ()) -> Target:
@@ -196,10 +209,10 @@ async def _start_attackers(name: str, target: Target) -> ChildProcess:
     return await _start("attack", name, msgspec.json.encode(target).decode())
 
 
-async def _answers(address: str) -> bool:
+async def _answers(address: str, tls: Tls | None) -> bool:
     """Return whether the server accepts a new client."""
     try:
-        stub: Any = await api.aconnect(Dictionary, address, name="KeyValue")
+        stub: Any = await api.aconnect(Dictionary, address, name="KeyValue", tls=tls)
     except LiferaftError:
         return False
     await api.aclose(stub)
@@ -221,10 +234,10 @@ async def _ended(task: "asyncio.Task[int]") -> int:
     return await task
 
 
-async def serve(ended: asyncio.Event, tell: "asyncio.Future[str]") -> None:
+async def serve(ended: asyncio.Event, tell: "asyncio.Future[str]", tls: Tls | None) -> None:
     """Serve a `Dictionary` until `ended`."""
     async with await api.aserve(
-        Dictionary(), Dictionary, "127.0.0.1:0", name="KeyValue", threads=0
+        Dictionary(), Dictionary, "127.0.0.1:0", name="KeyValue", threads=0, tls=tls
     ) as host:
         tell.set_result(str(host.address))
         await ended.wait()

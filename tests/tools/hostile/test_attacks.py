@@ -7,8 +7,10 @@ machine.
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from pathlib import Path
 from random import Random
 
+import msgspec
 import pytest
 
 from liferaft.rpc.client.connection import ClientConnection
@@ -21,6 +23,8 @@ from liferaft.rpc.wire.codec import encode
 from liferaft.sim.dictionary import Dictionary
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.system import SystemNetwork
+from liferaft.transport.tls import Tls
+from tests.certificates import Files
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 
 pytestmark = pytest.mark.slow
@@ -39,14 +43,20 @@ ENOUGH = {
     "cancel-flood": 5_000,
     "never-reads": 20_000,
     "sessions": 600,
+    "tls-stalls": 500,
+    "tls-records": 100,
 }
 """The minimum work of each attack while normal calls continue."""
+TLS_CONNECTIONS_MAX = 10
+"""The attackers share the server's event loop. On a slow machine, 1,000 TLS handshakes at once
+would block it for longer than a client waits."""
 
 
 class AttackedServer:
     """A server with one object, and how to call it."""
 
-    def __init__(self, server: Server, dispatcher: ObjectDispatcher) -> None:
+    def __init__(self, server: Server, dispatcher: ObjectDispatcher, tls: Tls | None) -> None:
+        self.tls = tls
         self.server = server
         self.dispatcher = dispatcher
 
@@ -56,14 +66,21 @@ class AttackedServer:
 
     @property
     def target(self) -> Target:
-        return Target(self.address.host, self.address.port, "KeyValue", "get", encode((b"k",)))
+        return Target(
+            self.address.host,
+            self.address.port,
+            "KeyValue",
+            "get",
+            encode((b"k",)),
+            has_tls=self.tls is not None,
+        )
 
     @contextlib.asynccontextmanager
     async def caller(self, seed: int) -> AsyncIterator[ClientConnection]:
         connection = ClientConnection(
             [self.address],
             interface=INTERFACE,
-            network=SystemNetwork(),
+            network=SystemNetwork(tls=self.tls),
             random=Random(seed),
             timeout=60.0,
         )
@@ -75,15 +92,18 @@ class AttackedServer:
 
 
 @contextlib.asynccontextmanager
-async def serving() -> AsyncIterator[AttackedServer]:
+async def serving(files: Files | None) -> AsyncIterator[AttackedServer]:
     dispatcher = ObjectDispatcher(Dictionary(), INTERFACE, threads=0, memory=MEMORY)
     server = Server(
-        parse_address("127.0.0.1:0"), network=SystemNetwork(), random=Random(1), limits=LIMITS
+        parse_address("127.0.0.1:0"),
+        network=SystemNetwork(tls=files.host() if files else None),
+        random=Random(1),
+        limits=LIMITS,
     )
     server.host("KeyValue", dispatcher)
     await server.start()
     try:
-        yield AttackedServer(server, dispatcher)
+        yield AttackedServer(server, dispatcher, files.caller() if files else None)
     finally:
         await server.stop()
         await dispatcher.stop()
@@ -116,11 +136,23 @@ async def call_until(host: AttackedServer, attacker: Attacker, enough: int) -> i
     return calls
 
 
-@pytest.mark.parametrize("name", ENOUGH)
-async def test_honest_calls_succeed_under_attack_and_bounds_hold(name: str) -> None:
-    async with serving() as host:
+@pytest.mark.parametrize(
+    ("name", "has_tls"),
+    [(name, False) for name in ENOUGH if not ATTACKS[name].is_for_tls]
+    + [(name, True) for name in ENOUGH],
+)
+async def test_honest_calls_succeed_under_attack_and_bounds_hold(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_tls: bool
+) -> None:
+    attack = ATTACKS[name]
+    enough = ENOUGH[name]
+    if has_tls and attack.connections > TLS_CONNECTIONS_MAX:
+        smaller = msgspec.structs.replace(attack, connections=TLS_CONNECTIONS_MAX)
+        monkeypatch.setitem(ATTACKS, name, smaller)
+        enough = enough * TLS_CONNECTIONS_MAX // attack.connections
+    async with serving(Files(tmp_path) if has_tls else None) as host:
         async with attacked(host, name) as attacker:
-            calls = await call_until(host, attacker, ENOUGH[name])
+            calls = await call_until(host, attacker, enough)
             # A client that connects during the attack is served too.
             async with host.caller(2) as late:
                 late_answer = await late.call(CallRequest(GET, (b"honest",)))

@@ -55,8 +55,9 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         assert (await cluster.wait_leader()).current_term < 10**9
 
 
-async def test_a_server_withstands_length_bombs_within_its_memory_limit() -> None:
-    outcome = await measure("length-bombs", 1.0)
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_a_server_withstands_length_bombs_within_its_memory_limit(*, has_tls: bool) -> None:
+    outcome = await measure("length-bombs", 1.0, has_tls=has_tls)
 
     assert (True, 0) == (outcome.is_alive, outcome.failures)
     assert outcome.attacks > 0
