@@ -13,9 +13,15 @@ import asyncio
 import itertools
 from collections.abc import Callable
 
-from liferaft.errors import AddressError, ConnectionLost, LiferaftError, Unreachable
+from liferaft.errors import AddressError, ConnectionLost, LiferaftError
 from liferaft.transport.address import Address
-from liferaft.transport.base import FRAME_BYTES_MAX, HIGH_WATER_BYTES, Receiver, Transport
+from liferaft.transport.base import (
+    FRAME_BYTES_MAX,
+    HIGH_WATER_BYTES,
+    NothingListens,
+    Receiver,
+    Transport,
+)
 from liferaft.transport.frames import Sendable, check_frame, joined
 from liferaft.transport.tls import Certificate
 
@@ -31,7 +37,7 @@ class MemoryNetwork:
         _check_kind(address)
         listener = self._listeners.get(address.host)
         if listener is None:
-            raise Unreachable(f"cannot connect to {address}: no listener has this name")
+            raise NothingListens(f"cannot connect to {address}: no listener has this name")
         there, back = _Pipe(), _Pipe()
         accepted = MemoryTransport(listener.next_peer(), there, back)
         asyncio.get_running_loop().call_soon(listener.offer, accepted)

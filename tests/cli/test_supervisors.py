@@ -139,7 +139,7 @@ def test_a_node_with_a_new_disk_is_restarted_only_if_it_can_take_a_new_name(
         return node.failure
 
     monkeypatch.setattr(ClusterNode, "wait_failed", wait_failed)
-    monkeypatch.setattr(auto_join, "ASK_TIMEOUT", 0.01)
+    monkeypatch.setattr(auto_join, "QUESTION_TIMEOUT", 0.01)
     joining = ("--join", "--peers=n1=127.0.0.1:7400,n2=127.0.0.1:1")
 
     assert not is_restarted(*joining)

@@ -16,6 +16,7 @@ from tests.mutation.mutants import (
     replication,
     snapshots,
     status,
+    timing,
 )
 
 ALL = [
@@ -36,6 +37,7 @@ ALL = [
         status,
         actors,
         etcd,
+        timing,
     )
     for mutant in module.MUTANTS
 ]

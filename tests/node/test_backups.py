@@ -13,11 +13,15 @@ from prometheus_client.parser import text_string_to_metric_families
 import liferaft
 from liferaft.cli import main
 from liferaft.cluster.status.tolerance import judge_members
+from liferaft.errors import ChangeRefused
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.metrics import exposition
 from liferaft.recipes.todo import TodoList
+from liferaft.sim.world import Settings
+from liferaft.testing.simulated import SimulatedCluster
 from tests.client.reports import leader
 from tests.docs.pages import wait_until
+from tests.stubs import stub_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -171,3 +175,26 @@ async def test_the_metric_is_0_if_there_is_a_state_and_no_backup(tmp_path: Path)
     assert await exported_time(tmp_path, is_initial=True) is None
     assert 0 == await exported_time(tmp_path, is_initial=False)
     assert 0 == await exported_time(tmp_path / "file" / "unusable", is_initial=False)
+
+
+def test_a_backup_of_a_lagging_node_has_all_that_was_committed(tmp_path: Path) -> None:
+    with SimulatedCluster(TodoList, settings=Settings()) as cluster:
+        todo = stub_of(cluster, TodoList)
+        cluster.run(todo.add("milk"))
+        leader = cluster.run(cluster.wait_leader)
+        follower = next(each for each in cluster.nodes if each != leader)
+        cluster.world.network.slow_down(leader, follower, 0.5)
+        cluster.run(todo.add("eggs"))
+        node = cluster.world.nodes[follower]
+        committed = cluster.world.cores()[leader].commit_index
+        backups = Backups(node, follower, BackupPolicy(str(tmp_path), 60, 1))
+        context = cluster.world.machines[follower].context
+        assert node.driver.applied_index < committed
+
+        # End the backup at its snapshot, because the rest needs threads.
+        with (
+            patch.object(node.driver, "take_snapshot", side_effect=ChangeRefused("taken")),
+            pytest.raises(ChangeRefused, match="taken"),
+        ):
+            cluster.run(lambda: asyncio.create_task(backups._back_up(), context=context))
+        assert node.driver.applied_index >= committed

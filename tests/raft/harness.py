@@ -70,6 +70,9 @@ from tools.exhaustive.invariants import check_state, check_transition, observe
 NODES = ("a", "b", "c", "d", "e")
 MANY_NODES = (*NODES, "f", "g")
 
+CONFIG = RaftConfig(election_timeout=0.3)
+"""The tests that name times assume this timeout."""
+
 
 def entries_of(terms: Sequence[int], *, first: int = 1) -> tuple[Entry, ...]:
     """Return consecutive entries of these terms."""
@@ -113,7 +116,7 @@ def core_of(
     """Return a single core whose log has entries of these terms."""
     return RaftCore(
         node_id,
-        config or RaftConfig(),
+        config or CONFIG,
         Configuration(voters=tuple(voters), learners=tuple(learners)),
         hard_state or HardState(current_term=max(terms, default=0)),
         summary_of(entries_of(terms), tail_length=tail_length),
@@ -168,7 +171,7 @@ class Cluster:
         self.bag: list[Message] = []
         self.is_disk_fast = True
         self.random = Random(seed)
-        self.config = config or RaftConfig()
+        self.config = config or CONFIG
         assert size <= len(MANY_NODES)
         self.configuration = Configuration(voters=MANY_NODES[:size], learners=tuple(learners))
         self.nodes: dict[NodeId, Node] = {}

@@ -386,7 +386,7 @@ def test_a_learner_is_promoted_once_it_has_caught_up() -> None:
 
 def test_a_learner_that_is_too_slow_for_a_voter_is_not_promoted() -> None:
     """It receives one entry per 50 ms, and new ones are appended at the same speed."""
-    config = RaftConfig(append_bytes_max=1, inflight_messages_max=1)
+    config = RaftConfig(election_timeout=0.3, append_bytes_max=1, inflight_messages_max=1)
     cluster = lead(config=config)
     cluster.propose("a", *[b"x"] * 10)
     cluster.settle()

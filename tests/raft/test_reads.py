@@ -139,7 +139,7 @@ def test_an_answer_to_a_future_round_does_not_confirm_a_read() -> None:
     assert {} == cluster.nodes["a"].ready
 
 
-LEASES = RaftConfig(lease_clock_error=0.1)
+LEASES = RaftConfig(election_timeout=0.3, lease_clock_error=0.1)
 
 
 def lead_with_lease() -> Cluster:

@@ -15,7 +15,7 @@ from liferaft.raft.messages import AppendEntries, InstallSnapshot, InstallSnapsh
 from liferaft.raft.types import Configuration, HardState, Snapshot
 from tests.raft.harness import Cluster, core_of, entries_of, sent
 
-CONFIG = RaftConfig(keep_entries=1)
+CONFIG = RaftConfig(election_timeout=0.3, keep_entries=1)
 ABC = Configuration(voters=("a", "b", "c"))
 
 
@@ -101,6 +101,22 @@ def test_trap_33_the_offer_and_the_log_after_it_are_kept_during_a_fetch() -> Non
     )
 
 
+def test_a_follower_that_pauses_during_its_fetch_keeps_its_snapshot() -> None:
+    cluster = cluster_without_c()
+    beat(cluster)
+    beat(cluster)
+    fetch = cluster.nodes["c"].fetch
+    cluster.propose("a", b"more")
+    for _ in range(12):
+        cluster.heartbeat("a")
+        cluster.settle(cut=["c"])
+    cluster.take_snapshot("a")
+    beat(cluster)
+
+    assert fetch is not None
+    assert fetch == cluster.nodes["c"].fetch
+
+
 def test_a_follower_that_was_down_is_offered_the_latest_snapshot() -> None:
     """The snapshot offered before the crash may be deleted, and the log after it was compacted."""
     cluster = cluster_without_c()
@@ -110,7 +126,7 @@ def test_a_follower_that_was_down_is_offered_the_latest_snapshot() -> None:
         cluster.propose("a", b"more %d" % number)
         cluster.settle()
         cluster.take_snapshot("a")
-    for _ in range(10):
+    for _ in range(35):
         beat(cluster)
     cluster.restart("c")
     beat(cluster)

@@ -4,7 +4,6 @@ import itertools
 
 import pytest
 
-from liferaft.raft.config import RaftConfig
 from liferaft.raft.effects import Rejected, TransferEnded
 from liferaft.raft.events import FitnessChanged, Received
 from liferaft.raft.messages import RequestVoteReply, TimeoutNow
@@ -271,7 +270,7 @@ def test_a_follower_of_lower_priority_waits_longer_before_an_election() -> None:
         cluster.pass_time(0.05)
         cluster.settle()
     cluster.crash("a")
-    timeout = RaftConfig().election_timeout
+    timeout = cluster.config.election_timeout
 
     assert timeout < cluster["c"].deadline - cluster.now + 0.05 < 2 * timeout + 0.05
     assert 2 * timeout < cluster["b"].deadline - cluster.now + 0.05 < 3 * timeout + 0.05

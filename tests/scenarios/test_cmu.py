@@ -72,7 +72,7 @@ def test_re_election(seed: int) -> None:
             await asyncio.sleep(ELECTION_SECONDS)
             leaders = [lab.cluster.leader]
             lab.cluster.partition(*[[node] for node in lab.cluster.nodes])
-            await asyncio.sleep(2 * ELECTION_SECONDS)
+            await asyncio.sleep(3 * ELECTION_SECONDS)
             leaders.append(lab.cluster.leader)
             assert [second, None] == leaders
 

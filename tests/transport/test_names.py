@@ -2,13 +2,15 @@
 
 import asyncio
 import socket
+import threading
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from liferaft.errors import Unreachable
+from liferaft.errors import TlsFailed, Unreachable
 from liferaft.transport.address import parse_address
+from liferaft.transport.base import NothingListens
 from liferaft.transport.names import NameConnector
 from liferaft.transport.system import SystemNetwork
 
@@ -19,6 +21,7 @@ NAME = parse_address("shop.test:1")
 def records(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The addresses of every name."""
     ips: list[str] = []
+    monkeypatch.setattr("liferaft.transport.names.STALE_ANSWER_AFTER", 60)
     monkeypatch.setattr(
         socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", (ip, 1)) for ip in ips]
     )
@@ -67,3 +70,42 @@ async def test_the_error_names_each_address(records: list[str]) -> None:
 
     with pytest.raises(Unreachable, match=r"\(127.0.0.1\): connection refused; .*\(127.0.0.2\)"):
         await SystemNetwork().connect(NAME)
+
+
+async def test_a_slow_lookup_is_replaced_by_the_previous_answer(
+    records: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    records += "a"
+    connector = NameConnector()
+    await connector.connect(NAME, connect)
+    may_answer = threading.Event()
+
+    def hang(*_: object, **__: object) -> list[object]:
+        may_answer.wait(60)
+        return []
+
+    monkeypatch.setattr(socket, "getaddrinfo", hang)
+    monkeypatch.setattr("liferaft.transport.names.STALE_ANSWER_AFTER", 0.01)
+    assert "a" == (await connector.connect(NAME, connect)).peer
+    may_answer.set()
+
+
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [
+        ([Unreachable, NothingListens], NothingListens),
+        ([NothingListens, TlsFailed], TlsFailed),
+        ([Unreachable, Unreachable], Unreachable),
+    ],
+)
+async def test_a_name_refuses_only_if_an_address_does_and_none_has_a_server(
+    records: list[str], errors: list[type[Exception]], expected: type[Exception]
+) -> None:
+    records += "01"
+
+    async def fail(ip: str) -> Any:
+        raise errors[int(ip)]
+
+    with pytest.raises(Unreachable) as raised:
+        await NameConnector().connect(NAME, fail)
+    assert expected is raised.type

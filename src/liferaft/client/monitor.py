@@ -24,14 +24,14 @@ from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.transport.address import parse_addresses
 
-NODE_TIMEOUT: Final = 2.0
-"""The default number of seconds to wait for one node. It suffices to recognize a paused node."""
+NODE_TIMEOUT: Final = 3.0
+"""The default number of seconds to wait for one node. The first answer needs seven round trips."""
 
 POLL_INTERVAL: Final = 0.1
 """Seconds between two requests while the cluster has no leader."""
 
-RECONNECT_SECONDS: Final = 1.5
-"""A little more than the longest pause of a node between two attempts to connect."""
+RECONNECT_SECONDS: Final = 2.5
+"""The longest pause of a node between two attempts to connect, and the round trips of one."""
 
 _PASSING: Final = (ProblemKind.CONNECTIONS_FAIL, ProblemKind.NOT_REACHED_BY_CLIENT)
 _CLIENT_FAULTS: Final = (AddressError, ConfigurationError, NoSuchObject, Unauthenticated)

@@ -22,9 +22,10 @@ from liferaft.transport.address import parse_address
 from liferaft.transport.tcp import reason_of
 
 PROBE_TIMEOUT: Final = 1.0
-"""Seconds in which a running node accepts a connection, and in which it reacts to its end."""
+"""Seconds in which a running node reacts to the end of a connection: a round trip and a pause."""
 
-HANDSHAKE_TIMEOUT: Final = 3.0
+HANDSHAKE_TIMEOUT: Final = 8.0
+"""Seconds for a new connection: a slow name lookup of 5 s, and four round trips."""
 
 CHECK_INTERVAL: Final = 10.0
 """Seconds between two checks that a connected node still accepts new connections."""

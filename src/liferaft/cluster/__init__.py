@@ -26,7 +26,8 @@ Modules:
 
 - Start and stop: `config` (settings), `startup` (recovery from the disk), `shutdown` (orderly
   stop), `tasks` (cancelling background tasks).
-- Other nodes: `peers` (connections), `inbox` (checks of received messages).
+- Other nodes: `peers` (connections), `inbox` (checks of received messages), `questions` (the time
+  limit of a call to one).
 - Checks while the node runs: `disk_watch` (its files still exist), `divergence` (the replicas are
   equal).
 """

@@ -1,6 +1,7 @@
 """The settings of one node, and their checks."""
 
 import math
+from typing import Final
 
 import msgspec
 
@@ -21,6 +22,9 @@ SEGMENT_BYTES_MIN = 4 * 1024
 SEGMENT_BYTES_MAX = 1024 * 1024 * 1024
 """The largest allowed log segment. A starting node reads each segment into memory as a whole."""
 
+WAIT_DEFAULT: Final = 0.3
+"""The default for `wait_max`, in seconds: short enough for the renewal of a lease."""
+
 
 class NodeConfig(msgspec.Struct, frozen=True):
     """The settings of one node.
@@ -37,8 +41,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `cluster_name`: the name of the cluster.
     - `segment_bytes`: the size of the files of the log.
     - `snapshots`: when snapshots are taken.
-    - `wait_max`: seconds that a command may wait in the queue; commands that would wait longer are
-      refused with `Overloaded`. By default it depends on the election timeout.
+    - `wait_max`: seconds that a command may wait in the queue; commands that would wait longer
+      wait in their stubs instead.
     - `compare_interval`: seconds of log time between two comparisons of the replicas, 0 for none.
       It must be the same on all nodes.
     - `tls`: keys and certificates for connections between nodes and with clients.
@@ -67,7 +71,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     raft: RaftConfig = msgspec.field(default_factory=RaftConfig)
     segment_bytes: int = SEGMENT_BYTES
     snapshots: SnapshotPolicy = msgspec.field(default_factory=SnapshotPolicy)
-    wait_max: float | None = None
+    wait_max: float = WAIT_DEFAULT
     compare_interval: float = COMPARE_INTERVAL
     tls: Tls | None = None
     is_insecure: bool = False
@@ -108,7 +112,7 @@ def checked(config: NodeConfig) -> NodeConfig:
         )
     checked_policy(config.snapshots)
     wait_max = config.wait_max
-    if wait_max is not None and not (math.isfinite(wait_max) and wait_max > 0):
+    if not (math.isfinite(wait_max) and wait_max > 0):
         raise ConfigurationError(f"wait_max must be a positive number of seconds, not {wait_max}")
     if not 0 <= config.compare_interval < math.inf:
         raise ConfigurationError(

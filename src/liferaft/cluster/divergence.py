@@ -33,6 +33,7 @@ import msgspec
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import AwaitedEntry, Proposal
+from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.cluster.upgrades.coordinator import HostedCode
@@ -162,9 +163,6 @@ READY_AFTER: Final = 0.75
 
 KEPT: Final = 16
 """The number of its recent digests that a node keeps for members that lag behind."""
-
-ASK_TIMEOUT: Final = 2.0
-"""The timeout in seconds for fetching the digest of one member, including retries."""
 
 RETRY_INTERVAL: Final = 0.25
 """Seconds between two attempts to fetch a digest, to append a verdict or to transfer leadership."""
@@ -368,7 +366,7 @@ class Comparison:
 
     async def _fetch(self, node_id: NodeId, index: int) -> Digest | None:
         try:
-            with deadline(ASK_TIMEOUT):
+            with deadline(QUESTION_TIMEOUT):
                 async with self._reach(node_id) as replica:
                     return await replica.digest_at(self._cluster(), index)
         except (LiferaftError, OSError):

@@ -20,6 +20,7 @@ import logging
 import random as random_module
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
@@ -99,6 +100,8 @@ class PeerConnections:
         self._connections: dict[NodeId, ClientConnection] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_started = False
+        self.on_refused: Callable[[NodeId], None] = lambda _: None
+        """Called each time that the address of a node refuses the connection."""
         self.reach(addresses)
 
     def start(self) -> None:
@@ -161,8 +164,12 @@ class PeerConnections:
             connection = self._connections[node_id] = self._connection(
                 address, Interface.of(RaftPeer), PEER_OBJECT
             )
+            connection.on_refused = partial(self._report_refusal, node_id)
             if self._is_started:
                 connection.open()
+
+    def _report_refusal(self, node_id: NodeId, _: Unreachable) -> None:
+        self.on_refused(node_id)
 
     def reach_announced(self, node_id: NodeId, address: str) -> bool:
         """Connect to the address that an unknown node announced.
@@ -201,8 +208,8 @@ class PeerConnections:
         return self._reach_other(node_id, ShutdownPeer, SHUTDOWN_OBJECT)
 
     def reach_admin(self, address: str) -> AbstractAsyncContextManager[NodeAdmin]:
-        """Connect to the node at an address to ask for its status."""
-        return self._connect(address, NodeAdmin, NODE_OBJECT)
+        """Connect to the node at an address to ask for its status. It may still be starting."""
+        return self._connect(address, NodeAdmin, NODE_OBJECT, waits_for_start=True)
 
     def reach_removal(self, address: str) -> AbstractAsyncContextManager[RemovalSource]:
         """Connect to the node at an address to ask whether this node was removed."""
@@ -222,10 +229,16 @@ class PeerConnections:
 
     @asynccontextmanager
     async def _connect(
-        self, address: str, interface: TypeForm[StubT], name: str
+        self, address: str, interface: TypeForm[StubT], name: str, *, waits_for_start: bool = False
     ) -> AsyncIterator[StubT]:
-        """Connect to an object on a separate connection, so that heartbeats are not delayed."""
+        """Connect to an object on a separate connection, so that heartbeats are not delayed.
+
+        Unless `waits_for_start` is set, a call raises `NothingListens` as soon as the address
+        refuses the connection. So a generous deadline costs no time if the node has ended.
+        """
         connection = self._connection(address, Interface.of(interface), name)
+        if not waits_for_start:
+            connection.on_refused = connection.fail_calls
         connection.open()
         try:
             yield borrowing_stub(connection)
@@ -423,8 +436,9 @@ class Peers:
         unreached = ", ".join(self.unreached())
         return f"{summary}. {own} cannot reach {unreached}" if unreached else summary
 
-    def start(self) -> None:
-        """Start to connect in the background; attempts are repeated without a limit."""
+    def start(self, on_refused: Callable[[NodeId], None]) -> None:
+        """Start to connect in the background, again and again; see `PeerConnections.on_refused`."""
+        self._connections.on_refused = on_refused
         self._connections.start()
         self._entry_connections.start()
 

@@ -23,11 +23,13 @@ from typing import Final, Protocol
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.snapshots import Reach as ReachSnapshots
 from liferaft.cluster.engine.snapshots import applied_index_of
+from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, LiferaftError, OutcomeUnknown
 from liferaft.raft.configuration import members
 from liferaft.raft.quorum import VoteResult, vote_result
 from liferaft.raft.state import Leader
+from liferaft.raft.transfer import TRANSFER_TIMEOUTS, best_target
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.interface import role
@@ -37,6 +39,8 @@ SHUTDOWN_OBJECT: Final = "_shutdown"
 
 APPLY_SECONDS_MAX: Final = 10.0
 """Seconds that a stopping node waits for its log to be applied; a follower may need to catch up."""
+
+CHECK_INTERVAL: Final = 0.25
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -56,7 +60,8 @@ Reach = Callable[[NodeId], AbstractAsyncContextManager[ShutdownPeer]]
 class Shutdown:
     """Prepares the shutdown of this node, and implements `ShutdownPeer` for the others.
 
-    `boot_id` is different after each start of the node.
+    `boot_id` is different after each start of the node. `unable` returns the members that cannot
+    execute the active code.
     """
 
     def __init__(
@@ -68,6 +73,7 @@ class Shutdown:
         *,
         reach: Reach,
         reach_snapshots: ReachSnapshots,
+        unable: Callable[[], list[NodeId]],
     ) -> None:
         self._node_id = node_id
         self._cluster = cluster
@@ -75,6 +81,7 @@ class Shutdown:
         self._driver = driver
         self._reach = reach
         self._reach_snapshots = reach_snapshots
+        self._unable = unable
         self._leaving: dict[NodeId, int] = {}
         self._lacks_quorum = False
 
@@ -93,12 +100,12 @@ class Shutdown:
         await asyncio.sleep(0)  # The driver's next turn appends the commands that it has accepted.
         if driver.applied_index < driver.core.last_index and driver.halt is None:
             # A node that has just started applies its log only after an election.
-            await driver.wait_leader(2 * seconds)
+            await driver.wait_leader(seconds)
         if driver.core.role == "leader":
             await self._wait_applied()
             await self._hand_over(seconds)
         # Notify the new leader too: without this node it may have no majority.
-        await self._tell_leader(seconds)
+        await self._tell_leader()
         await self._wait_applied()
         # Take no snapshot before the first command. After an upgrade, it would restore the values
         # from the old `__init__`, while a newly added node would use the new `__init__`.
@@ -115,7 +122,7 @@ class Shutdown:
             while core.leader is not None and driver.halt is None and not applied.done():
                 if loop.time() >= until:
                     break
-                await asyncio.wait([applied], timeout=core.state.config.election_timeout)
+                await asyncio.wait([applied], timeout=CHECK_INTERVAL)
         finally:
             await cancel_and_wait(applied)
 
@@ -127,7 +134,7 @@ class Shutdown:
         while driver.core.leader not in (None, self._node_id) and loop.time() < until:
             if await self._is_copied(others, index):
                 return
-            await asyncio.sleep(driver.core.state.config.election_timeout)
+            await asyncio.sleep(CHECK_INTERVAL)
 
     async def _is_copied(self, others: list[NodeId], index: int) -> bool:
         """Return whether another member has applied the entry at `index`, or none answers."""
@@ -146,18 +153,24 @@ class Shutdown:
             await cancel_and_wait(*asked)
 
     async def _hand_over(self, seconds: float) -> None:
+        state = self._driver.core.state
+        if not isinstance(state.role, Leader):
+            return
+        # A leader that cannot execute the active code takes no commands. If no other voter
+        # answers, the target is None, and the core chooses among all.
+        target = best_target(state, state.role, excluded=self._unable())
         with contextlib.suppress(ChangeRefused, OutcomeUnknown, TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._driver.transfer(None)
+            async with asyncio.timeout(TRANSFER_TIMEOUTS * state.config.election_timeout + seconds):
+                await self._driver.transfer(target)
                 # Keep running until the new leader is elected, because it may need this node's
                 # vote.
                 await self._driver.wait_leader(seconds)
 
-    async def _tell_leader(self, seconds: float) -> None:
+    async def _tell_leader(self) -> None:
         leader = self._driver.core.leader
         if leader in (None, self._node_id):
             return
-        with contextlib.suppress(LiferaftError, OSError), deadline(seconds):
+        with contextlib.suppress(LiferaftError, OSError), deadline(QUESTION_TIMEOUT):
             async with self._reach(leader) as stub:
                 await stub.leave(self._cluster(), self._node_id, self._boot_id)
 
@@ -212,7 +225,7 @@ class Shutdown:
         self._lacks_quorum = False
         if self._leaving and isinstance(role, Leader):
             since = asyncio.get_running_loop().time() - core.state.config.election_timeout
-            staying = {node: each.acked_at > since for node, each in role.progress.items()}
+            staying = {node: each.is_answering(since) for node, each in role.progress.items()}
             staying |= {**dict.fromkeys(self._leaving, False), self._node_id: True}
             result = vote_result(staying, core.configuration)
             self._lacks_quorum = result is not VoteResult.WON

@@ -16,6 +16,7 @@ from typing import BinaryIO, Final
 import msgspec
 from msgspec.structs import replace
 
+from liferaft.cluster.engine.pending import Barrier, ReadKind
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.status.events import EventKind
 from liferaft.cluster.status.problems import ProblemKind
@@ -113,6 +114,7 @@ class Backups:
         path = self._directory / f"{self._prefix}{name}.backup"
         # After a crash, an incomplete file must not have the name of a backup.
         aside = self._directory / f".{self._prefix}new"
+        await self._catch_up()
         snapshot, provider = await self._node.driver.take_snapshot(), self._node.snapshot_provider
         try:
             with await asyncio.to_thread(self._create, aside) as file:
@@ -129,6 +131,19 @@ class Backups:
             await asyncio.to_thread(aside.unlink, missing_ok=True)
         self._newest_wall = now
         self._node.event_log.note(EventKind.BACKUP_WRITTEN, path=str(path), index=snapshot.index)
+
+    async def _catch_up(self) -> None:
+        """Wait until this node has applied all that the cluster has committed by now.
+
+        A new or lagging node knows a leader long before that, and its backup would be the newest.
+        """
+        behind = ChangeRefused("this node has not caught up with a leader")
+        barrier = Barrier(lambda _: behind)
+        self._node.driver.read(barrier, ReadKind.FOLLOW)
+        try:
+            await asyncio.wait_for(barrier.reached, RETRY_AFTER)
+        except TimeoutError:
+            raise behind from None
 
     def _create(self, path: Path) -> BinaryIO:
         self._directory.mkdir(parents=True, exist_ok=True)

@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
-from liferaft.cluster.config import CLUSTER_NAME_DEFAULT, NodeConfig, checked
+from liferaft.cluster.config import CLUSTER_NAME_DEFAULT, WAIT_DEFAULT, NodeConfig, checked
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import ConfigurationError
@@ -107,13 +107,12 @@ class NodeSettings:
     the largest relative difference between the clock rates of two nodes, for example 0.1; a larger
     difference can cause stale reads. Must be equal on all nodes. See docs/explanation/reads.md."""
 
-    wait_max: float | None = None
-    """Maximum queueing delay of a command in seconds; the node refuses commands that would wait
-    longer. By default the election timeout of --profile, and at least 0.25. See
-    docs/reference/limits.md."""
+    wait_max: float = WAIT_DEFAULT
+    """Maximum queueing delay of a command in seconds; commands that would wait longer wait in
+    their clients instead. See docs/reference/limits.md."""
 
     profile: Literal["default", "lan", "wan"] = "default"
-    """Election timeout: 0.3 to 0.6 s (default), 0.1 to 0.2 s (lan) or 1.5 to 3 s (wan). Must be
+    """Election timeout: 1 to 2 s (default), 0.1 to 0.2 s (lan) or 3 to 6 s (wan). Must be
     equal on all nodes."""
 
     log_level: Literal["debug", "info", "warning", "error"] = "info"

@@ -27,7 +27,14 @@ from liferaft.transport.leaky import Leak
 SETTINGS: Final = Settings(
     # With the default interval of heartbeats, they would always fill the picture. One entry in each
     # message makes replication easy to follow, and Figure 8 needs it.
-    raft=RaftConfig(heartbeat_interval=0.1, append_bytes_max=1, keep_entries=1),
+    # The election timeout is short, because the playground shows time in slow motion.
+    raft=RaftConfig(
+        election_timeout=0.3,
+        has_early_elections=False,
+        heartbeat_interval=0.1,
+        append_bytes_max=1,
+        keep_entries=1,
+    ),
     # Neither limit may depend on the size of a snapshot, which differs between zstd libraries.
     snapshots=SnapshotPolicy(entries=50, ratio=0, fetch_bytes_per_second=float("inf")),
 )

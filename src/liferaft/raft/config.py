@@ -37,7 +37,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     - `election_timeout`: T. A follower starts an election when it has not heard from a leader for
       a random time in [T, 2T). After each message from its leader, a follower refuses to vote for T
-      seconds. A leader steps down when no quorum has answered it for 2T.
+      seconds. A leader steps down when no quorum has answered it for 2T. If the leader's address
+      refuses connections, its followers do not wait for T, except with leader leases.
     - `heartbeat_interval`: the longest time between two heartbeats of a leader.
     - `append_bytes_max`: the total size of the entries in one AppendEntries. A larger single entry
       is sent alone.
@@ -57,9 +58,11 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     - `lease_clock_error`: None disables leader leases. Otherwise the largest relative difference
       between the speeds of two nodes' clocks, such as 0.1. With leases, a restarted node waits one
       election timeout before it votes.
+    - `has_early_elections`: whether a node skips most of T after its start, and after its leader's
+      refusal. The playground switches this off, to show the elections of the paper.
     """
 
-    election_timeout: float = 0.3
+    election_timeout: float = 1.0
     heartbeat_interval: float = 0.05
     append_bytes_max: int = 256 * 1024
     inflight_messages_max: int = 64
@@ -71,15 +74,17 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     keep_entries: int = 5_000
     disk_stall_max: float = 3.0
     lease_clock_error: float | None = None
+    has_early_elections: bool = True
 
 
 PROFILES: Final[Mapping[str, RaftConfig]] = {
+    # For round trips of up to 0.3 s, syncs of up to 0.4 s, and pauses of up to 0.6 s.
     "default": RaftConfig(),
-    # With the "lan" profile, a failed leader is replaced in about 0.15 s. A working leader is
+    # With the "lan" profile, a silent leader is replaced in about 0.15 s. A working leader is
     # replaced only if eight consecutive heartbeats are lost, or if it pauses for 0.1 s.
     "lan": RaftConfig(election_timeout=0.1, heartbeat_interval=0.0125),
-    # The "wan" profile is for networks with round-trip times of 0.1 s and more.
-    "wan": RaftConfig(election_timeout=1.5, heartbeat_interval=0.25),
+    # The "wan" profile is for round trips of up to 0.5 s, and for pauses of up to 2 s.
+    "wan": RaftConfig(election_timeout=3.0, heartbeat_interval=0.25),
 }
 """Named settings for different kinds of networks."""
 

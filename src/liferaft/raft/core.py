@@ -34,6 +34,8 @@ from liferaft.raft.election import (
     election_timeout_elapsed,
     follow_leader,
     has_live_leader,
+    leader_refused,
+    node_started,
     start_election,
 )
 from liferaft.raft.events import (
@@ -44,12 +46,14 @@ from liferaft.raft.events import (
     Event,
     FitnessChanged,
     Founded,
+    PeerRefused,
     Proposed,
     ReadAsked,
     Received,
     SnapshotFetched,
     SnapshotLost,
     SnapshotStored,
+    Started,
     Stored,
     TimePassed,
     TransferAsked,
@@ -161,6 +165,8 @@ class RaftCore:
         self._is_reading = False
         self._handle_event: dict[type, Callable[..., None]] = {
             Founded: self._founded,
+            Started: self._started,
+            PeerRefused: self._peer_refused,
             Received: self._received,
             TimePassed: self._time_passed,
             Proposed: self._proposed,
@@ -529,6 +535,16 @@ class RaftCore:
             # a snapshot without members.
             state.snapshot = replace(state.snapshot, configuration=event.configuration)
         state.restart_election_timer()
+
+    def _started(self, _: Started) -> None:
+        node_started(self.state)
+
+    def _peer_refused(self, event: PeerRefused) -> None:
+        role = self.state.role
+        if isinstance(role, Follower) and role.leader == event.node_id:
+            leader_refused(self.state, role)
+        elif isinstance(role, Leader) and event.node_id in role.progress:
+            role.progress[event.node_id].is_refusing = True
 
     def _proposed(self, event: Proposed) -> None:
         state = self.state

@@ -10,13 +10,23 @@ An election goes through these functions:
 4. `count_vote`, `conclude_election`: a quorum of votes makes the candidate the leader
    (`become_leader`).
 
+Two additions fit the timeout to the situation. Neither decides who may win, so neither affects
+safety:
+
+- After a sign that there is no leader, a node does not wait for the timeout (`leader_refused`,
+  `node_started`). If the sign was wrong, the nodes that hear from the leader refuse the pre-vote.
+- The timeout doubles after each vote without a result (`_wait_for_result`).
+
 Comments quote Figure 2, Rules for Servers, and number the rules of each role from the top.
 """
+
+from math import inf
+from typing import Final
 
 from msgspec.structs import replace
 
 from liferaft.errors import InvariantViolated
-from liferaft.raft.configuration import is_voter
+from liferaft.raft.configuration import is_voter, priority_of
 from liferaft.raft.effects import Outbox
 from liferaft.raft.messages import RequestVote, RequestVoteReply
 from liferaft.raft.progress import Progress
@@ -26,7 +36,50 @@ from liferaft.raft.state import Candidate, Follower, Leader, PreCandidate, RaftS
 from liferaft.raft.transfer import PREFER_INTERVAL, end_transfer
 from liferaft.raft.types import NOOP, Entry, EntryId, HardState, NodeId
 
+FIRST_VOTER_DELAY: Final = 0.01
+NEXT_VOTER_DELAY: Final = 0.04
+"""After the leader's refusal, the voters begin at these intervals, in election timeouts. The first
+leaves the others time to be refused too; the second suffices for an election on a local network."""
+
+PREVOTE_SHARE_REFUSED: Final = 1 / 32
+PREVOTE_SHARE_STARTED: Final = 1 / 4
+"""The first values of `RaftState.prevote_share`, which doubles with each pre-vote."""
+
+DOUBLINGS_MAX: Final = 3
+"""With the default settings, an election then has at least 8 s: more than two syncs may take."""
+
 # Followers and candidates.
+
+
+def leader_refused(state: RaftState, role: Follower) -> None:
+    """Grant votes from now on, and plan a pre-vote: the leader's address refuses connections."""
+    if not _may_elect_early(state) or role.contact == -inf:
+        return
+    role.contact = -inf
+    state.prevote_share = PREVOTE_SHARE_REFUSED
+    own = _precedence(state, state.node_id)
+    others = (each for each in state.configuration.voters if each != role.leader)
+    place = sum(_precedence(state, each) < own for each in others)
+    timeouts = FIRST_VOTER_DELAY + place * NEXT_VOTER_DELAY
+    state.election_deadline = state.now + timeouts * state.config.election_timeout
+
+
+def node_started(state: RaftState) -> None:
+    """Plan an early pre-vote, unless the node has learned of a leader or an election."""
+    if state.leader is None and not state.votes_without_result and _may_elect_early(state):
+        state.prevote_share = PREVOTE_SHARE_STARTED
+        state.restart_election_timer(state.prevote_share)
+
+
+def _may_elect_early(state: RaftState) -> bool:
+    # A leader with a lease relies on this node to cast no vote for a whole election timeout.
+    return state.config.has_early_elections and state.config.lease_clock_error is None
+
+
+def _precedence(state: RaftState, node_id: NodeId) -> tuple[bool, int, NodeId]:
+    """Return a value that is lower for a node that begins earlier. Outgoing voters are last."""
+    configuration = state.configuration
+    return node_id not in configuration.voters, -priority_of(configuration, node_id), node_id
 
 
 def election_timeout_elapsed(state: RaftState, outbox: Outbox) -> None:
@@ -55,7 +108,8 @@ def start_prevote(state: RaftState, outbox: Outbox) -> None:
     """Ask all voters whether they would vote for this node in the next term."""
     reject_forwarded(state, None, outbox)
     state.role = role = PreCandidate(votes={state.node_id: True})
-    state.restart_election_timer()
+    state.prevote_share = min(2 * state.prevote_share, 1.0)
+    state.restart_election_timer(state.prevote_share)
     state.elections_started += 1
     for request in vote_requests(state, is_prevote=True):
         outbox.send(request)
@@ -73,10 +127,21 @@ def start_election(state: RaftState, outbox: Outbox, *, is_transfer: bool = Fals
     state.hard_state = HardState(current_term=state.current_term + 1, voted_for=state.node_id)
     state.role = Candidate(is_transfer=is_transfer)
     # "Reset election timer."
-    state.restart_election_timer()
+    _wait_for_result(state)
     # "Send RequestVote RPCs to all other servers."
     for request in vote_requests(state, is_prevote=False):
         outbox.send(request)
+
+
+def _wait_for_result(state: RaftState) -> None:
+    """Restart the election timer after a vote, with twice the timeout of the previous vote.
+
+    An election needs two syncs and a round trip. If they take longer than a constant timeout, each
+    election is ended by the next one.
+    """
+    state.restart_election_timer(2 ** min(state.votes_without_result, DOUBLINGS_MAX))
+    state.votes_without_result += 1
+    state.prevote_share = 1.0
 
 
 def vote_requests(state: RaftState, *, is_prevote: bool) -> list[RequestVote]:
@@ -144,6 +209,7 @@ def become_leader(state: RaftState) -> None:
     command.
     """
     now = state.now
+    state.votes_without_result = 0
     term_start = state.log.last_index + 1
     # A leader of higher priority may have handed over because its state or its code differs.
     # Without a pause, the two nodes would transfer the leadership to each other for ever.
@@ -171,11 +237,28 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> RequestVoteRe
     if not _can_grant(state, request):
         return _vote_reply(state, request, term=state.current_term, is_granted=False)
     if request.is_prevote:
-        # A pre-vote is not binding: it changes neither the vote, nor the term, nor the timer.
+        # A pre-vote is not binding: it changes neither the vote nor the term.
+        if state.prevote_share < 1:
+            _give_way(state, request.source)
         return _vote_reply(state, request, term=request.term, is_granted=True)
+    if state.hard_state.voted_for is None:  # A repeated request is no further vote.
+        _wait_for_result(state)
     state.hard_state = replace(state.hard_state, voted_for=request.source)
-    state.restart_election_timer()
     return _vote_reply(state, request, term=state.current_term, is_granted=True)
+
+
+def _give_way(state: RaftState, other: NodeId) -> None:
+    """Give up an early pre-vote in favour of a node that has got this node's pre-vote.
+
+    If a round trip takes longer than `NEXT_VOTER_DELAY`, all voters would otherwise become
+    candidates, and split the vote. Of two nodes that have both begun, only the later one gives way.
+    """
+    if isinstance(state.role, PreCandidate):
+        if _precedence(state, state.node_id) < _precedence(state, other):
+            return
+        state.role = Follower()
+    state.prevote_share = 1.0
+    state.restart_election_timer()
 
 
 def _can_grant(state: RaftState, request: RequestVote) -> bool:
@@ -245,6 +328,8 @@ def follow_leader(state: RaftState, leader: NodeId, outbox: Outbox) -> None:
         )
     assert isinstance(state.role, Follower)
     state.role.contact = state.now
+    state.votes_without_result = 0
+    state.prevote_share = 1.0
     state.restart_election_timer()
 
 

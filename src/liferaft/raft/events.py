@@ -22,6 +22,19 @@ class Founded(msgspec.Struct, frozen=True):
     configuration: Configuration
 
 
+class Started(msgspec.Struct, frozen=True):
+    """The node takes part in elections from now on. Without a leader, it soon starts one."""
+
+
+class PeerRefused(msgspec.Struct, frozen=True):
+    """The address of a node has refused a connection, so its process has probably ended.
+
+    This is a hint that saves time. A wrong one breaks no rule of Raft.
+    """
+
+    node_id: NodeId
+
+
 class TimePassed(msgspec.Struct, frozen=True):
     """`RaftCore.deadline` was reached. An event that comes too early has no effect."""
 
@@ -137,6 +150,8 @@ class ApplyingResumed(msgspec.Struct, frozen=True):
 
 Event = (
     Founded
+    | Started
+    | PeerRefused
     | Received
     | TimePassed
     | Proposed

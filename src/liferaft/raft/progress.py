@@ -44,6 +44,7 @@ class Progress:
     - `contact`: the same as `acked_at`, but initially the time at which the leader began to send to
       this follower. Check-quorum uses it, so that a new leader or member has time to get its first
       answer.
+    - `is_refusing`: the follower's address has refused a connection since its last answer.
     - `informed_round`: for a removed member, the heartbeat round that the member must answer to
       prove that it knows of its removal; 0 until the leader has chosen that round.
     - `snapshot`: the snapshot that is offered. A newer snapshot does not replace it while the
@@ -60,6 +61,7 @@ class Progress:
     round_sent: int = 0
     round_acked: int = 0
     acked_at: float = -inf
+    is_refusing: bool = False
     informed_round: int = 0
     checked_for: float = -inf
     snapshot: Snapshot | None = None
@@ -146,9 +148,13 @@ class Progress:
         self.state = SNAPSHOT
         self.snapshot = snapshot
 
+    def is_answering(self, since: float) -> bool:
+        """Return whether the follower has answered a round that began after `since`, and runs."""
+        return self.acked_at > since and not self.is_refusing
+
     def is_fetching(self, since: float) -> bool:
         """Return whether the follower is fetching a snapshot and has replied after time `since`."""
-        return self.state is SNAPSHOT and self.contact > since
+        return self.state is SNAPSHOT and self.contact > since and not self.is_refusing
 
     def _probe(self, next_index: int) -> None:
         self.next_index = next_index

@@ -6,6 +6,8 @@ the core only handles complete snapshots. Every node also takes snapshots of its
 and deletes the log entries that they replace.
 """
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from liferaft.errors import InvariantViolated
@@ -15,6 +17,10 @@ from liferaft.raft.messages import InstallSnapshot, InstallSnapshotReply
 from liferaft.raft.progress import SNAPSHOT, Progress
 from liferaft.raft.state import Leader, RaftState
 from liferaft.raft.types import NodeId, Snapshot
+
+FETCHING_TIMEOUTS: Final = 5
+"""A fetch counts as ended after this many election timeouts without an answer. The snapshot fills
+the follower's network, and decoding it can block the follower, so its answers are late."""
 
 # Leader.
 
@@ -28,7 +34,11 @@ def needs_offer(state: RaftState, progress: Progress) -> bool:
     if progress.state is not SNAPSHOT:
         return progress.next_index <= state.log.base_index
     is_latest = progress.snapshot is state.snapshot
-    return not is_latest and not progress.is_fetching(state.now - state.config.election_timeout)
+    return not is_latest and not _is_fetching(state, progress)
+
+
+def _is_fetching(state: RaftState, progress: Progress) -> bool:
+    return progress.is_fetching(state.now - FETCHING_TIMEOUTS * state.config.election_timeout)
 
 
 def receive_snapshot_reply(state: RaftState, leader: Leader, reply: InstallSnapshotReply) -> None:
@@ -174,9 +184,8 @@ def compact(state: RaftState, outbox: Outbox) -> None:
     index = min(state.snapshot.index, state.last_applied, state.log.stable_index)
     index -= state.config.keep_entries
     if isinstance(state.role, Leader):
-        answered_after = state.now - state.config.election_timeout
         for progress in state.role.progress.values():
-            if progress.is_fetching(answered_after) and progress.snapshot is not None:
+            if _is_fetching(state, progress) and progress.snapshot is not None:
                 index = min(index, progress.snapshot.index)
     if index > state.log.base_index:
         state.log.compact(index)

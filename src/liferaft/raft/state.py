@@ -26,7 +26,7 @@ class Follower:
     """Follows the leader of the current term.
 
     `leader` is None until the node knows the leader; `contact` is the time at which the leader's
-    last message arrived.
+    last message arrived, or -inf if its address has refused a connection since.
     """
 
     leader: NodeId | None = None
@@ -85,7 +85,7 @@ class Transfer(msgspec.Struct):
     """A leadership transfer in progress. `sent_round` is the round of the last `TimeoutNow`."""
 
     target: NodeId
-    deadline: float
+    began: float
     sent_round: int = 0
 
 
@@ -160,6 +160,7 @@ class Leader:
             return None
         if number > progress.round_acked:
             progress.round_acked = number
+            progress.is_refusing = False
             # Use the time at which the round began, not the arrival time of the reply: the follower
             # may have answered long ago. `started` is None if the round is too old to matter.
             started = self.round_started.get(number)
@@ -200,6 +201,11 @@ class RaftState:
     role: Role = field(default_factory=Follower)
     # The number of elections that this node started, including those that ended at the pre-vote.
     elections_started: int = 0
+    # The votes of this node, for itself or for others, since it last knew a leader.
+    votes_without_result: int = 0
+    # The time between two pre-votes, as a share of the usual one. It is below 1 for a few attempts
+    # after a sign that there is no leader.
+    prevote_share: float = 1.0
     # With leader leases, a restarted node refuses to vote until this time.
     no_votes_until: float = 0.0
 
@@ -272,8 +278,8 @@ class RaftState:
             return self.election_deadline + self.allowance
         return self.election_deadline
 
-    def restart_election_timer(self) -> None:
-        """Choose a new election timeout from [T, 2T), where T is the configured one.
+    def restart_election_timer(self, factor: float = 1.0) -> None:
+        """Choose a new election timeout from [T, 2T), where T is `factor` times the configured one.
 
         Section 5.2: "Raft uses randomized election timeouts to ensure that split votes are rare and
         that they are resolved quickly."
@@ -284,7 +290,7 @@ class RaftState:
             # Wait one extra timeout, so that a voter of higher priority starts its election first.
             # The leader's priority is ignored, because the leader may have failed.
             timeouts += 1
-        self.election_deadline = self.now + timeouts * self.config.election_timeout
+        self.election_deadline = self.now + factor * timeouts * self.config.election_timeout
 
 
 class FollowerStatistics(msgspec.Struct, frozen=True):
@@ -303,6 +309,7 @@ class FollowerStatistics(msgspec.Struct, frozen=True):
     inflight_bytes: int
     contact: float
     has_answered: bool = True
+    is_refusing: bool = False
 
 
 def followers_of(state: RaftState) -> tuple[FollowerStatistics, ...]:
@@ -318,6 +325,7 @@ def followers_of(state: RaftState) -> tuple[FollowerStatistics, ...]:
             inflight_bytes=follower.inflight_bytes,
             contact=follower.contact,
             has_answered=follower.acked_at > -inf,
+            is_refusing=follower.is_refusing,
         )
         for peer, follower in progress.items()
     )

@@ -6,9 +6,11 @@
    election.
 
 The transfer ends when the leader steps down. If that does not happen "after about an election
-timeout, the prior leader aborts the transfer and resumes accepting client requests."
+timeout, the prior leader aborts the transfer and resumes accepting client requests." A target that
+answers gets more time.
 """
 
+from collections.abc import Collection
 from typing import Final
 
 from liferaft.raft.configuration import is_outranked, priority_of
@@ -17,9 +19,13 @@ from liferaft.raft.messages import TimeoutNow
 from liferaft.raft.state import Leader, RaftState, Transfer
 from liferaft.raft.types import NodeId
 
+TRANSFER_TIMEOUTS: Final = 3
+"""The election timeouts in which a target that answers must take over. It needs two round trips and
+up to three syncs: for its present write, for the last entries, and for its vote."""
+
 PREFER_INTERVAL: Final = 20
 """The minimum interval, in election timeouts, between two attempts to transfer leadership to a
-voter of higher rank. Each failed attempt delays proposals by one election timeout. A leader
+voter of higher rank. Each failed attempt delays proposals by up to `TRANSFER_TIMEOUTS`. A leader
 that was elected by a transfer waits as long before its first attempt."""
 
 
@@ -39,14 +45,16 @@ def begin_transfer(state: RaftState, leader: Leader, target: NodeId | None, outb
         outbox.answer(TransferEnded(chosen, f"{chosen} is not a voter of this cluster"))
     elif leader.transfer is None or leader.transfer.target != chosen:
         end_transfer(leader, outbox, f"cancelled by a transfer to {chosen}")
-        leader.transfer = Transfer(chosen, state.now + state.config.election_timeout)
+        leader.transfer = Transfer(chosen, state.now)
 
 
 def continue_transfer(state: RaftState, leader: Leader, transfer: Transfer, outbox: Outbox) -> None:
     """Send `TimeoutNow` once the target has the whole log; cancel the transfer after a timeout."""
     # The target is still a voter, because the members cannot change during a transfer.
     progress = leader.progress[transfer.target]
-    if state.now >= transfer.deadline:
+    timeout = state.config.election_timeout
+    timeouts = TRANSFER_TIMEOUTS if progress.is_answering(state.now - timeout) else 1
+    if state.now >= transfer.began + timeouts * timeout:
         end_transfer(leader, outbox, f"{transfer.target} did not take over in time")
     # Once the target has the whole log (step 2), send `TimeoutNow` (step 3). Send it again in each
     # round of heartbeats, because it may be lost.
@@ -84,7 +92,9 @@ def prefer_better_leader(state: RaftState, leader: Leader, outbox: Outbox) -> No
         begin_transfer(state, leader, best, outbox)
 
 
-def best_target(state: RaftState, leader: Leader, *, match_index_min: int = 0) -> NodeId | None:
+def best_target(
+    state: RaftState, leader: Leader, *, match_index_min: int = 0, excluded: Collection[NodeId] = ()
+) -> NodeId | None:
     """Return the most suitable voter: the highest rank, then the longest log.
 
     Only voters that answered within the last election timeout are considered.
@@ -93,8 +103,8 @@ def best_target(state: RaftState, leader: Leader, *, match_index_min: int = 0) -
     able = [
         (_rank(state, peer), progress.match_index, peer)
         for peer, progress in leader.progress.items()
-        if peer in state.configuration.voters and progress.acked_at > answered_after
-        if progress.match_index >= match_index_min
+        if peer in state.configuration.voters and progress.is_answering(answered_after)
+        if progress.match_index >= match_index_min and peer not in excluded
     ]
     return max(able, key=lambda each: each[:2])[2] if able else None
 

@@ -18,7 +18,7 @@ from liferaft.replicated.event_loops import refuse_tasks_of_classes
 from liferaft.replicated.hosted_object import Supervision
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import QueryGuard
-from liferaft.replicated.serving.admission import WAIT_MIN, Admission
+from liferaft.replicated.serving.admission import Admission
 from liferaft.replicated.serving.commands import OpenCommands
 from liferaft.replicated.serving.dispatcher import (
     READ_ONLY_MODES,
@@ -74,7 +74,7 @@ def replicated_node(
         supervision=Supervision(guard, work_clock, config.raft.election_timeout),
     )
     admission = Admission(
-        wait_max=config.wait_max or max(WAIT_MIN, config.raft.election_timeout),
+        wait_max=config.wait_max,
         queue_bytes_max=config.raft.uncommitted_bytes_max,
     )
     checks_changed = checks_changed or os.environ.get(CHECK_VARIABLE) == "1"

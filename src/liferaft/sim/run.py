@@ -29,6 +29,7 @@ from liferaft.sim.checks.violation import PropertyViolated, violated_property
 from liferaft.sim.costly import COSTLY, Costly
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
+from liferaft.sim.faults.conditions import draw_conditions, draw_timing
 from liferaft.sim.faults.deployments import draw_deployments, finish_deployment
 from liferaft.sim.faults.membership import draw_changes
 from liferaft.sim.faults.queries import draw_queries
@@ -218,11 +219,12 @@ class Simulation:
         deployments = draw_deployments(seed, options, len(schedule))
         self._has_releases = bool(deployments)
         schedule += deployments
-        queries = draw_queries(
-            seed, options, len(schedule), becomes_calm=len(schedule) == len(faults)
-        )
-        self._has_costly = bool(queries)
+        becomes_calm = len(schedule) == len(faults)
+        queries = draw_queries(seed, options, len(schedule), becomes_calm=becomes_calm)
         schedule += queries
+        conditions = draw_conditions(seed, options, len(schedule), becomes_calm=becomes_calm)
+        schedule += conditions
+        self._has_costly = bool(queries or conditions)
         self.schedule = options.kept(sorted(schedule, key=lambda step: step.at))
 
     @property
@@ -248,6 +250,7 @@ class Simulation:
             self._objects,
             self._observers,
             self._fault_log,
+            timing=draw_timing(self._seed),
             compares_each_command=bool(options.target),
             has_releases=self._has_releases,
         )

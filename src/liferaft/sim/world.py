@@ -74,6 +74,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     segment_bytes: int = SEGMENT_BYTES
     compare_interval: float = COMPARE_INTERVAL
 
+    def with_timing(self, profile: RaftConfig) -> "Settings":
+        """Return a copy with the election timeout and the heartbeat interval of a profile."""
+        raft = replace(
+            self.raft,
+            election_timeout=profile.election_timeout,
+            heartbeat_interval=profile.heartbeat_interval,
+        )
+        return replace(self, raft=raft)
+
     def with_leases(self, clock_error: float | None) -> "Settings":
         """Return a copy with this `RaftConfig.lease_clock_error`; None keeps the current value."""
         if clock_error is None:
@@ -148,6 +157,7 @@ class World:
         fault_log: FaultLog | None = None,
         *,
         settings: Settings | None = None,
+        timing: RaftConfig | None = None,
         lease_clock_error: float | None = None,
         compares_each_command: bool = False,
         has_releases: bool = False,
@@ -163,6 +173,8 @@ class World:
         self.disk_latency_max: Final[dict[NodeId, float]] = {}
         self.disks: Final[dict[NodeId, FaultyDisk]] = {}
         settings = settings or draw_settings(self.random)
+        if timing is not None:
+            settings = settings.with_timing(timing)
         if has_releases:
             settings = replace(settings, compare_interval=2.0)
         self.settings: Final = settings.with_leases(lease_clock_error)
@@ -190,6 +202,7 @@ class World:
         self.client_hosts: Final[list[str]] = []
         self._starting: dict[NodeId, asyncio.Task[None]] = {}
         self._drivers: dict[NodeId, Driver] = {}
+        self._introduced: dict[NodeId, RaftCore] = {}
         self._stopping: list[NodeId] = []
         self._dead: dict[NodeId, bool] = {}
         # The nodes that ended with a verdict that each later start must repeat.
@@ -292,9 +305,15 @@ class World:
         self.fault_log.end(node_id, "down")
         self._supervisors[node_id] = asyncio.create_task(self._supervise(node_id, node))
         if node.is_running:
-            for observer in self.observers:
-                observer.node_started(node_id, node.driver.core, lambda: running_loop().true_time)
+            self._introduce(node_id, node.driver.core)
         return True
+
+    def _introduce(self, node_id: NodeId, core: RaftCore) -> None:
+        """Tell the observers of a start, once. The first turn can come before `start` returns."""
+        if self._introduced.get(node_id) is not core:
+            self._introduced[node_id] = core
+            for observer in self.observers:
+                observer.node_started(node_id, core, lambda: running_loop().true_time)
 
     def _end_exclusion(self, node_id: NodeId, refusal: LiferaftError) -> None:
         """Retire a removed node that has refused to start, or let an outdated one try again.
@@ -355,11 +374,14 @@ class World:
         self.instances[node_id] = objects
         return node
 
-    def crash(self, node_id: NodeId, *, is_power_cut: bool = True) -> None:
+    def crash(
+        self, node_id: NodeId, *, is_power_cut: bool = True, is_silent: bool | None = None
+    ) -> None:
         """Crash a node.
 
         With `is_power_cut`, any part of the unsynced writes may be lost. With `is_power_cut=False`,
-        only the process ends, and its writes survive.
+        only the process ends, and its writes survive. For `is_silent`, see
+        `SimulatedNetwork.crash`.
         """
         node = self.nodes.pop(node_id)
         if node.is_running:
@@ -375,7 +397,7 @@ class World:
         ending = asyncio.get_running_loop().create_task(node.stop())
         self._stop_tasks.add(ending)
         ending.add_done_callback(self._stop_tasks.discard)
-        self.network.crash(node_id)
+        self.network.crash(node_id, is_silent=is_silent)
         disk = self.disks[node_id]
         if is_power_cut:
             disk.crash()
@@ -641,6 +663,7 @@ class World:
             self.violate(violation)
             if not self.outlives_violations:
                 raise
+        self._introduce(node_id, core)
         for observer in self.observers:
             observer.turn(node_id, loop.true_time, turn)
         self.triggers.turn(node_id, events, effects)

@@ -342,6 +342,8 @@ class SimulatedCluster:
     def crash(self, *node_ids: NodeId) -> None:
         """Cut the power of the nodes at the same time. Any part of unsynced data may be lost.
 
+        The machines fall silent, so the others replace a leader after an election timeout.
+
         Args:
             *node_ids: the names of the nodes, such as "n1". `restart` starts one again.
 
@@ -352,6 +354,8 @@ class SimulatedCluster:
 
     def kill(self, *node_ids: NodeId) -> None:
         """Kill the processes of the nodes at the same time. All written data remains.
+
+        The machines refuse connections, so the others replace a leader at once.
 
         Args:
             *node_ids: the names of the nodes, such as "n1". `restart` starts one again.
@@ -529,7 +533,7 @@ class SimulatedCluster:
 
         def crash() -> None:
             for node_id in crashed:
-                self.world.crash(node_id, is_power_cut=is_power_cut)
+                self.world.crash(node_id, is_power_cut=is_power_cut, is_silent=is_power_cut)
 
         self._on_loop(crash)
 

@@ -13,7 +13,7 @@ the simulator can replace it.
 from collections.abc import Callable
 from typing import Protocol
 
-from liferaft.errors import LiferaftError
+from liferaft.errors import LiferaftError, Unreachable
 from liferaft.transport.address import Address
 from liferaft.transport.frames import Sendable
 from liferaft.transport.tls import Certificate
@@ -32,6 +32,10 @@ HIGH_WATER_BYTES = 1024 * 1024
 LOW_WATER_BYTES = 256 * 1024
 """`sending_paused` is called above the high-water mark of unsent bytes, `sending_resumed` below the
 low-water mark."""
+
+
+class NothingListens(Unreachable):
+    """The machine has refused the connection. Unlike silence, that shows that no server runs."""
 
 
 class Receiver(Protocol):

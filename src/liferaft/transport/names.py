@@ -1,7 +1,8 @@
 """Connections to host names with several IP addresses.
 
 Examples are names with A and AAAA records, and the headless services of Kubernetes. A name is
-resolved again for each connection, so a client follows a server that has moved.
+resolved again for each connection, so a client follows a server that has moved. While the name
+server is slow, its previous answer is used, as in RFC 8767.
 """
 
 import asyncio
@@ -14,10 +15,13 @@ from typing import Any, Final
 
 from liferaft.errors import TlsFailed, Unreachable
 from liferaft.transport.address import Address
-from liferaft.transport.base import Transport
+from liferaft.transport.base import NothingListens, Transport
 
 ATTEMPT_DELAY: Final = 0.25
 """Seconds after which the next address is tried in parallel. Source: RFC 8305, section 5."""
+
+STALE_ANSWER_AFTER: Final = 0.25
+"""Seconds to wait for a lookup, if there is a previous answer. The lookup continues."""
 
 NAMES_MAX: Final = 256
 """Maximum number of host names for which the tried IP addresses are remembered. The limit is needed
@@ -25,6 +29,28 @@ because redirects can add names."""
 
 Connect = Callable[[str], Coroutine[Any, Any, Transport]]
 """A function that connects to one IP address, or raises `Unreachable`."""
+
+
+class _Name:
+    """The last answer for a host name, and the addresses that were tried, the most recent last."""
+
+    def __init__(self) -> None:
+        self.ips: list[str] = []
+        self.tried: dict[str, None] = {}
+
+    async def resolve(self, address: Address) -> list[str]:
+        """Return the present IP addresses, or the previous ones if the lookup is slow."""
+        previous = self.ips
+        lookup = _start_lookup(address)
+        lookup.add_done_callback(self._note_answer)
+        try:
+            async with asyncio.timeout(STALE_ANSWER_AFTER if previous else None):
+                return await asyncio.wrap_future(lookup)
+        except TimeoutError:
+            return previous
+
+    def _note_answer(self, lookup: concurrent.futures.Future[list[str]]) -> None:
+        self.ips = [] if lookup.exception() else lookup.result()
 
 
 class NameConnector:
@@ -35,22 +61,21 @@ class NameConnector:
     """
 
     def __init__(self) -> None:
-        # For each name, the addresses that were tried, the most recent one last.
-        self._tried: dict[Address, dict[str, None]] = {}
+        self._names: dict[Address, _Name] = {}
 
     async def connect(self, address: Address, connect: Connect) -> Transport:
         """Return a connection; raises `Unreachable` with the reason for each IP address."""
         if is_ip(address.host):
             return await connect(address.host)
+        name = self._names[address] = self._names.pop(address, _Name())
+        if len(self._names) > NAMES_MAX:
+            del self._names[next(iter(self._names))]
         try:
-            ips = await resolve(address)
+            ips = await name.resolve(address)
         except (OSError, UnicodeError) as error:
             reason = "unknown host name" if isinstance(error, socket.gaierror) else error
             raise Unreachable(f"cannot connect to {address}: {reason}") from error
-        tried = dict.fromkeys(ip for ip in self._tried.pop(address, ()) if ip in ips)
-        self._tried[address] = tried
-        if len(self._tried) > NAMES_MAX:
-            del self._tried[next(iter(self._tried))]
+        tried = name.tried = dict.fromkeys(ip for ip in name.tried if ip in ips)
 
         async def attempt(ip: str) -> Transport:
             tried[ip] = tried.pop(ip, None)  # mark this IP address as the most recently tried
@@ -72,6 +97,10 @@ async def resolve(address: Address) -> list[str]:
     """Return the IP addresses of a host; raises the exceptions of `socket.getaddrinfo`."""
     if is_ip(address.host):
         return [address.host]
+    return await asyncio.wrap_future(_start_lookup(address))
+
+
+def _start_lookup(address: Address) -> concurrent.futures.Future[list[str]]:
     future: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
     future.set_running_or_notify_cancel()
 
@@ -86,7 +115,7 @@ async def resolve(address: Address) -> list[str]:
     # Use a separate daemon thread, because a lookup cannot be cancelled. In the loop's executor, a
     # hanging lookup would occupy a shared thread and delay the exit of the process.
     threading.Thread(target=look_up, name="liferaft-resolver", daemon=True).start()
-    return await asyncio.wrap_future(future)
+    return future
 
 
 async def _first_connected(ips: list[str], connect: Connect) -> Transport:
@@ -107,13 +136,18 @@ async def _first_connected(ips: list[str], connect: Connect) -> Transport:
                     failures.append(error)
     finally:
         for attempt in attempts:
-            attempt.cancel()
-            attempt.add_done_callback(_discard)
+            abandon(attempt)
     # A name often has a further address, such as ::1, at which nothing listens.
-    is_tls = any(isinstance(each, TlsFailed) for each in failures)
-    raise (TlsFailed if is_tls else Unreachable)("; ".join(map(str, failures)))
+    text = "; ".join(map(str, failures))
+    for kind in (TlsFailed, NothingListens):
+        if any(isinstance(each, kind) for each in failures):
+            raise kind(text)
+    raise Unreachable(text)
 
 
-def _discard(attempt: asyncio.Task[Transport]) -> None:
-    if not attempt.cancelled() and attempt.exception() is None:
+def abandon(attempt: asyncio.Task[Transport]) -> None:
+    """Cancel an attempt to connect, or close the connection that it has made."""
+    if attempt.cancel():
+        attempt.add_done_callback(abandon)
+    elif not attempt.cancelled() and attempt.exception() is None:
         attempt.result().abort()

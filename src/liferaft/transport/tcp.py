@@ -15,7 +15,7 @@ from collections.abc import Callable
 from liferaft.errors import AddressError, TlsFailed, Unreachable
 from liferaft.operating_system import TCP_NOTSENT_LOWAT
 from liferaft.transport.address import Address
-from liferaft.transport.base import Transport
+from liferaft.transport.base import NothingListens, Transport
 from liferaft.transport.exposure import Exposure, check_exposure
 from liferaft.transport.names import resolve
 from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport, advice_for_used
@@ -51,8 +51,10 @@ async def connect_tcp(
             stream = await _connect_tls(TlsStream(transport, session), ip, address.port)
     except ssl.SSLError as error:
         raise TlsFailed(f"cannot connect to {where} with TLS: {_tls_reason(error)}") from error
+    except ConnectionRefusedError as error:
+        raise NothingListens(f"cannot connect to {where}: {reason_of(error)}") from error
     except ConnectionError as error:
-        if credentials is None or isinstance(error, ConnectionRefusedError):
+        if credentials is None:
             raise Unreachable(f"cannot connect to {where}: {reason_of(error)}") from error
         raise TlsFailed(
             f"cannot connect to {where} with TLS: the server closed the connection during the"

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from liferaft.errors import AddressError, Unreachable
 from liferaft.transport.address import Address
-from liferaft.transport.base import Transport
+from liferaft.transport.base import NothingListens, Transport
 from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport, advice_for_used
 from liferaft.transport.tcp import BACKLOG, reason_of
 
@@ -55,6 +55,8 @@ async def connect_unix(address: Address, *, frame_timeout: float) -> Transport:
     loop = asyncio.get_running_loop()
     try:
         _, transport = await loop.create_unix_connection(make_transport, address.host)
+    except (ConnectionRefusedError, FileNotFoundError) as error:
+        raise NothingListens(f"cannot connect to {address}: {reason_of(error)}") from error
     except OSError as error:
         raise Unreachable(f"cannot connect to {address}: {reason_of(error)}") from error
     return transport

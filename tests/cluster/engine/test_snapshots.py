@@ -7,7 +7,6 @@ from random import Random
 import pytest
 
 from liferaft.cluster.engine.snapshots import (
-    PIECE_BYTES,
     TAKE_AGAIN_AFTER,
     Position,
     SnapshotPolicy,
@@ -23,6 +22,7 @@ from liferaft.cluster.status.events import EventLog
 from liferaft.errors import ConfigurationError, DamagedLog
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, Snapshot
+from liferaft.rpc.client.download import PIECE_BYTES
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
 from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snapshot_directory

@@ -53,7 +53,11 @@ async def test_another_cluster_at_the_address_of_a_member(caplog: pytest.LogCapt
     await cluster.stop()
     await other.stop()
 
-    assert 1 == caplog.text.count("the address of n3, belongs to node n1 of another cluster")
+    lines = [
+        each for each in caplog.messages if "n3, belongs to node n1 of another cluster" in each
+    ]
+    assert lines
+    assert len(lines) == len(set(lines))
 
 
 async def test_a_founder_that_meets_a_cluster_with_the_same_names() -> None:

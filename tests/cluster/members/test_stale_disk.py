@@ -14,9 +14,9 @@ from liferaft.cluster.members.stale_disk import StaleDiskCheck
 from liferaft.errors import ProtocolError
 from liferaft.raft.messages import RequestVote, RequestVoteReply
 from liferaft.raft.types import Configuration, EntryId, NodeId
-from liferaft.rpc.context import deadline
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import Founding
+from liferaft.transport.base import NothingListens
 from tests.cluster.harness import NodeCluster
 from tests.cluster.test_disk_watch import disk_of
 
@@ -60,7 +60,7 @@ async def make_leaders_disk_stale(cluster: NodeCluster) -> tuple[NodeId, NodeId,
     return leader, behind, witness
 
 
-@pytest.mark.parametrize("delay", [0.0, 0.55])
+@pytest.mark.parametrize("delay", [0.0, 4.5])
 @pytest.mark.parametrize("seed", range(15))
 async def test_a_stale_node_and_a_lagging_one_elect_no_leader(
     seed: int, delay: float, monkeypatch: pytest.MonkeyPatch
@@ -72,7 +72,7 @@ async def test_a_stale_node_and_a_lagging_one_elect_no_leader(
     leader, behind, witness = await make_leaders_disk_stale(cluster)
     await asyncio.sleep(seed / 3)
     await cluster.start(leader, behind)
-    await asyncio.sleep(5)
+    await asyncio.sleep(5 + delay)
     failures = {node_id: node.failure for node_id, node in cluster.nodes.items()}
     await cluster.stop()
 
@@ -117,8 +117,7 @@ async def test_a_member_that_is_down_does_not_prevent_an_election() -> None:
     await cluster.wait_equal()
     await cluster.stop()
     await cluster.start("n1", "n2")
-    # The second pre-vote of a node begins after at most four timeouts.
-    async with asyncio.timeout(4.1 * cluster.raft.election_timeout):
+    async with asyncio.timeout(cluster.raft.election_timeout):
         await cluster.write(1)
     await cluster.stop()
 
@@ -175,8 +174,7 @@ class Asking:
     def __init__(self, answer: object = REPORT) -> None:
         self.asked: list[str] = []
         self.driver = mock.Mock()
-        self._answer = answer
-        self.closing_seconds = 0.0
+        self.answer = answer
         core = self.driver.core
         core.configuration = Configuration(voters=("a", "b", "c"), learners=("d",))
         core.state.hard_state.current_term = core.state.log.last_index = 1
@@ -189,8 +187,7 @@ class Asking:
     async def _reach(self, address: str) -> AsyncIterator[IdentitySource]:
         self.asked.append(address)
         await asyncio.sleep(1)
-        yield mock.Mock(identify=mock.AsyncMock(side_effect=[self._answer]))
-        await asyncio.sleep(self.closing_seconds)
+        yield mock.Mock(identify=mock.AsyncMock(side_effect=[self.answer]))
 
 
 def test_the_node_gives_no_vote_but_can_win_a_leadership_transfer() -> None:
@@ -201,16 +198,6 @@ def test_the_node_gives_no_vote_but_can_win_a_leadership_transfer() -> None:
     assert not StaleDiskCheck.must_drop(replace(REPLY, is_prevote=False))
 
 
-async def test_a_connection_that_closes_slowly_delays_neither_the_check_nor_elections() -> None:
-    asking = Asking(replace(REPORT, acknowledged={"a": EntryId(1, 2)}))
-    asking.closing_seconds = 30
-    task = asyncio.create_task(asking.check.ask_members())
-    await asyncio.sleep(2.1)
-
-    assert (False, True) == (asking.check.is_asking, asking.driver.fail.called)
-    await task
-
-
 async def test_all_other_members_with_an_address_are_asked_at_once() -> None:
     asking = Asking()
     async with asyncio.timeout(1.5):
@@ -219,23 +206,28 @@ async def test_all_other_members_with_an_address_are_asked_at_once() -> None:
     assert ["b", "d"] == asking.asked
 
 
-@pytest.mark.parametrize("answer", [OSError(), ProtocolError("bad"), mock.Mock(founding=None)])
-async def test_a_useless_answer_ends_the_wait(answer: object) -> None:
+@pytest.mark.parametrize("answer", [NothingListens(), mock.Mock(founding=None)])
+async def test_a_refusal_or_an_answer_without_a_cluster_ends_the_wait(answer: object) -> None:
     asking = Asking(answer)
-    await asking.check.ask_members()
+    async with asyncio.timeout(1.5):
+        await asking.check.ask_members()
 
     assert not asking.check.is_asking
 
 
-async def test_the_questions_end_after_two_election_timeouts() -> None:
-    asking = Asking()
-    left: list[float | None] = []
-    with mock.patch.object(
-        asking.check, "verify", side_effect=lambda _: left.append(deadline.time_left())
-    ):
-        await asking.check.ask_members()
+@pytest.mark.parametrize("error", [OSError(), ProtocolError("bad")])
+async def test_the_wait_ends_after_five_seconds_but_the_questions_continue(error: object) -> None:
+    asking = Asking(error)
+    task = asyncio.create_task(asking.check.ask_members())
+    await asyncio.sleep(4.9)
+    was_asking = asking.check.is_asking
+    await asyncio.sleep(0.2)
+    assert (True, False) == (was_asking, asking.check.is_asking)
 
-    assert [1.0, 1.0] == left
+    await asyncio.sleep(60)
+    asking.answer = replace(REPORT, acknowledged={"a": EntryId(1, 2)})
+    await task
+    assert asking.driver.fail.called
 
 
 async def test_a_former_member_is_not_asked() -> None:

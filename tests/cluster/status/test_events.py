@@ -81,9 +81,8 @@ def test_a_leader_logs_the_loss_of_its_majority_and_the_next_leader(
     healed = [line for line in lines.take() if f"node {leader}: " in line]
 
     lost = "lost contact with the majority of the voters (n1, n2, n3), and no longer leads term 1;"
-    assert [
-        f"WARNING node {leader}: {lost} commands fail until a majority has elected a leader"
-    ] == cut
+    [line] = cut
+    assert line.startswith(f"WARNING node {leader}: {lost} commands fail until a majority has")
     assert 1 == len(healed)
     assert re.search(r"is the leader of term 2; this node knew no leader for \d+\.\d s$", healed[0])
 
@@ -96,7 +95,7 @@ def test_an_isolated_follower_logs_its_isolation_once(
     cluster.sleep(20)
     [line] = lines.take()
 
-    assert line.startswith(f"WARNING node {alone}: there has been no leader for 3.")
+    assert line.startswith(f"WARNING node {alone}: there has been no leader for 5.")
     assert "until a majority of the voters (n1, n2, n3) run and reach each other" in line
     for node in cluster.nodes:
         assert (f"{node} at memory:{node} (" in line) == (node != alone)

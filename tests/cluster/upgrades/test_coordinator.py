@@ -296,3 +296,17 @@ def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(
         assert not cluster.run(node._state_transfer._end(node.driver.halt, may_override=True))
 
     assert 220 == sell(cluster)
+
+
+@pytest.mark.parametrize("place", [0, 1])
+def test_a_stopping_leader_hands_over_once_to_a_node_that_can_execute(
+    cluster: SimulatedCluster, place: int
+) -> None:
+    leader = cluster.run(cluster.wait_leader)
+    followers = [each for each in cluster.nodes if each != leader]
+    roll(cluster, Second, followers.pop(place))
+    elections = cluster.world.safety.elections
+    cluster.run(cluster.world.shut_down(leader))
+
+    assert (followers, elections + 1) == ([cluster.leader], cluster.world.safety.elections)
+    assert leader in cluster.world.cores()[followers[0]].state.unfit

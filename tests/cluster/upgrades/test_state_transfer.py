@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Protocol
+from unittest.mock import patch
 
 import pytest
 
@@ -466,3 +467,34 @@ def test_changed_code_is_not_accepted_while_another_node_has_the_state(
     cluster.sleep(10.0)
 
     assert [300] * 3 == [cluster.replica(node_id).sum for node_id in cluster.nodes]
+
+
+def test_a_halted_follower_copies_no_state_of_a_later_term(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.run(cluster.wait_leader)
+    follower = next(each for each in cluster.nodes if each != leader)
+    may_copy = asyncio.Event()
+    take_state = StateTransfer._take_state
+
+    async def take_later(self: StateTransfer, source: NodeId, halt: Halt) -> bool:
+        await may_copy.wait()
+        return await take_state(self, source, halt)
+
+    monkeypatch.setattr(StateTransfer, "_take_state", take_later)
+    node = cluster.world.nodes[follower]
+    till = stub_of(cluster, Till, "Till")
+    with patch.object(node.machine, "apply", side_effect=CannotApply("no memory")):
+        cluster.run(till.sell(1))
+        cluster.sleep(0.2)
+    assert node.driver.halt is not None
+
+    # The follower gets no Raft message of the next term, but it can fetch snapshots.
+    with patch.object(node._inbox, "receive"):
+        cluster.kill(leader)
+        cluster.run(cluster.restart(leader))
+        cluster.run(till.sell(1))
+        cluster.loop.call_soon(may_copy.set)
+        cluster.sleep(2)
+    cluster.run(cluster.wait_equal)
+    assert 302 == cluster.replica(follower).sum

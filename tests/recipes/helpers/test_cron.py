@@ -49,7 +49,9 @@ async def test_three_workers_with_different_clocks_fire_each_time_once(
     times = await fired(22, *crons)
 
     assert [f"14 22:13:{second} +0000" for second in (25, 30, 35, 40)] == times[-4:]
-    assert ["ok"] * len(set(times)) == [run.result for run in await crons[0].history()]
+    # If the worker with the slow clock is first, the schedule begins with a time that has passed.
+    results = [run.result for run in await crons[0].history()]
+    assert len(times) == len(set(times)) == results.count("ok") >= len(results) - 1
 
 
 @pytest.mark.parametrize(
@@ -237,9 +239,10 @@ async def test_a_busy_worker_reports_nothing_while_another_is_free(
     hung = asyncio.create_task(cron.run(hang))
     await asyncio.sleep(1.2)
     await fired(6, cron)
+    history = await cron.history()
     hung.cancel()
 
-    assert {"", "ok"} == {each.result for each in await cron.history()}
+    assert {"", "ok"} == {each.result for each in history}
     assert "skipped" not in caplog.text
     assert "overdue" not in caplog.text
 

@@ -1,4 +1,4 @@
-"""Overload of a whole cluster: some commands are refused at once, and no client is blocked.
+"""Overload of a whole cluster: commands wait in their stubs, and no client is blocked.
 
 The settings make the cluster slow: one small message at a time to each follower, and slow disks. So
 it can apply a few hundred commands per second.
@@ -24,10 +24,8 @@ GREEDY_CALLS = 1_500
 SETTLED = 4.0
 """Seconds until the first burst is applied; the speed is unknown before."""
 
-WAIT_MAX = RaftConfig().election_timeout
+WAIT_MAX = 0.3
 """The default of a node."""
-
-ROUND_TRIP_MAX = 0.1
 
 
 class Greedy:
@@ -92,20 +90,18 @@ def test_a_client_with_one_call_is_served_despite_thousands_of_others() -> None:
 
 
 @pytest.mark.slow
-def test_commands_are_refused_on_arrival() -> None:
-    """A refusal takes one round trip, and contains the time for the next attempt."""
+def test_commands_fail_only_near_their_deadline() -> None:
     with SimulatedCluster(Dictionary, settings=SLOW) as cluster:
 
         async def story() -> tuple[list[float], list[float | None]]:
-            greedy = Greedy(cluster.stub(Dictionary))
+            greedy = Greedy(cluster.stub(Dictionary, timeout=1.2))
             await asyncio.sleep(SETTLED)
             await greedy.stop()
             return greedy.refused_after, greedy.hints
 
         refused_after, hints = cluster.run(story)
 
-    assert len(refused_after) > GREEDY_CALLS
-    assert max(refused_after) < ROUND_TRIP_MAX
+    assert 0.4 <= min(refused_after) <= max(refused_after) < 1.21
     assert all(hint is not None and hint > 0 for hint in hints)
 
 

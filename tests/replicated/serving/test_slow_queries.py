@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 import liferaft
+from liferaft.raft.config import RaftConfig
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.waiting import WaitingQueries
 from liferaft.rpc.client.connection import ClientConnection
@@ -23,6 +24,9 @@ from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import until
 from tests.stubs import stub_of
+
+SETTINGS = Settings(raft=RaftConfig(election_timeout=0.3))
+"""The durations of the queries below are chosen for this timeout."""
 
 
 class Parcel:
@@ -118,7 +122,7 @@ class Tasks:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCluster]:
     monkeypatch.setattr(WaitingQueries, "_check_changed", lambda *_: None)
     objects = {"Costly": Costly, "Tasks": Tasks, "Post": Post}
-    with SimulatedCluster(objects, settings=Settings(), checks_class=False) as started:
+    with SimulatedCluster(objects, settings=SETTINGS, checks_class=False) as started:
         started.run(started.wait_leader)
         started.sleep(1.0)
         yield started
@@ -217,7 +221,7 @@ async def pause_leader(cluster: SimulatedCluster, stub: Any) -> str:
 
 
 def test_a_command_leaves_two_paused_leaders_in_a_row() -> None:
-    with SimulatedCluster(Costly, size=5, settings=Settings(), checks_class=False) as cluster:
+    with SimulatedCluster(Costly, size=5, settings=SETTINGS, checks_class=False) as cluster:
         costly = stub_of(cluster, Costly)
 
         async def meet_two_pauses() -> None:
@@ -233,7 +237,7 @@ def test_a_command_leaves_two_paused_leaders_in_a_row() -> None:
 
 @pytest.mark.slow
 def test_a_query_that_has_waited_since_its_last_paused_leader_leaves_the_next_one() -> None:
-    with SimulatedCluster(Costly, size=5, settings=Settings(), checks_class=False) as cluster:
+    with SimulatedCluster(Costly, size=5, settings=SETTINGS, checks_class=False) as cluster:
         costly = stub_of(cluster, Costly, timeout=60.0)
 
         async def meet_three_pauses() -> None:

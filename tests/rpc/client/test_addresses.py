@@ -9,8 +9,6 @@ from liferaft.rpc.client.addresses import (
     ADDRESSES_MAX,
     BACKOFF_FIRST,
     BACKOFF_MAX,
-    CONNECT_TIMEOUT,
-    CONNECT_TIMEOUT_FIRST,
     REDIRECT_IGNORED_MAX,
     REDIRECTS_AT_ONCE_MAX,
     AddressBook,
@@ -177,20 +175,17 @@ def test_a_client_that_stays_with_its_server_retries_it_with_backoff() -> None:
     assert pauses[-1] >= BACKOFF_MAX / 2
 
 
-def test_the_first_connect_timeout_is_short_if_there_are_other_addresses() -> None:
-    """The machine may be down and not answer, or it may be far away and need more time."""
-    alone, book = book_of(A), book_of(A, B)
-    alone.choose_next(0.0, is_gone=True)
+def test_a_server_that_did_not_greet_in_time_gets_more_time() -> None:
+    """It may be paused, or it may be busy."""
+    book = book_of(A, B)
     given = list[tuple[Address, float]]()
-    for _ in range(6):
-        given.append((book.current, book.connect_timeout))
+    for _ in range(4):
+        given.append((book.current, book.greeting_timeout))
         book.choose_next(0.0, is_gone=True)
 
-    assert CONNECT_TIMEOUT == alone.connect_timeout
-    doubled = 2 * CONNECT_TIMEOUT_FIRST
-    assert [(A, 1.0), (B, 1.0), (A, doubled), (B, doubled), (A, 3.0), (B, 3.0)] == given
+    assert [(A, 1.0), (B, 1.0), (A, 2.0), (B, 2.0)] == given
     book.succeeded()
-    assert CONNECT_TIMEOUT_FIRST == book.connect_timeout
+    assert 1.0 == book.greeting_timeout
 
 
 def test_others_lists_all_addresses_except_the_current_one() -> None:

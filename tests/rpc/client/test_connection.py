@@ -20,7 +20,8 @@ from liferaft.errors import (
     StubClosed,
     Unreachable,
 )
-from liferaft.rpc.client.addresses import BACKOFF_FIRST, CONNECT_TIMEOUT_FIRST
+from liferaft.rpc.client.addresses import BACKOFF_FIRST
+from liferaft.rpc.client.attempts import NEXT_ADDRESS_AFTER
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, MemoryLimits
 from liferaft.rpc.runtime import driver as driving_module
@@ -167,7 +168,7 @@ async def test_an_unresponsive_address_delays_the_first_call_only_briefly() -> N
         assert 1 == await counter.increment()
 
     passed = asyncio.get_running_loop().time() - began
-    assert passed < 2 * (CONNECT_TIMEOUT_FIRST + BACKOFF_FIRST) + 0.1
+    assert passed < 2 * (NEXT_ADDRESS_AFTER + BACKOFF_FIRST) + 0.1
 
 
 class Nest(Protocol):

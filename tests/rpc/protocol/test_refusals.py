@@ -39,4 +39,4 @@ def test_the_oldest_refusals_are_forgotten_first() -> None:
 
     assert None is refusals.answer_to(0, b"call")
     assert b"refused" == refusals.answer_to(1, b"call")
-    assert REFUSALS_MAX == len(refusals._by_number)
+    assert REFUSALS_MAX == len(refusals._refusals)

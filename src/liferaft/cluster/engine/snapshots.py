@@ -20,6 +20,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.status.events import EventLog
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import (
@@ -32,6 +33,7 @@ from liferaft.errors import (
 from liferaft.raft.effects import FetchSnapshot
 from liferaft.raft.events import Event, SnapshotFetched, SnapshotLost, SnapshotStored
 from liferaft.raft.types import Configuration, NodeId, Snapshot
+from liferaft.rpc.client.download import PIECE_BYTES, download
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.interface import role
 from liferaft.storage.disk import Disk
@@ -85,18 +87,6 @@ def checked_policy(policy: SnapshotPolicy) -> SnapshotPolicy:
 
 SNAPSHOT_OBJECT: Final = "_snapshots"
 """The name of the `SnapshotSource` on every node."""
-
-PIECE_BYTES: Final = 512 * 1024
-"""The size of the pieces in which a snapshot is fetched. It is large enough that the round trip
-between two pieces costs little, and small enough that a piece does not occupy the connection for
-long."""
-
-ANSWER_SECONDS_MAX: Final = 1.0
-"""The timeout in seconds for an `applied_index` request. It is short, so that a stopped node does
-not delay the caller."""
-
-PIECE_SECONDS_MAX: Final = 5.0
-"""The timeout in seconds for fetching one piece of a snapshot, including retries."""
 
 
 @role("peer")
@@ -178,7 +168,7 @@ Reach = Callable[[NodeId], AbstractAsyncContextManager[SnapshotSource]]
 async def applied_index_of(reach: Reach, node: NodeId, cluster: str) -> int | None:
     """Ask a node for the last entry that it has applied; return None if it does not answer."""
     try:
-        with deadline(ANSWER_SECONDS_MAX):
+        with deadline(QUESTION_TIMEOUT):
             async with reach(node) as stub:
                 return await stub.applied_index(cluster)
     except (LiferaftError, OSError):
@@ -200,16 +190,16 @@ async def fetch_pieces(
     """
     loop = asyncio.get_running_loop()
     async with reach(source) as stub:
-        while offset < snapshot.size_bytes:
-            due = loop.time()
-            with deadline(PIECE_SECONDS_MAX):
-                piece = await stub.read(cluster, snapshot.index, snapshot.term, offset, PIECE_BYTES)
-            if not piece:
-                raise Unreachable(f"{source} no longer has the snapshot up to {snapshot.index}")
-            yield offset, piece
-            offset += len(piece)
-            due += len(piece) / bytes_per_second
-            await asyncio.sleep(due - loop.time())
+        read = partial(stub.read, cluster, snapshot.index, snapshot.term)
+        async with aclosing(download(read, offset, snapshot.size_bytes)) as pieces:
+            began = loop.time()
+            async for piece in pieces:
+                yield offset, piece
+                offset += len(piece)
+                await asyncio.sleep(began + len(piece) / bytes_per_second - loop.time())
+                began = loop.time()
+    if offset < snapshot.size_bytes:
+        raise Unreachable(f"{source} no longer has the snapshot up to {snapshot.index}")
 
 
 TAKE_AGAIN_AFTER = 30.0

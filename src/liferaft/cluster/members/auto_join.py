@@ -22,6 +22,7 @@ import msgspec
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.founding import IdentityReport, Reach, identify
 from liferaft.cluster.members.member_table import MemberTable
+from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.status.report import StatusSource
 from liferaft.errors import DiskFailed, LiferaftError, NoLeader, Refused, StorageError
 from liferaft.raft.configuration import members
@@ -36,7 +37,6 @@ from liferaft.storage.directory import (
 )
 from liferaft.storage.disk import Disk
 
-ASK_TIMEOUT: Final = 2.0
 JOIN_TIMEOUT: Final = 10.0
 """Seconds to wait for the leader, which asks the new node and the members before it answers."""
 
@@ -65,7 +65,7 @@ class Contacts:
 
     async def _ask_one(self, address: str) -> IdentityReport | None:
         try:
-            report = await identify(self._reach, address, ASK_TIMEOUT)
+            report = await identify(self._reach, address, QUESTION_TIMEOUT)
         except (LiferaftError, OSError) as error:
             self.failures.append(f"{address}: {error}")
             return None
@@ -217,7 +217,7 @@ class AutoJoin:
         for address in addresses:
             async with self._reach(address) as admin:
                 try:
-                    with deadline(ASK_TIMEOUT):
+                    with deadline(QUESTION_TIMEOUT):
                         status = await admin.status()
                 except (LiferaftError, OSError) as error:
                     reasons.append(f"{address}: {error}")

@@ -31,6 +31,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import DiskFailed, LiferaftError, OutdatedDirectory, Removed
 from liferaft.raft.configuration import members
@@ -43,10 +44,9 @@ from liferaft.storage.disk import Disk
 IDENTITY_OBJECT: Final = "_identity"
 """The name of every node's `IdentitySource`."""
 
-ASK_SECONDS: Final = 1.0
 ASK_SECONDS_MAX: Final = 8.0
-"""The longest timeout for an identity request to a peer. The timeout starts at `ASK_SECONDS` and
-doubles after each failure."""
+"""The longest timeout for an identity request to a peer. The timeout starts at `QUESTION_TIMEOUT`
+and doubles after each failure."""
 
 ASK_AGAIN_AFTER: Final = 0.05
 ASK_AGAIN_AFTER_MAX: Final = 1.0
@@ -222,7 +222,7 @@ class ClusterDiscovery:
         task.add_done_callback(lambda _: self._tasks.pop(address, None))
 
     async def _poll_until_joined(self, node_id: NodeId, address: str) -> None:
-        changed, seconds, pause = self._changed[address], ASK_SECONDS, ASK_AGAIN_AFTER
+        changed, seconds, pause = self._changed[address], QUESTION_TIMEOUT, ASK_AGAIN_AFTER
         silent_since = self._loop.time()
         while self._directory.founding is None:
             try:
@@ -236,7 +236,7 @@ class ClusterDiscovery:
                 if self._loop.time() > silent_since + SILENT_AFTER:
                     self._log_unreachable(node_id, address, error)
             else:
-                seconds, silent_since = ASK_SECONDS, self._loop.time()
+                seconds, silent_since = QUESTION_TIMEOUT, self._loop.time()
                 await self._process_report(node_id, address, report)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause):
@@ -393,7 +393,7 @@ def configured_name(node_id: NodeId) -> str:
     return re.sub(r"\.[0-9a-f]{4}$", "", node_id)
 
 
-async def identify(reach: Reach, address: str, seconds: float = ASK_SECONDS) -> IdentityReport:
+async def identify(reach: Reach, address: str, seconds: float = QUESTION_TIMEOUT) -> IdentityReport:
     """Ask the node at an address for its identity. Errors of the remote call propagate."""
     with deadline(seconds):
         async with reach(address) as source:

@@ -20,8 +20,8 @@ from liferaft.raft.types import NodeId
 TRY_AGAIN_AFTER: Final = 0.5
 """Seconds between two attempts to catch up with the leader."""
 
-CHECK_INTERVAL: Final = 10
-"""The interval between two checks of the members' addresses, in election timeouts. It is much
+CHECK_INTERVAL: Final = 5
+"""The interval between two checks of the members' addresses, in election timeouts. It is
 longer than a normal election, which takes one or two timeouts."""
 
 _log = logging.getLogger("liferaft.cluster")

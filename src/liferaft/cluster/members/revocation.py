@@ -21,6 +21,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from liferaft.cluster.members.founding import Reach, configured_name
+from liferaft.cluster.members.stale_disk import MEMBERS_WAIT_MAX
 from liferaft.errors import LiferaftError, TlsFailed
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration, NodeId
@@ -33,7 +34,7 @@ REMOVAL_OBJECT: Final = "_removal"
 """The name of every node's `RemovalSource`."""
 
 ASK_INTERVAL: Final = 1.0
-"""Seconds between two questions of a node that others refuse, and the timeout of each."""
+"""Seconds between two questions of a node that others refuse."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -122,7 +123,6 @@ class Revocations:
         others: Mapping[NodeId, str],
         reach: Reach,
         answered: asyncio.Event,
-        seconds: float,
     ) -> None:
         """Add the names that the members report. Set `answered` when a majority is known."""
         missing = (len(others) + 1) // 2
@@ -141,7 +141,7 @@ class Revocations:
             except (LiferaftError, OSError) as error:
                 _log.debug("%s did not report the revoked names: %s", address, error)
 
-        with deadline(seconds):
+        with deadline(MEMBERS_WAIT_MAX):
             await asyncio.gather(*map(ask, others.values()))
         answered.set()
 
@@ -160,7 +160,7 @@ async def wait_removed(
         await asyncio.sleep(ASK_INTERVAL)
         for address in refusing():
             try:
-                with deadline(ASK_INTERVAL):
+                with deadline(MEMBERS_WAIT_MAX):
                     async with reach(address) as source:
                         if await source.is_removed(cluster(), node_id):
                             return

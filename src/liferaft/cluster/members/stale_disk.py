@@ -6,12 +6,13 @@ but the other members remember what it has stored (`MemberTable.acknowledged`). 
 two ways:
 
 - Each envelope names the last entry that its receiver is known to have stored.
-- After a restart, the node asks the members, and takes part in elections only when they have
-  answered, or after two election timeouts. Envelopes are not enough here: the only member that
-  knows the newer entries may be a follower, which may send nothing before the election is over.
+- After a restart, the node asks the members. It takes part in elections only when each has answered
+  or refused the connection, or after `MEMBERS_WAIT_MAX`, and goes on asking the silent ones.
+  Envelopes are not enough here: the only member that knows the newer entries may be a follower,
+  which may send nothing before the election is over.
 
 Raft assumes that disks never forget, so this check is an addition, and it has limits. It finds
-nothing if the members that know the newer entries have restarted too, or do not answer in time.
+nothing if the members that know the newer entries have ended, and is late if they are cut off.
 Once it has found an older copy, `exclusion` keeps the node from starting again.
 """
 
@@ -22,17 +23,22 @@ from typing import Final
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.envelope import NOTHING
-from liferaft.cluster.members.founding import Reach, replacement_advice
+from liferaft.cluster.members.founding import IdentityReport, Reach, identify, replacement_advice
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.errors import LiferaftError, OutdatedDirectory
 from liferaft.raft.configuration import members
+from liferaft.raft.events import Started
 from liferaft.raft.messages import Message, RequestVote, RequestVoteReply
 from liferaft.raft.types import EntryId, NodeId
-from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.client.attempts import ATTEMPT_SECONDS_MAX
+from liferaft.transport.base import NothingListens
 
-ASK_TIMEOUTS: Final = 2
-"""How long a restarted node waits for the members, in election timeouts. The wait must end, because
-a majority must be able to elect a leader while the other members are down."""
+MEMBERS_WAIT_MAX: Final = 5.0
+"""Seconds that a restarted node waits for silent members. With TLS, an answer needs five round
+trips, or 1.5 s at 300 ms. The wait must end, because a majority must be able to elect a leader
+while the other machines are down."""
+
+ASK_AGAIN_AFTER: Final = 0.5
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -47,7 +53,6 @@ class StaleDiskCheck:
         self._table = member_table
         self._driver = driver
         self._reach = reach
-        self._seconds = ASK_TIMEOUTS * driver.core.state.config.election_timeout
         self._asked: set[str] = set()
 
     def verify(self, acknowledged: EntryId) -> bool:
@@ -83,37 +88,48 @@ class StaleDiskCheck:
     async def ask_members(self) -> None:
         """Verify what each member remembers, and then let the node take part in elections."""
         nodes, known = members(self._driver.core.configuration), self._table.addresses.current
-        # The deadline is not enough: closing a TLS connection to a frozen node takes 30 seconds.
-        timer = asyncio.get_running_loop().call_later(self._seconds, self._stop_asking)
+        timer = asyncio.get_running_loop().call_later(MEMBERS_WAIT_MAX, self._end_waiting)
         try:
-            with deadline(self._seconds):
-                await self._ask_all({node: at for node, at in known.items() if node in nodes})
+            await self._ask_all({node: at for node, at in known.items() if node in nodes})
         finally:
             timer.cancel()
-            self._stop_asking()
+        self._end_waiting()
 
-    def _stop_asking(self) -> None:
-        self.is_asking = False
+    def _end_waiting(self) -> None:
+        if self.is_asking:
+            self.is_asking = False
+            self._driver.post(Started())
 
     async def _ask_all(self, addresses: Mapping[NodeId, str]) -> None:
         async with asyncio.TaskGroup() as group:
             for node_id, address in addresses.items():
                 if node_id != self._table.node_id and address not in self._asked:
                     self._asked.add(address)
-                    group.create_task(self._ask(address))
+                    group.create_task(self._check_with(node_id, address))
 
-    async def _ask(self, address: str) -> None:
+    async def _check_with(self, node_id: NodeId, address: str) -> None:
+        report = await self._ask(node_id, address)
+        if report is None or report.founding is None:
+            return
+        if report.founding.cluster != self._table.cluster:
+            return  # The address now belongs to another cluster, which may use the same names.
         own = self._table.node_id
-        try:
-            async with self._reach(address) as source:
-                report = await source.identify()
-                # The address may now belong to another cluster that uses the same names.
-                if report.founding is None or report.founding.cluster != self._table.cluster:
-                    return
-                if report.members.get(own) == self._table.own.disk_id:
-                    self.verify(report.acknowledged.get(own, NOTHING))
-                # An older copy lacks the members that were added or moved after it was made.
-                await self._ask_all(report.addresses)
-        except (LiferaftError, OSError) as error:
-            # The event log and `PeersOptionCheck` report unreachable members to the operator.
-            _log.debug("node %s: %s did not report its identity: %s", own, address, error)
+        if report.members.get(own) == self._table.own.disk_id:
+            self.verify(report.acknowledged.get(own, NOTHING))
+        # An older copy lacks the members that were added or moved after it was made.
+        await self._ask_all(report.addresses)
+
+    async def _ask(self, node_id: NodeId, address: str) -> IdentityReport | None:
+        """Ask a node until it answers. Return None if it has ended, or is no member any more."""
+        while self.is_asking or node_id in members(self._driver.core.configuration):
+            try:
+                return await identify(self._reach, address, ATTEMPT_SECONDS_MAX)
+            except NothingListens:
+                return None  # A node remembers the entries of others only while it runs.
+            except (LiferaftError, OSError) as error:
+                # The event log and `PeersOptionCheck` report unreachable members to the operator.
+                _log.debug("%s did not report its identity: %s", address, error)
+            await asyncio.sleep(ASK_AGAIN_AFTER if self.is_asking else MEMBERS_WAIT_MAX)
+            if not self.is_asking:
+                address = self._table.addresses.current.get(node_id, address)
+        return None

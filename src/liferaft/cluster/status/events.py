@@ -33,7 +33,7 @@ BURST: Final = 10
 INTERVAL: Final = 30.0
 """After `BURST` events of one kind, the node logs only one per this many seconds."""
 
-NO_LEADER_TIMEOUTS: Final = 10
+NO_LEADER_TIMEOUTS: Final = 5
 """The node warns after this many election timeouts without a leader. A normal election takes one or
 two timeouts."""
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.status.report import Histogram, NodeStatus, StatusSource
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
@@ -20,7 +21,6 @@ from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 
 INTERVAL: Final = 1.0
-TIMEOUT: Final = 2.0
 
 
 class Links:
@@ -76,7 +76,7 @@ class Links:
     async def _ask(self, node_id: NodeId, source: StatusSource) -> None:
         began = time.perf_counter()  # The clock of uvloop has only milliseconds.
         try:
-            with deadline(TIMEOUT):
+            with deadline(QUESTION_TIMEOUT):
                 status = await source.status()
         except LiferaftError:
             status = None  # `NodeStatus.peers` has the reason.

@@ -74,7 +74,7 @@ def member_states(core: RaftCore, now: float) -> dict[NodeId, MemberState]:
 
 
 def _follower_state(core: RaftCore, follower: FollowerStatistics, now: float) -> MemberState:
-    if now - follower.contact > core.state.config.election_timeout:
+    if follower.is_refusing or now - follower.contact > core.state.config.election_timeout:
         return "unreachable"
     if not follower.has_answered:
         return "unknown"

@@ -184,6 +184,9 @@ class StateTransfer:
             return False
         if snapshot is None or snapshot.index < halt.index:
             return False
+        if snapshot.term > self._driver.core.current_term:
+            # No log may be ahead of its node's term. The next Raft message raises that term.
+            return False
         await self._driver.take_state(source, snapshot)
         if self._driver.halt is halt:
             return False

@@ -3,7 +3,8 @@
 In a queue that only grows, every reply is late, and the client has often given up before its
 command is executed. So a command is refused on arrival if the commands before it would delay it by
 more than `wait_max`, or beyond its deadline. The limit is a number of commands: the recent
-throughput multiplied by `wait_max`.
+throughput multiplied by `wait_max`. A refused command waits in its stub, which sends it again
+(`rpc.protocol.deferred`). So the limit decides where a command waits, not whether it fails.
 
 All client sessions share the limit. A session that uses less than an equal share may add commands
 even when the limit is reached, so that a client with thousands of open calls does not block one
@@ -29,9 +30,16 @@ COMMANDS_MIN: Final = 64
 """The limit on open commands never falls below this number, however low the throughput is. If such
 a short queue is slow, the cause is the disk, and refusing commands would not help."""
 
-WAIT_MIN: Final = 0.25
-"""The lowest default for `wait_max`, in seconds. It is about ten times the duration of a slow disk
-write."""
+SHORT_QUEUE: Final = 8
+"""Behind fewer commands than this, a command waits only for the network and the disks."""
+
+COMMIT_SECONDS_MAX: Final = 2.0
+"""The most time that counts as the commit of a command, and not as its wait in the queue. It covers
+a round trip of 0.3 s and four syncs of 0.4 s."""
+
+WAIT_MARGIN: Final = 1.5
+"""A command needs this multiple of the expected wait before its deadline. Without a margin, the
+queue would grow until most replies are a little too late."""
 
 PAUSE_WINDOWS: Final = 3
 """If one measurement of the throughput lasts this many windows, the node was paused or idle: no
@@ -49,6 +57,7 @@ class Ticket(msgspec.Struct, eq=False, gc=False):
     session: bytes
     size_bytes: int
     admitted_at: float
+    had_short_queue: bool
 
 
 class _SessionUsage(msgspec.Struct, gc=False):
@@ -79,6 +88,9 @@ class Admission:
         self._usage: dict[bytes, _SessionUsage] = {}
         # Before this time, no open command can have waited long enough for `_is_slow`.
         self._maybe_slow_at = 0.0
+        # The time that a command needs even in a short queue. On slow disks and networks it exceeds
+        # `wait_max`, but more commands at once cost no more time there.
+        self._commit_seconds = 0.0
         self.throughput: Final = Throughput(wait_max / 2)
 
     def __len__(self) -> int:
@@ -98,13 +110,14 @@ class Admission:
         if now >= self._maybe_slow_at and self._is_slow(now):
             per_second = self.throughput.per_second(now)
             wait = self._expected_wait(now, per_second)
-            limit = max(COMMANDS_MIN, min(int(per_second * self._wait_max), limit))
-        is_too_late = deadline is not None and deadline - now <= wait
+            seconds = self._wait_max + self._commit_seconds
+            limit = max(COMMANDS_MIN, min(int(per_second * seconds), limit))
+        is_too_late = deadline is not None and deadline - now <= WAIT_MARGIN * wait
         is_full = count >= limit or self._size_bytes + size_bytes > self._bytes_shared
         is_over_limit = is_full and not self._is_below_share(session, size_bytes, limit)
         if is_too_late or is_over_limit or count >= COMMANDS_MAX:
             return wait
-        ticket = Ticket(session, size_bytes, now)
+        ticket = Ticket(session, size_bytes, now, count < SHORT_QUEUE)
         self._tickets[ticket] = None
         self._size_bytes += size_bytes
         usage = self._usage.get(session)
@@ -124,6 +137,9 @@ class Admission:
             usage.size_bytes -= ticket.size_bytes
             if not usage.count:
                 del self._usage[ticket.session]
+        if is_applied and tickets and tickets[0].had_short_queue:
+            # The factor allows for a command that arrives just after a sync has begun.
+            self._commit_seconds = min(2 * (now - tickets[0].admitted_at), COMMIT_SECONDS_MAX)
         self.throughput.add(now, len(tickets) if is_applied else 0)
 
     def _is_slow(self, now: float) -> bool:
@@ -133,7 +149,7 @@ class Admission:
         single disk write.
         """
         since = next(iter(self._tickets)).admitted_at if self._tickets else now
-        self._maybe_slow_at = since + self._wait_max / 2
+        self._maybe_slow_at = since + self._commit_seconds + self._wait_max / 2
         return now >= self._maybe_slow_at
 
     def _expected_wait(self, now: float, per_second: float) -> float:
@@ -160,6 +176,31 @@ class Admission:
         sessions = len(self._usage)
         is_small = usage.size_bytes + size_bytes <= self._bytes_shared // sessions
         return is_small and usage.count < limit // sessions
+
+
+class DeferralOrder:
+    """Keeps the commands of a session from overtaking one that was deferred.
+
+    The commands that are on their way are deferred too, until the client starts over.
+    """
+
+    def __init__(self) -> None:
+        self.highest: Final[dict[bytes, int]] = {}
+        """The number of the last deferred command, for the sessions that have not started over."""
+
+    def note_deferred(self, session: bytes, number: int) -> None:
+        """Record that a command was deferred."""
+        self.highest[session] = max(number, self.highest.get(session, 0))
+        if len(self.highest) > COMMANDS_MAX:
+            del self.highest[next(iter(self.highest))]  # Its client has probably ended.
+
+    def would_overtake(self, session: bytes, number: int, acked_below: int) -> bool:
+        """Return whether a command must be deferred because an earlier one was."""
+        highest = self.highest.get(session)
+        if highest is not None and acked_below <= highest < number:
+            return True
+        self.highest.pop(session, None)
+        return False
 
 
 class Throughput:

@@ -17,12 +17,10 @@ The backoff starts at `BACKOFF_FIRST`, doubles with each failure, and is reduced
 half. Before it tries a different address, the client also pauses for up to `BACKOFF_FIRST` seconds,
 unless it follows a redirect.
 """
-CONNECT_TIMEOUT: Final = 3.0
-CONNECT_TIMEOUT_FIRST: Final = 1.0
-"""Timeout of the first attempt to connect if there are several addresses, in seconds.
+GREETING_TIMEOUT_FIRST: Final = 1.0
+"""Seconds after which a client leaves a server that has accepted the connection, but sends nothing.
 
-The timeout doubles with each failure, up to `CONNECT_TIMEOUT`. A short timeout skips a dead machine
-quickly, but a distant machine needs a longer timeout.
+The answer needs one round trip. The timeout doubles with each failure, for a server that is busy.
 """
 REDIRECTS_AT_ONCE_MAX: Final = 2
 """Maximum number of redirects followed without a pause, because nodes may redirect in a circle."""
@@ -75,11 +73,9 @@ class AddressBook:
         return self._current.address
 
     @property
-    def connect_timeout(self) -> float:
-        """Timeout for connecting to the current address, in seconds."""
-        if len(self._servers) == 1:
-            return CONNECT_TIMEOUT
-        return min(CONNECT_TIMEOUT_FIRST * 2.0 ** min(self._current.attempts, 16), CONNECT_TIMEOUT)
+    def greeting_timeout(self) -> float:
+        """Seconds to wait for the first frame of the current server, if there are other servers."""
+        return GREETING_TIMEOUT_FIRST * 2.0 ** min(self._current.attempts, 16)
 
     @property
     def addresses(self) -> list[Address]:
@@ -100,6 +96,14 @@ class AddressBook:
     def has_failed(self) -> bool:
         """Whether `failed` has been called since a server last accepted the client."""
         return any(server.failure for server in self._servers)
+
+    def connected(self, address: Address) -> None:
+        """Make one of `addresses` the current one, because an attempt to connect has succeeded."""
+        if address != self.current:
+            self._current = next(each for each in self._servers if each.address == address)
+            if self._dropped is not None:
+                self._servers.remove(self._dropped)
+                self._dropped = None
 
     def redirected(self, address: Address) -> None:
         """Try this address next, because a server redirected the client there."""

@@ -26,7 +26,8 @@ from liferaft.errors import (
 )
 from liferaft.operating_system import after_fork, suspended_seconds
 from liferaft.rpc.client.addresses import ADDRESSES_MAX, AddressBook
-from liferaft.rpc.client.inquiry import find_successor, is_silent
+from liferaft.rpc.client.attempts import Attempts
+from liferaft.rpc.client.inquiry import INQUIRY_INTERVAL, find_successor, is_silent
 from liferaft.rpc.client.thread_calls import SocketLender
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.reads import WATCH_MARK
@@ -42,7 +43,6 @@ from liferaft.rpc.protocol.effects import (
 from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.protocol.liveness import Timing
 from liferaft.rpc.protocol.outgoing import GONE_AFTER, OutgoingCalls, State, copy_error
-from liferaft.rpc.protocol.retransmission import BACKOFF_MAX
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import FORKED
 from liferaft.rpc.runtime.callbacks import CALLBACK_SESSION
@@ -56,7 +56,7 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.address import Address, parse_address
-from liferaft.transport.base import FRAME_BYTES_MAX, Network, Transport
+from liferaft.transport.base import FRAME_BYTES_MAX, Network, NothingListens, Transport
 from liferaft.transport.system import refusal_of
 
 logger = logging.getLogger("liferaft.rpc")
@@ -140,6 +140,9 @@ class ClientConnection(CallDriver):
         )
         self._is_tls_failure = False
         self._network = network
+        self._attempts = Attempts(network, lambda: self.addresses)
+        self.on_refused: Callable[[NothingListens], None] = lambda _: None
+        """Called each time that an address refuses the connection."""
         self._inquiry: asyncio.Task[None] | None = None
         self.transport: Transport | None = None
         self._events: _ConnectionEvents | None = None
@@ -274,6 +277,7 @@ class ClientConnection(CallDriver):
             await asyncio.wait(self._stopping_callbacks)
         if reconnecting is not None:
             await asyncio.wait([reconnecting])
+        await self._attempts.aclose()
         for transport in transports:
             if transport is not None:
                 await transport.wait_closed()
@@ -281,6 +285,11 @@ class ClientConnection(CallDriver):
     def set_addresses(self, addresses: Sequence[Address]) -> None:
         """Connect only to these addresses from now on. A connection that works stays open."""
         self._book.replace(addresses)
+
+    def fail_calls(self, error: LiferaftError) -> None:
+        """Let all unanswered calls raise `error`. The connection stays open for further calls."""
+        self._calls.fail_all(error)
+        self._flush()
 
     def send_now(self, frame: CallFrame) -> None:
         """Write an encoded one-way call to the socket at once. Without a connection it is lost."""
@@ -370,6 +379,7 @@ class ClientConnection(CallDriver):
         calls, transport = self._calls, self.transport
         assert transport is not None
         self._book.bound()
+        self._attempts.drop_all()
         transport.limit_frames(max(calls.frame_bytes_max, FRAME_BYTES_MAX))
         self._protocol.frame_bytes_max = calls.frame_bytes_max
         if calls.handshake.is_durable:
@@ -420,29 +430,36 @@ class ClientConnection(CallDriver):
             logger.warning("a server redirects to %s: %s", ascii(text), error)
 
     async def _keep_connected(self) -> None:
-        while not self._is_drained():
-            self._check_lease()
-            self._check_watches()
-            address, is_gone, stays = self._book.current, True, False
-            timeout = self._book.connect_timeout
-            try:
-                async with asyncio.timeout(timeout):
-                    transport = await self._network.connect(address)
-            except (LiferaftError, TimeoutError) as error:
-                reason = str(error) or f"{address} did not answer within {timeout:g} s"
-                self._is_tls_failure = isinstance(error, TlsFailed)
-                self._calls.connection_lost(self._book.failed(Unreachable(reason)))
-                self._flush()
-                self._hand_over(is_refused=isinstance(error, LiferaftError))
-            else:
-                events = await self._use(transport)
-                is_gone, stays = events.is_gone, events.stays
-            if self._is_drained():
-                break
-            stays |= self._calls.is_failure_permanent
-            pause = self._book.choose_next(self._loop.time(), is_gone=is_gone, stays=stays)
-            await asyncio.sleep(pause)
+        pause = 0.0
+        try:
+            while not self._is_drained():
+                self._check_lease()
+                self._check_watches()
+                pause = await self._connect_once(pause)
+        finally:
+            self._attempts.drop_all()
         await self._close_drained()
+
+    async def _connect_once(self, pause: float) -> float:
+        """Connect after a pause, and use the connection until it ends. Return the next pause."""
+        is_gone = True
+        stays = False
+        try:
+            address, transport = await self._attempts.connect(self._book.current, after=pause)
+        except LiferaftError as error:
+            self._is_tls_failure = isinstance(error, TlsFailed)
+            self._calls.connection_lost(self._book.failed(Unreachable(str(error))))
+            self._flush()
+            self._hand_over(is_refused=isinstance(error, NothingListens))
+            if isinstance(error, NothingListens):
+                self.on_refused(error)
+        else:
+            self._book.connected(address)
+            events = await self._use(transport)
+            is_gone = events.is_gone
+            stays = events.stays
+        stays |= self._calls.is_failure_permanent
+        return self._book.choose_next(self._loop.time(), is_gone=is_gone, stays=stays)
 
     # Methods that move the client away from a server that is shutting down.
 
@@ -530,6 +547,7 @@ class ClientConnection(CallDriver):
 
     async def _inquire(self, events: "_ConnectionEvents") -> None:
         """Disconnect if the server stays silent and a different server now serves the object."""
+        next_at = self._loop.time() + INQUIRY_INTERVAL
         found = await find_successor(self._network, self._book, self._calls, self._send_if_bound)
         if found is not None:
             for call in self._calls.session.pending.values():
@@ -537,7 +555,7 @@ class ClientConnection(CallDriver):
             self._book.redirected(found)
             events.end(Unreachable(f"{found} serves the object meanwhile"))
             return
-        await asyncio.sleep(BACKOFF_MAX)  # a pause before the next inquiry
+        await asyncio.sleep(next_at - self._loop.time())
         self._inquiry = None
 
     async def _end_inquiry(self) -> None:
@@ -556,12 +574,13 @@ class ClientConnection(CallDriver):
 
         def leave_if_silent() -> None:
             # The kernel accepts connections even if the server process is paused. So if the
-            # handshake gets no answer, try the other servers.
-            may_leave = self._book.others and not self._calls.must_stay
+            # handshake gets no answer, try the other servers. With TLS, the process has answered.
+            is_plain = transport.certificate is None
+            may_leave = is_plain and self._book.others and not self._calls.must_stay
             if may_leave and self._calls.state is State.GREETING:
                 events.end(silent)
 
-        timer = self._loop.call_later(self._book.connect_timeout, leave_if_silent)
+        timer = self._loop.call_later(self._book.greeting_timeout, leave_if_silent)
         if not self._calls.is_failure_permanent:
             self._calls.failure = self._book.failed(silent, is_guess=True)
         self._calls.connection_opened(opened_at)

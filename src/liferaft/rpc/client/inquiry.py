@@ -21,10 +21,14 @@ PING_WITHIN: Final = 0.1
 
 Other servers are asked only if all pings go unanswered. A server that is busy
 with a call sends no reply, but it answers pings."""
-ANSWER_WITHIN: Final = 1.0
+INQUIRY_INTERVAL: Final = 0.7
+"""The least number of seconds between the beginnings of two inquiries."""
+NEXT_SERVER_AFTER: Final = 1.0
+"""Seconds after which the next server is asked too, because the previous one may be silent."""
+ANSWER_WITHIN: Final = 2.5
 """Seconds to wait for each server's answer.
 
-During an election, a server delays its answer for up to half of this time.
+It needs up to five round trips. During an election, a server delays it by half a second.
 """
 
 
@@ -52,13 +56,23 @@ async def find_successor(
     for _ in range(PINGS):
         send(encode(calls.ping_frame()))
         await asyncio.sleep(max(PING_WITHIN, calls.round_trip.interval))
-    for address in book.others:
-        if liveness.received_at != silent_since:
-            return None
-        found = await find_server(network, address, calls)
-        if found not in (None, book.current):
-            return found if liveness.received_at == silent_since else None
-    return None
+    unasked = book.others
+    asking: list[asyncio.Task[Address | None]] = []
+    try:
+        while (unasked or asking) and liveness.received_at == silent_since:
+            if unasked:
+                asking.append(asyncio.create_task(find_server(network, unasked.pop(0), calls)))
+            await asyncio.wait(asking, timeout=NEXT_SERVER_AFTER, return_when="FIRST_COMPLETED")
+            for answered in [each for each in asking if each.done()]:
+                asking.remove(answered)
+                if (found := answered.result()) not in (None, book.current):
+                    return found if liveness.received_at == silent_since else None
+        return None
+    finally:
+        for each in asking:
+            each.cancel()
+        if asking:
+            await asyncio.wait(asking)
 
 
 async def find_server(

@@ -23,6 +23,7 @@ from liferaft.errors import NoSuchObject, Overloaded, ProtocolError, Refused
 from liferaft.rpc.protocol.dispatch import (
     EVERYTHING,
     BatchDispatcher,
+    Deferred,
     Dispatcher,
     Roles,
     SessionDispatcher,
@@ -31,11 +32,15 @@ from liferaft.rpc.protocol.incoming import Refusals
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of
 from liferaft.rpc.wire.call_limits import excess_text
-from liferaft.rpc.wire.codec import decode_frame, encode, encode_failure
+from liferaft.rpc.wire.codec import (
+    TIME_LEFT_MAX,
+    Deferral,
+    decode_frame,
+    encode,
+    encode_deferral,
+    encode_failure,
+)
 from liferaft.rpc.wire.nesting import NESTING_MAX, UNCHECKED_BYTES_MAX, is_nested_too_deep
-
-TIME_LEFT_MAX: Final = 1e7
-"""The longest timeout accepted from the peer, in seconds, so that no timer overflows."""
 
 
 class Side(enum.Enum):
@@ -306,7 +311,11 @@ class _Request(msgspec.Struct, eq=False):
 
     def refuse(self, error: Refused) -> None:
         if not self.is_answered:
-            failure = encode_failure(self.call.number, error)
+            if isinstance(error, Deferred):
+                deferral = Deferral(self.call.time_left, error.retry_after)
+                failure = encode_deferral(self.call.number, str(error), deferral)
+            else:
+                failure = encode_failure(self.call.number, error)
             self.answer(failure)
             self.protocol.refusals.remember(self.call.number, self.frame, failure)
 

@@ -136,6 +136,12 @@ class Request(Protocol):
         """Remove the call from the waiting queries of its connection, without answering it."""
 
 
+class Deferred(Overloaded):
+    """A refusal after which the stub sends the call again by itself; see `protocol.deferred`."""
+
+    retry_after: float
+
+
 def too_many_in_flight() -> Overloaded:
     """Return the error for a call beyond the limit of its connection."""
     return Overloaded("too many calls in flight on this connection", RETRY_AFTER)

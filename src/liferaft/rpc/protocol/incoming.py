@@ -13,6 +13,7 @@ executed again; if its reply had to be dropped to free memory, the client gets `
 """
 
 import enum
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -298,25 +299,27 @@ class Refusals:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._by_number: dict[int, _Refusal] = {}
+        # By the number and the hash of the frame: several copies of one call can be refused.
+        self._refusals: OrderedDict[tuple[int, int], _Refusal] = OrderedDict()
+        self._highest_number = 0
 
     def remember(self, number: int, frame: bytes, failure: bytes) -> None:
         """Remember that the call in this frame was refused with `failure`."""
-        if len(self._by_number) >= REFUSALS_MAX:
-            del self._by_number[next(iter(self._by_number))]
-        self._by_number[number] = _Refusal(hash(frame), self._clock() + REFUSAL_MEMORY, failure)
+        if len(self._refusals) >= REFUSALS_MAX:
+            self._refusals.popitem(last=False)
+        self._refusals[number, hash(frame)] = _Refusal(self._clock() + REFUSAL_MEMORY, failure)
+        self._highest_number = max(self._highest_number, number)
 
     def answer_to(self, number: int, frame: bytes) -> bytes | None:
         """Return the answer to this frame if it was refused recently, otherwise None."""
-        if not self._by_number:
+        if number > self._highest_number:
             return None
-        refusal = self._by_number.get(number)
-        if refusal is None or refusal.frame_hash != hash(frame) or refusal.until <= self._clock():
+        refusal = self._refusals.get((number, hash(frame)))
+        if refusal is None or refusal.until <= self._clock():
             return None
         return refusal.failure
 
 
 class _Refusal(NamedTuple):
-    frame_hash: int
     until: float
     failure: bytes

@@ -2,8 +2,8 @@
 
 `OutgoingCalls` is the calling side of the protocol. Its driver reports events to it (`call`,
 `connection_opened`, `receive_reply`, `time_passed`, `connection_lost`), and then takes the list
-`effects` and carries it out. Times are passed in as `now`, in seconds. The class combines four
-parts: `session`, `handshake`, `liveness` and `waiting`.
+`effects` and carries it out. Times are passed in as `now`, in seconds. The class combines five
+parts: `session`, `handshake`, `liveness`, `waiting` and `deferred`.
 
 Delivery is at most once. Calls are numbered within a session (`OutgoingSession`). A call without a
 reply is sent again at growing intervals, and the server recognizes the repetition by its number.
@@ -34,12 +34,14 @@ from liferaft.errors import (
     InvalidArgument,
     LiferaftError,
     OutcomeUnknown,
+    Overloaded,
     ProtocolError,
     Refused,
     SessionExpired,
     Unauthenticated,
     Unreachable,
 )
+from liferaft.rpc.protocol.deferred import DeferredCalls
 from liferaft.rpc.protocol.effects import (
     Answered,
     Connected,
@@ -66,6 +68,7 @@ from liferaft.rpc.protocol.retransmission import (
     SLOW_FRAME_BYTES,
     WORKING_INTERVAL,
     RoundTripTime,
+    Transit,
     travel_time,
 )
 from liferaft.rpc.protocol.session import OutgoingSession, PendingCall, WaiterT
@@ -75,7 +78,7 @@ from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire import buffers
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.call_limits import check_call, check_nesting
-from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.codec import Deferral, decode_deferral, encode
 from liferaft.rpc.wire.nesting import UNCHECKED_BYTES_MAX
 from liferaft.transport.base import FRAME_BYTES_CEILING, FRAME_BYTES_MAX
 
@@ -183,7 +186,9 @@ class OutgoingCalls(Generic[WaiterT]):
         self.handshake: Final = handshake
         self.session: OutgoingSession[WaiterT] = OutgoingSession(new_session_id())
         self.waiting: Final[WaitingCalls[WaiterT]] = WaitingCalls()
+        self.deferred: Final[DeferredCalls[WaiterT]] = DeferredCalls()
         self.round_trip: Final = RoundTripTime()
+        self._transit = Transit()
         self.metadata: Final = metadata
         self.failure: LiferaftError = Unreachable("no connection was made yet")
         """Why there is no connection."""
@@ -210,6 +215,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._suspended_before = 0.0
         # Whether a server may already have opened the session.
         self._has_greeted = False
+        self._welcomed_at = 0.0
         # Whether the cluster has another identity than before, and no call has raised that yet.
         self._is_cluster_replaced = False
 
@@ -277,7 +283,9 @@ class OutgoingCalls(Generic[WaiterT]):
         if is_first and not is_sent:
             self._suspended_before = self._suspended()
 
-        if self.state.takes_calls or (self.state.is_bound and object_name is not None):
+        if self.deferred.calls and not method.is_query:
+            self.deferred.hold(call)
+        elif self.state.takes_calls or (self.state.is_bound and object_name is not None):
             if self.handshake.adapters.calls or size_bytes > self.frame_bytes_max:
                 self._send_call(call, self.round_trip.interval, now)
             else:
@@ -352,6 +360,7 @@ class OutgoingCalls(Generic[WaiterT]):
             self._send_if_bound(wire.Cancel(call.number))
         elif self.session.pending.get(call.number) is call:
             self.session.settle(call.number)
+            self.deferred.forget(call)
             if not call.sent_count:
                 return
             self._send_if_bound(wire.Cancel(call.number))
@@ -370,6 +379,7 @@ class OutgoingCalls(Generic[WaiterT]):
     def answer(self, call: PendingCall[WaiterT], outcome: Outcome) -> None:
         """End a call with an outcome, which may be a local error instead of a reply."""
         self.session.settle(call.number)
+        self.deferred.forget(call)
         self.effects.append(Answered(call, outcome))
 
     def fail_all(self, error: LiferaftError) -> None:
@@ -417,6 +427,34 @@ class OutgoingCalls(Generic[WaiterT]):
             if not self.liveness.is_congested(now):
                 self._ping(now)
 
+    # Commands that wait for a busy leader.
+
+    def _defer(self, call: PendingCall[WaiterT], deferral: Deferral, now: float) -> None:
+        if deferral.time_left in call.deferred_copies:
+            return  # The network has duplicated a frame.
+        call.deferred_copies |= {deferral.time_left}
+        self.deferred.defer(call, self.session.pending, deferral.retry_after, now)
+        self._wake_at(self.deferred.burst_at)
+
+    def _send_deferred(self, count: int, now: float) -> None:
+        while count and self.deferred.calls:
+            call = self.deferred.take_first()
+            if call.was_always_deferred and self.deferred.is_too_late(call, now):
+                self._fail_deferred(call)
+                continue
+            count -= 1
+            call.begun_at = now
+            self._send_call(call, self.round_trip.interval, now)
+            self._wake_at(call.resend_at)
+
+    def _fail_deferred(self, call: PendingCall[WaiterT]) -> None:
+        text = (
+            f"{call.method.name} was not executed: the leader's queue was too long or too slow for"
+            " its deadline. Make fewer calls, or use a longer timeout"
+        )
+        self.session.note_refused(call.number)
+        self.answer(call, copy_error(Overloaded(text, self.deferred.retry_after)))
+
     # Timers.
 
     def _wake_at(self, due: float | None) -> None:
@@ -425,6 +463,8 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _next_due(self) -> float:
         due = self.waiting.due() if self.waiting.calls else math.inf
+        if self.deferred.calls:
+            due = min(due, self.deferred.burst_at)
         for call in self.session.pending.values():
             due = min(due, call.due(self.liveness, is_sending=self._is_sending(call)))
         if self.state is _DOWN:
@@ -441,10 +481,13 @@ class OutgoingCalls(Generic[WaiterT]):
         return self.liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
 
     def _time_out(self, call: PendingCall[WaiterT]) -> None:
+        if call.was_always_deferred and self.state.takes_calls:
+            self._fail_deferred(call)
+            return
         self.cancel(call)
         if call.streams is not None and call.sent_count and not self.state.is_bound:
             error: LiferaftError = ConnectionLost(f"{call.method.name}: {self.failure}")
-        elif call.sent_count:
+        elif call.sent_count and not call.was_always_deferred:
             text = f"{call.method.name}: no answer within the deadline; it may have been executed"
             if call.has_waited:
                 text = (
@@ -461,7 +504,9 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _check_pending(self, now: float) -> None:
         """Fail the expired calls, and resend those whose reply is late."""
-        unconfirmed, later = 0, now + self.round_trip.interval
+        unconfirmed = 0
+        transit_bytes = 0
+        later = now + self.round_trip.interval
         for call in list(self.session.pending.values()):
             if call.end(self.liveness) <= now:
                 self._time_out(call)
@@ -470,6 +515,11 @@ class OutgoingCalls(Generic[WaiterT]):
                     unconfirmed += 1
                     if unconfirmed > RESENT_CALLS_MAX:
                         call.resend_at = max(call.resend_at, later)
+                    elif call.sent_at >= self._transit.passed_before:
+                        transit_bytes += len(call.frame)
+                        arrival = self._transit.latest_arrival(call.sent_at, transit_bytes)
+                        if call.resend_at <= now < arrival + call.interval:
+                            call.resend_at = min(arrival + call.interval, later)
                 self._repeat(call, now)
 
     def _repeat(self, call: PendingCall[WaiterT], now: float) -> None:
@@ -498,6 +548,8 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _is_sending(self, call: PendingCall[WaiterT]) -> bool:
         """Return whether the call should be sent, or resent, to the current server."""
+        if call.was_held and call.number in self.deferred.calls:
+            return False
         return self.state.takes_calls or (self.state.is_bound and call.sent_count > 0)
 
     def _send_if_bound(self, frame: wire.Frame) -> None:
@@ -538,9 +590,12 @@ class OutgoingCalls(Generic[WaiterT]):
         # that of the oldest call.
         if call is not None and call.sent_count == 1 and not self.effects and not call.is_poll:
             self.round_trip.measured(now - call.sent_at)
+            self._transit.answered(call.sent_at, now)
         if call := call or self.waiting.calls.pop(frame.number, None):
             self.was_answered = True
             self.effects.append(Answered(call, frame))
+            if self.deferred.calls:
+                self._send_deferred(self.deferred.count_after_reply(call, now), now)
             if not self.state.takes_calls:
                 self._leave_when_done()
         if self.waiting.missing:
@@ -578,9 +633,11 @@ class OutgoingCalls(Generic[WaiterT]):
             case wire.Members():
                 self.effects.append(MembersChanged(frame.addresses))
             case wire.Pong():
+                self._transit.ponged(now)
                 # The server does not have these waiting queries, so their answers were lost.
                 self.waiting.missing.update(dict.fromkeys(frame.missing))
             case wire.Leaving() if self.state is State.BOUND:
+                self._send_deferred(len(self.deferred.calls), now)
                 self._server_stopping()
             case wire.Goodbye():
                 self._disconnect(goodbye_of(frame, is_bound=self.state.is_bound))
@@ -593,6 +650,8 @@ class OutgoingCalls(Generic[WaiterT]):
                 self._session_expired(frame.message, now)
         elif call is None or not is_refusal(frame):
             self.receive_reply(frame, now)
+        elif self.state.takes_calls and (deferral := decode_deferral(frame)):
+            self._defer(call, deferral, now)
         elif call.sent_count > 1:
             # The server refused this copy of the call, but may still execute an earlier copy.
             # Reporting "not executed" could be wrong, so resend the call instead.
@@ -663,6 +722,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.state = State.DOWN
         if not self.is_failure_permanent:
             self.failure = reason
+        self.deferred.calls.clear()  # The next leader gets all calls, in order.
         self._stop_waiting()
         self._fail_reassignable(is_gone=not stays)
 
@@ -694,6 +754,8 @@ class OutgoingCalls(Generic[WaiterT]):
         if self.waiting.calls:
             self._check_waiting(now)
         self._check_pending(now)
+        if self.deferred.calls and self.deferred.burst_at <= now:
+            self._send_deferred(self.deferred.begin_burst(now), now)
         if self.state is not _DOWN:
             self._check_connection(now)
         self.due = self._next_due()
@@ -743,6 +805,7 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _ping(self, now: float) -> None:
         self.liveness.ping(now, is_busy=bool(self.session.pending))
+        self._transit.pinged(now)
         self._send_if_bound(self.ping_frame())
 
     def ping_frame(self) -> wire.Ping:
@@ -771,6 +834,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.frame_bytes_max = min(frame.frame_bytes_max, FRAME_BYTES_CEILING)
         if self.handshake.welcomed(frame):
             self._server_replaced()
+        self._welcomed_at = now
         self._begin_step(State.BINDING, now)
 
     def _server_replaced(self) -> None:
@@ -785,6 +849,9 @@ class OutgoingCalls(Generic[WaiterT]):
         self.lose_references()
 
     def _bound(self, frame: wire.Bound, now: float) -> None:
+        # Use the quicker step of the handshake, because the other one may have lost a frame.
+        greeting_seconds = self._welcomed_at - self.liveness.begun_at
+        self.round_trip.allow_for(min(greeting_seconds, now - self._welcomed_at))
         if self.handshake.bound(frame):
             self.lose_references()
         if frame.cluster:
@@ -844,6 +911,7 @@ class OutgoingCalls(Generic[WaiterT]):
         it.
         """
         self._stop_waiting()
+        self.deferred.calls.clear()
         expired = self.session
         self.session = OutgoingSession(self._new_session_id())
         self.handshake.reset()
@@ -852,6 +920,7 @@ class OutgoingCalls(Generic[WaiterT]):
             is_plain = call.streams is None and not call.has_references
             if is_plain and call.made_at > certain_after:
                 call.sent_count = 0
+                call.deferred_copies = frozenset()
             if call.sent_count and not call.may_run_twice:
                 self.effects.append(Answered(call, SessionExpired(message)))
             else:

@@ -4,9 +4,11 @@ Any frame may be lost, even on TCP, because a connection may end and another one
 Calls and chunks of streams are therefore sent again until the other end confirms them.
 """
 
+import math
 from typing import Final
 
 from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.transport.base import BYTES_PER_SECOND_MIN
 
 ESTIMATE_MIN: Final = 0.05
 """The shortest resend interval, in seconds.
@@ -32,6 +34,7 @@ RESENT_CALLS_MAX: Final = 128
 A call behind thousands of others is late because it waits for them. Resending all such calls
 would multiply the work of a server that is already busy, and so delay the replies further.
 """
+PACKET_BYTES: Final = 1400
 SLOW_FRAME_BYTES: Final = 64 * 1024
 LARGE_BYTES_PER_SECOND: Final = 1024 * 1024
 """The assumed transfer rate of a large call, so that it is not resent while still in transit."""
@@ -67,6 +70,46 @@ class RoundTripTime:
         # faster than calling `max`.
         self.interval = ESTIMATE_MIN if interval < ESTIMATE_MIN else min(interval, ESTIMATE_MAX)
 
+    def allow_for(self, seconds: float) -> None:
+        """Lengthen the interval for a distant server, whose calls would all be sent twice."""
+        self.interval = max(self.interval, min(2 * seconds, ESTIMATE_MAX))
+
     def was_too_short(self) -> None:
         """Double the resend interval. The next round-trip sample replaces the doubled value."""
         self.interval = min(2 * self.interval, ESTIMATE_MAX)
+
+
+class Transit:
+    """Estimates whether a frame still waits behind others in a narrow connection.
+
+    A copy of such a frame would only delay the rest. A connection keeps the order, so the answer to
+    a call or a ping shows that all earlier frames have arrived or are lost.
+    """
+
+    def __init__(self) -> None:
+        self.passed_before = -math.inf
+        """The frames that were sent before this time are no longer on their way."""
+        self._answered_at = -math.inf
+        self._pinged_at: float | None = None
+
+    def answered(self, sent_at: float, now: float) -> None:
+        """Note the answer to a frame that was sent once."""
+        if sent_at >= self.passed_before:
+            self.passed_before = sent_at
+            self._answered_at = now
+
+    def pinged(self, now: float) -> None:
+        """Note a ping. Pongs have no number, so the next one counts for the oldest ping."""
+        if self._pinged_at is None:
+            self._pinged_at = now
+
+    def ponged(self, now: float) -> None:
+        """Note a pong."""
+        if self._pinged_at is not None:
+            self.answered(self._pinged_at, now)
+            self._pinged_at = None
+
+    def latest_arrival(self, sent_at: float, size_bytes: int) -> float:
+        """Return when a frame arrives at the lowest rate. `size_bytes` includes those before it."""
+        seconds = size_bytes / BYTES_PER_SECOND_MIN if size_bytes > PACKET_BYTES else 0.0
+        return max(sent_at, self._answered_at) + seconds

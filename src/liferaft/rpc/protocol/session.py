@@ -16,7 +16,7 @@ from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of, with_outline
 from liferaft.rpc.wire.call_limits import too_large
-from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.rpc.wire.codec import TIME_LEFT_MAX, decode_frame, encode
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
 from liferaft.transport.frames import joined
 
@@ -63,6 +63,10 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     has_left_silent: bool = False
     # Whether the server has refused a copy of the call.
     was_refused: bool = False
+    # Whether the call has waited in `DeferredCalls`.
+    was_held: bool = False
+    # The copies that a leader has deferred, each by its `time_left`.
+    deferred_copies: frozenset[float | None] = frozenset()
     # Converts arguments and result if the server that got the call has another signature. `frame`
     # always has the client's own form.
     adapter: Adapter | None = None
@@ -87,6 +91,9 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
         """Write the present number and deadline of the call into its frame."""
         # The deadline may have passed before its timer fires. A negative time is invalid.
         left = None if self.deadline is None else max(0.0, self.deadline - now)
+        if self.was_held and (left is None or left > TIME_LEFT_MAX):
+            # The server refuses an exact duplicate of a refused frame, so each copy must differ.
+            left = TIME_LEFT_MAX + self.sent_count
         earlier = decode_frame(outline_of(self.frame))
         assert isinstance(earlier, wire.Call)
         present = msgspec.structs.replace(
@@ -125,6 +132,11 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
         if size_bytes <= SLOW_FRAME_BYTES or self.has_arrived or not self.sent_count:
             return at
         return max(at, self.begun_at + size_bytes / BYTES_PER_SECOND_MIN)
+
+    @property
+    def was_always_deferred(self) -> bool:
+        """Whether the call has waited for a busy leader, and none of its copies can be executed."""
+        return self.was_held and len(self.deferred_copies) == self.sent_count
 
     @property
     def may_run_twice(self) -> bool:

@@ -32,6 +32,9 @@ from liferaft.rpc.wire.frames import EXPIRED, NOTHING, Failure, Frame
 from liferaft.rpc.wire.nesting import NESTING_MAX, UNCHECKED_BYTES_MAX, is_nested_too_deep
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
+TIME_LEFT_MAX: Final = 1e7
+"""The longest timeout accepted from the peer, in seconds, so that no timer overflows."""
+
 RETRY_AFTER_MAX: Final = 3600.0
 """A client ignores a server's `retry_after` of this many seconds or more."""
 
@@ -266,6 +269,29 @@ def encode_expired(number: int) -> bytes:
     """
     text = "the session was idle for too long, and the server has deleted its replies"
     return encode(Failure(number, EXPIRED, "SessionExpired", text, "", NOTHING))
+
+
+class Deferral(msgspec.Struct, frozen=True, array_like=True):
+    """The `details` of a busy leader's refusal. `time_left` is that of the refused copy."""
+
+    time_left: float | None
+    retry_after: float
+
+
+def encode_deferral(number: int, message: str, deferral: Deferral) -> bytes:
+    """Encode an `Overloaded` that invites the client to send the same call again."""
+    fields = msgspec.Raw(encode([deferral.retry_after]))
+    details = msgspec.Raw(encode(deferral))
+    return encode(Failure(number, "liferaft", "Overloaded", message, "", fields, details))
+
+
+def decode_deferral(refusal: Failure) -> Deferral | None:
+    """Return the deferral in a refusal, or None if the refusal is final."""
+    try:
+        deferral = msgspec.msgpack.decode(refusal.details, type=Deferral)
+    except msgspec.DecodeError:
+        return None
+    return deferral if deferral.retry_after > 0 else None
 
 
 def mark_as_call_error(error: ErrorT) -> ErrorT:

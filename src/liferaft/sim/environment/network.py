@@ -6,7 +6,7 @@ The address of a host is `memory:name`.
 By default, connections behave like TCP: they lose nothing and keep the order. With other
 `Conditions`, frames are lost, duplicated, delayed and reordered, as by `LeakySocket`. `cut` drops
 all frames in one direction while connections seem open, and new connections hang. When a host
-crashes, its peers notice this immediately (a reset) or not at all (half-open connections).
+crashes, it either resets and refuses connections, or falls silent.
 
 Sending and receiving run as callbacks on the sender's and the receiver's machine, so a paused host
 neither sends nor receives. The network does not interpret frames.
@@ -23,11 +23,18 @@ from typing import Final, Protocol
 
 import msgspec
 
-from liferaft.errors import AddressError, ConnectionLost, LiferaftError, Unreachable
+from liferaft.errors import AddressError, ConnectionLost, LiferaftError
 from liferaft.sim.environment.fault_log import Cut, note
 from liferaft.sim.environment.loop import SimulatedMachine, running_loop
 from liferaft.transport.address import Address
-from liferaft.transport.base import HIGH_WATER_BYTES, Listener, Network, Receiver, Transport
+from liferaft.transport.base import (
+    HIGH_WATER_BYTES,
+    Listener,
+    Network,
+    NothingListens,
+    Receiver,
+    Transport,
+)
 from liferaft.transport.frames import Sendable, joined
 from liferaft.transport.tls import Certificate
 
@@ -112,6 +119,8 @@ class SimulatedNetwork:
         self.cuts: Counter[tuple[str, str]] = Counter()
         """How many faults have cut each direction (source, target). Counts of 0 are removed."""
         self._slow: dict[tuple[str, str], float] = {}
+        # The hosts that have crashed in silence, with the connections that they had.
+        self._silent: dict[str, list[_SimulatedTransport]] = {}
         self._healed = asyncio.Event()
         self.carrier: Carrier | None = None
         """If set, it gets each frame first, also in a direction that is cut."""
@@ -185,21 +194,36 @@ class SimulatedNetwork:
         self.conditions = self._conditions[0]
         self._notify_healed()
 
-    def crash(self, name: str) -> None:
-        """Close all connections of a crashed host. Peers notice after a moment, or never."""
+    def crash(self, name: str, *, is_silent: bool | None = None) -> None:
+        """Close all connections of a crashed host. By default, the seed decides `is_silent`.
+
+        A silent host answers nothing until it listens again, like a machine without power. Any
+        other resets its connections and refuses new ones, like the kernel after `kill -9`.
+        """
+        if is_silent is None:
+            is_silent = self._random.random() < 0.5
         self._listeners.pop(name, None)
-        for transport in self._transports.pop(name, []):
-            transport.vanish(is_notified=self._random.random() < 0.5)
+        transports = self._open_transports(name)
+        self._transports.pop(name, None)
+        for transport in transports:
+            transport.vanish(is_notified=not is_silent)
+        if is_silent:
+            self._silent.setdefault(name, []).extend(transports)
 
     # Methods that the simulated hosts and connections call.
 
     async def wait_healed(self) -> None:
-        """Wait until any `cut` is undone. A connection attempt across a partition blocks here."""
+        """Wait until any `cut` is undone, or a silent host listens again."""
         await self._healed.wait()
 
     def is_cut(self, source: str, target: str) -> bool:
         """Return whether frames in this direction are dropped."""
         return (source, target) in self.cuts
+
+    def can_answer(self, source: str, target: str) -> bool:
+        """Return whether the target accepts or refuses a connection, instead of staying silent."""
+        is_cut = self.is_cut(source, target) or self.is_cut(target, source)
+        return not is_cut and target not in self._silent
 
     def listener(self, name: str) -> "_SimulatedListener | None":
         """Return the listener of a host, or None."""
@@ -210,6 +234,11 @@ class SimulatedNetwork:
         if name in self._listeners:
             raise AddressError(f"memory:{name} is in use by another listener")
         self._listeners[name] = listener
+        if name in self._silent:
+            # A machine that has booted again answers the frames of old connections with a reset.
+            for transport in self._silent.pop(name):
+                transport.reset_peer()
+            self._notify_healed()
 
     def unlisten(self, name: str, listener: "_SimulatedListener") -> None:
         """Accept no more connections with this listener."""
@@ -273,11 +302,11 @@ class _Host:
     async def connect(self, address: Address) -> Transport:
         network, target = self._network, address.host
         await asyncio.sleep(2 * network.delay(self._name, target))
-        while network.is_cut(self._name, target) or network.is_cut(target, self._name):
+        while not network.can_answer(self._name, target):
             await network.wait_healed()
         listener = network.listener(target)
         if listener is None:
-            raise Unreachable(f"no server listens at {address}")
+            raise NothingListens(f"no server listens at {address}")
         near = _SimulatedTransport(network, self._name, target, self._machine)
         far = _SimulatedTransport(network, target, self._name, listener.machine)
         near.other, far.other = far, near
@@ -410,15 +439,19 @@ class _SimulatedTransport:
         """Close the connection of a crashed process, without calling its receiver."""
         if self.is_closed:
             return
-        statistics = self._network.statistics
-        if is_notified and not self._network.is_cut(self.local, self._peer):
-            statistics.resets += 1
-            self._arrive_after(self._network.delay(self.local, self._peer), self.other.lose)
+        if is_notified:
+            self.reset_peer()
         else:
-            statistics.silences += 1
+            self._network.statistics.silences += 1
         self.is_closed = True
         self._outbox.clear()
         self._closed.set_result(None)
+
+    def reset_peer(self) -> None:
+        """Tell the other end that this end is gone, unless the direction is cut."""
+        if not self._network.is_cut(self.local, self._peer):
+            self._network.statistics.resets += 1
+            self._arrive_after(self._network.delay(self.local, self._peer), self.other.lose)
 
     # Transmission.
 

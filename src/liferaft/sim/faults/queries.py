@@ -41,8 +41,8 @@ FLOOD_QUERY_SECONDS: Final = 0.004
 """A flood has few expensive queries, which are quick to simulate. Together they take as long as
 15,000 real ones on a busy machine."""
 
-STEADY_SECONDS: Final = 1.0
-"""A cluster is calm when it has had no election for this long."""
+STEADY_TIMEOUTS: Final = 3
+"""A cluster is calm when it has had no election for this many election timeouts, and a second."""
 
 _WATCHING_MODES: Final[tuple[Reads, ...]] = ("linearizable", "lease", "follower")
 _READ_MODES: Final[tuple[Reads, ...]] = (*_WATCHING_MODES, "stale", Within(1.0))
@@ -52,7 +52,8 @@ Load = Callable[[World, Random], Awaitable[str]]
 
 
 @contextlib.asynccontextmanager
-async def _stub(world: World, reads: Reads = "linearizable") -> AsyncIterator[Any]:
+async def costly_stub(world: World, reads: Reads = "linearizable") -> AsyncIterator[Any]:
+    """Connect a new client to `Costly` during an `async with` block."""
     connection = world.connection(
         f"costly client {len(world.client_hosts)}",
         Interface.of(Costly),
@@ -68,29 +69,34 @@ async def _stub(world: World, reads: Reads = "linearizable") -> AsyncIterator[An
 
 
 async def _slow_query(world: World, draw: Random) -> str:
-    async with _stub(world, draw.choice(_READ_MODES)) as costly:
+    async with costly_stub(world, draw.choice(_READ_MODES)) as costly:
         await costly.report(draw.choice((0.2, 0.5, 1.0, 4.0)))
     return ""
 
 
 async def _endless_query(world: World, draw: Random) -> str:
-    async with _stub(world, draw.choice(_READ_MODES)) as costly:
+    async with costly_stub(world, draw.choice(_READ_MODES)) as costly:
         with contextlib.suppress(RemoteError):
             await costly.endless()
             return "the query was not interrupted"
     return ""
 
 
+def _too_slow(world: World, draw: Random) -> float:
+    """Draw a duration that a waiting query must not have."""
+    return world.settings.raft.election_timeout + draw.uniform(0.1, 1.2)
+
+
 async def _slow_waiting_query(world: World, draw: Random) -> str:
-    async with _stub(world, draw.choice(_WATCHING_MODES)) as costly:
+    async with costly_stub(world, draw.choice(_WATCHING_MODES)) as costly:
         with contextlib.suppress(RemoteError):
-            await costly.wait(draw.uniform(0.4, 1.5))
+            await costly.wait(_too_slow(world, draw))
     return ""
 
 
 async def _slow_watch(world: World, draw: Random) -> str:
-    async with _stub(world, draw.choice(_WATCHING_MODES)) as costly:
-        results = watch(costly.report, draw.uniform(0.4, 1.5))
+    async with costly_stub(world, draw.choice(_WATCHING_MODES)) as costly:
+        results = watch(costly.report, _too_slow(world, draw))
         await anext(results)
         with contextlib.suppress(RemoteError):
             await anext(results)
@@ -107,7 +113,9 @@ async def _flood(world: World, draw: Random) -> str:
     async with contextlib.AsyncExitStack() as stack:
         calls: list[asyncio.Future[None]] = []
         stack.push_async_callback(lambda: asyncio.gather(*calls, return_exceptions=True))
-        stubs = [await stack.enter_async_context(_stub(world)) for _ in range(draw.choice((1, 20)))]
+        stubs = [
+            await stack.enter_async_context(costly_stub(world)) for _ in range(draw.choice((1, 20)))
+        ]
         callers = stubs * (FLOOD_QUERIES // len(stubs))
         calls += [asyncio.ensure_future(each.wait(FLOOD_QUERY_SECONDS)) for each in callers]
         await _until(lambda: waiting() >= FLOOD_QUERIES)
@@ -147,25 +155,25 @@ async def _during_faults(kind: str, load: Load, world: World, draw: Random) -> N
 
 async def _when_calm(kind: str, load: Load, elections_max: int, world: World, draw: Random) -> None:
     world.counts[kind] += 1
-    before = await _elections_when_steady(world)
+    before = await elections_when_steady(world)
     try:
         async with asyncio.timeout(2 * TIMEOUT):
             problem = await load(world, draw)
     except (LiferaftError, TimeoutError) as error:
         problem = f"the client got {error!r}"
-    elections = await _elections_when_steady(world) - before
+    elections = await elections_when_steady(world) - before
     if elections > elections_max:
         problem = f"it cost {elections} elections"
     if problem:
         raise PropertyViolated("one client", f"{kind}: {problem}")
 
 
-async def _elections_when_steady(world: World) -> int:
+async def elections_when_steady(world: World) -> int:
     """Wait until the cluster keeps its leader, and return the number of elections so far."""
     until = running_loop().true_time + 3 * TIMEOUT
     while running_loop().true_time < until:
         elections, leader = world.safety.elections, world.leader()
-        await asyncio.sleep(STEADY_SECONDS)
+        await asyncio.sleep(max(1.0, STEADY_TIMEOUTS * world.settings.raft.election_timeout))
         if leader is not None and (elections, leader) == (world.safety.elections, world.leader()):
             return elections
     raise PropertyViolated("progress", "the cluster keeps no leader after the faults ended")

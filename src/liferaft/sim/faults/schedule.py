@@ -18,6 +18,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.faults import (
     clock,
+    conditions,
     deployments,
     disk,
     membership,
@@ -43,13 +44,15 @@ KINDS: Final[Mapping[str, Fault]] = {
     name: fault for family in FAMILIES.values() for name, fault in family.items()
 }
 
+_CALM_KINDS: Final[Mapping[str, Fault]] = {**queries.CALM_KINDS, **conditions.CALM_KINDS}
+
 _ALL_KINDS: Final[Mapping[str, Fault]] = {
     **KINDS,
     **membership.KINDS,
     **upgrades.KINDS,
     **deployments.KINDS,
     **queries.KINDS,
-    **queries.CALM_KINDS,
+    **_CALM_KINDS,
 }
 
 _FAMILIES_OF: Final[Mapping[str, Mapping[str, float]]] = {
@@ -100,7 +103,7 @@ class FaultInjector:
         The steps that need a calm cluster follow after that.
         """
         loop = asyncio.get_running_loop()
-        calm = [step for step in self._schedule if step.kind in queries.CALM_KINDS]
+        calm = [step for step in self._schedule if step.kind in _CALM_KINDS]
         for step in (step for step in self._schedule if step not in calm):
             await asyncio.sleep(max(0.0, step.at - loop.time()))
             if self._world.violations:
