@@ -56,7 +56,7 @@ def test_proposals_are_rejected_until_the_transfer_ends() -> None:
     cluster.crash("b")
     cluster.transfer("a", "b")
     refused = cluster.propose("a", b"x")
-    for _ in range(8):
+    for _ in range(20):
         cluster.pass_time(0.05)
         cluster.settle()
 
@@ -126,7 +126,7 @@ def test_a_second_transfer_to_the_same_target_does_not_extend_the_first() -> Non
     cluster.transfer("a", "b")
     cluster.settle()
     assert [] == ends(cluster)
-    for _ in range(4):
+    for _ in range(16):
         cluster.pass_time(0.05)
         cluster.settle()
 

@@ -53,7 +53,8 @@ def continue_transfer(state: RaftState, leader: Leader, transfer: Transfer, outb
     # The target is still a voter, because the members cannot change during a transfer.
     progress = leader.progress[transfer.target]
     timeout = state.config.election_timeout
-    timeouts = TRANSFER_TIMEOUTS if progress.is_answering(state.now - timeout) else 1
+    # The target sends nothing while it stores its vote, so an answer before the transfer counts.
+    timeouts = TRANSFER_TIMEOUTS if progress.is_answering(transfer.began - timeout) else 1
     if state.now >= transfer.began + timeouts * timeout:
         end_transfer(leader, outbox, f"{transfer.target} did not take over in time")
     # Once the target has the whole log (step 2), send `TimeoutNow` (step 3). Send it again in each
