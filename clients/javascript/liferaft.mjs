@@ -64,6 +64,7 @@ export class Connection {
   #state = "down";
   #session = randomBytes(16);
   #next = 1;
+  #deferral = null;
   #pending = new Map();
   #bound = null; // the incarnation that was bound last
   #incarnation = null;
@@ -180,7 +181,8 @@ export class Connection {
     this.#pending.set(number, call);
     signal?.addEventListener("abort", () => this.#cancel(call, signal.reason), { once: true });
     if (this.#pending.size === 1) this.#expectResponse();
-    if (this.#state === "bound") this.#sendCall(call, RESEND_FIRST_MS);
+    if (this.#deferral) this.#hold(call);
+    else if (this.#state === "bound") this.#sendCall(call, RESEND_FIRST_MS);
     for (const stream of outgoing) {
       stream.run(call.send).catch((error) => this.#cancel(call, error));
     }
@@ -255,7 +257,8 @@ export class Connection {
     for (const call of [...this.#pending.values()]) {
       if (call.until <= now) {
         const text = `${call.method}: no answer within the deadline; it may have been executed`;
-        this.#cancel(call, call.sent ? new DeadlineExceeded(text) : this.#lastError);
+        const unsent = this.#deferral?.error ?? this.#lastError;
+        this.#cancel(call, call.sent ? new DeadlineExceeded(text) : unsent);
       } else if (this.#state === "bound" || (this.#state === "leaving" && call.sent)) {
         if (call.resendAt <= now && this.#isTransferring(now)) call.resendAt = now + call.interval;
         else if (call.resendAt <= now) {
@@ -264,6 +267,7 @@ export class Connection {
         for (const stream of call.outgoing) stream.repeat(call.send, now);
       }
     }
+    if (this.#deferral?.until <= now) this.#deferral = null;
     if (this.#state === "down") {
       const address = this.#addresses.current;
       if (this.#socket && this.#connectDeadline <= now) {
@@ -476,6 +480,7 @@ export class Connection {
     this.#next = 1;
     for (const call of left) {
       call.number = this.#next++;
+      call.deferredCopies = null;
       this.#pending.set(call.number, call);
     }
     this.#state = "down";
@@ -485,9 +490,29 @@ export class Connection {
   #answered(frame, error) {
     const call = this.#pending.get(frame[1]);
     if (!call) return;
-    if (error && call.sent > 1 && isRefusal(frame[2], frame[3])) return; // an earlier copy may run
+    if (error && isRefusal(frame[2], frame[3])) {
+      if (Array.isArray(frame[7]) && frame[7].length === 2) {
+        return this.#deferred(call, error, frame[7]);
+      }
+      if (call.sent > 1) return; // an earlier copy may run
+    }
     this.#settle(call, error, error ? undefined : frame[2]);
     if (this.#state === "leaving") this.#leaveDrainingServer();
+  }
+
+  /** The leader's queue is full. The call waits here, for as long as its deadline allows. */
+  #deferred(call, error, [timeLeft, retryAfter]) {
+    this.#deferral ??= { error, until: Date.now() + RESEND_FIRST_MS };
+    (call.deferredCopies ??= new Set()).add(timeLeft);
+    const isTooLate = call.until < this.#deferral.until + 2000 * retryAfter;
+    if (isTooLate && call.deferredCopies.size === call.sent) this.#settle(call, error);
+    else this.#hold(call);
+  }
+
+  /** All held calls are sent at the same time, so they keep their order. */
+  #hold(call) {
+    call.interval = RESEND_FIRST_MS;
+    call.resendAt = this.#deferral.until;
   }
 
   #redirected([, number, address]) {

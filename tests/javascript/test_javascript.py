@@ -18,7 +18,9 @@ import pytest
 
 import liferaft
 from liferaft.node.certificates import issue_certificate, make_authority
+from liferaft.rpc.protocol.dispatch import Deferred, Request
 from liferaft.rpc.runtime.interception import Invocation, Proceed
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.server.access import add_token
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.transport.leaky import Leak, LeakyNetwork
@@ -321,6 +323,26 @@ async def test_the_client_makes_commands_while_its_query_waits(
 ) -> None:
     async with local_cluster.on_loop(Board, size=1) as cluster:
         await run(package, "waiting.test.mjs", LIFERAFT_ADDRESSES=cluster.address)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_client_sends_deferred_calls_again(
+    package: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dispatch = ObjectDispatcher.dispatch
+    deferrals = [Deferred("busy", 0.1)] * 4
+
+    def defer_at_first(self: ObjectDispatcher, request: Request) -> None:
+        if deferrals:
+            request.refuse(deferrals.pop())
+        else:
+            dispatch(self, request)
+
+    monkeypatch.setattr(ObjectDispatcher, "dispatch", defer_at_first)
+    async with await liferaft.aserve(ThingsObject(), Things, "127.0.0.1:0") as server:
+        await run(package, "deferred.test.mjs", LIFERAFT_ADDRESSES=server.address)
+    assert not deferrals
 
 
 class Limited(ThingsObject):

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import liferaft
 from liferaft.errors import Overloaded
 from liferaft.raft.config import RaftConfig
 from liferaft.sim.environment.network import Conditions
@@ -25,6 +26,10 @@ class Journal:
 
     def add(self, number: int) -> None:
         self.numbers.append(number)
+
+    @liferaft.query
+    def count(self) -> int:
+        return len(self.numbers)
 
     def store(self, data: bytes) -> None:
         self.data = data
@@ -123,6 +128,29 @@ def test_commands_wait_in_order_while_all_disks_stall(
     assert cluster.now - began < 3.5
     assert list(range(600)) == cluster.replica(leader_of(cluster)).numbers
     assert cluster.world.nodes[leader_of(cluster)].query_counts.refused_commands
+
+
+@pytest.mark.parametrize("ends_leader", [False, True])
+def test_waiting_commands_delay_no_query_and_run_once_unless_cancelled(
+    cluster: SimulatedCluster, *, ends_leader: bool
+) -> None:
+    journal = connected(cluster)
+
+    async def stall() -> list[object]:
+        async with lasting(cluster.world, Cloud(sync=2)):
+            writing = asyncio.ensure_future(write(journal, count=200, per_second=200))
+            await asyncio.sleep(1)
+        cancelled = asyncio.ensure_future(journal.add(-1))
+        with liferaft.deadline(0.1):
+            assert 0 == await journal.count()
+        cancelled.cancel()
+        if ends_leader:
+            cluster.kill(leader_of(cluster))
+        return await writing
+
+    assert {None} == set(cluster.run(stall))
+    cluster.sleep(1)
+    assert list(range(200)) == sorted(cluster.replica(leader_of(cluster)).numbers)
 
 
 def test_a_slow_commit_is_no_overload(cluster: SimulatedCluster) -> None:

@@ -25,10 +25,9 @@ def gap(seed: int, *, is_reset: bool) -> float:
             await todo.add("before")
             await asyncio.sleep(1)
             if is_reset:
-                cluster.world.network.reset_connections(leader)
+                cluster.kill(leader)
             else:
-                cluster.world.network.silence_connections(leader)
-            cluster.kill(leader)
+                cluster.crash(leader)
             killed_at = cluster.now
             await todo.add("after")
             return cluster.now - killed_at
@@ -39,16 +38,17 @@ def gap(seed: int, *, is_reset: bool) -> float:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_reset", [True, False])
 def test_writes_resume_as_soon_as_a_leader_is_elected(is_reset: bool) -> None:
-    """With the default timeouts, a follower campaigns after 0.3 to 0.6 s of silence.
+    """Followers begin at once after a kill, and otherwise after 1 to 2 s of silence.
 
-    The median for the earlier of two followers is 0.39 s. The client finds the new leader at once.
-    If its connection was not reset, it does so by asking the other nodes.
+    The median for the earlier of two followers is then 1.3 s. The client finds the new leader at
+    once. If its connection was not reset, it does so by asking the other nodes.
     """
     gaps = sorted(gap(seed, is_reset=is_reset) for seed in range(SEEDS))
 
-    assert 0.25 < gaps[0], "nobody campaigns before"
-    assert gaps[len(gaps) // 2] < 0.45, gaps
-    assert sum(each > 0.65 for each in gaps) <= 1, f"votes are seldom split: {gaps}"
+    least, median, most = (0.01, 0.08, 0.2) if is_reset else (0.95, 1.5, 2.1)
+    assert least < gaps[0]
+    assert gaps[len(gaps) // 2] < median, gaps
+    assert sum(each > most for each in gaps) <= 1, f"votes are seldom split: {gaps}"
 
 
 def test_failover_stays_fast_after_many_leader_changes() -> None:

@@ -4,7 +4,7 @@ import asyncio
 import socket
 import threading
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -87,18 +87,22 @@ async def test_a_slow_lookup_is_replaced_by_the_previous_answer(
     monkeypatch.setattr(socket, "getaddrinfo", hang)
     monkeypatch.setattr("liferaft.transport.names.STALE_ANSWER_AFTER", 0.01)
     assert "a" == (await connector.connect(NAME, connect)).peer
+    with pytest.raises(Unreachable, match="name server is slow") as raised:
+        await connector.connect(NAME, AsyncMock(side_effect=NothingListens))
+    assert raised.type is Unreachable
     may_answer.set()
 
 
 @pytest.mark.parametrize(
     ("errors", "expected"),
     [
-        ([Unreachable, NothingListens], NothingListens),
+        ([NothingListens, NothingListens], NothingListens),
+        ([Unreachable, NothingListens], Unreachable),
         ([NothingListens, TlsFailed], TlsFailed),
         ([Unreachable, Unreachable], Unreachable),
     ],
 )
-async def test_a_name_refuses_only_if_an_address_does_and_none_has_a_server(
+async def test_a_name_refuses_only_if_all_its_addresses_do(
     records: list[str], errors: list[type[Exception]], expected: type[Exception]
 ) -> None:
     records += "01"

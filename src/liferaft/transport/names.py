@@ -7,6 +7,7 @@ server is slow, its previous answer is used, as in RFC 8767.
 
 import asyncio
 import concurrent.futures
+import errno
 import ipaddress
 import socket
 import threading
@@ -27,6 +28,9 @@ NAMES_MAX: Final = 256
 """Maximum number of host names for which the tried IP addresses are remembered. The limit is needed
 because redirects can add names."""
 
+_UNUSABLE: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH)
+"""The errors for an address that this machine cannot use at all, typically one of IPv6."""
+
 Connect = Callable[[str], Coroutine[Any, Any, Transport]]
 """A function that connects to one IP address, or raises `Unreachable`."""
 
@@ -38,19 +42,23 @@ class _Name:
         self.ips: list[str] = []
         self.tried: dict[str, None] = {}
 
-    async def resolve(self, address: Address) -> list[str]:
-        """Return the present IP addresses, or the previous ones if the lookup is slow."""
+    async def resolve(self, address: Address) -> tuple[list[str], bool]:
+        """Return the IP addresses, and whether they are the previous ones of a slow lookup."""
         previous = self.ips
         lookup = _start_lookup(address)
         lookup.add_done_callback(self._note_answer)
         try:
             async with asyncio.timeout(STALE_ANSWER_AFTER if previous else None):
-                return await asyncio.wrap_future(lookup)
+                return await asyncio.wrap_future(lookup), False
         except TimeoutError:
-            return previous
+            return previous, True
 
     def _note_answer(self, lookup: concurrent.futures.Future[list[str]]) -> None:
-        self.ips = [] if lookup.exception() else lookup.result()
+        error = lookup.exception()
+        if error is None:
+            self.ips = lookup.result()
+        elif getattr(error, "errno", None) != socket.EAI_AGAIN:  # That means "no answer".
+            self.ips = []
 
 
 class NameConnector:
@@ -71,7 +79,7 @@ class NameConnector:
         if len(self._names) > NAMES_MAX:
             del self._names[next(iter(self._names))]
         try:
-            ips = await name.resolve(address)
+            ips, is_stale = await name.resolve(address)
         except (OSError, UnicodeError) as error:
             reason = "unknown host name" if isinstance(error, socket.gaierror) else error
             raise Unreachable(f"cannot connect to {address}: {reason}") from error
@@ -81,7 +89,12 @@ class NameConnector:
             tried[ip] = tried.pop(ip, None)  # mark this IP address as the most recently tried
             return await connect(ip)
 
-        return await _first_connected([*(ip for ip in ips if ip not in tried), *tried], attempt)
+        try:
+            return await _first_connected([*(ip for ip in ips if ip not in tried), *tried], attempt)
+        except NothingListens as error:
+            if is_stale:  # The server may be running at a new address.
+                raise Unreachable(f"{error}; the name server is slow") from error
+            raise
 
 
 def is_ip(host: str) -> bool:
@@ -139,9 +152,11 @@ async def _first_connected(ips: list[str], connect: Connect) -> Transport:
             abandon(attempt)
     # A name often has a further address, such as ::1, at which nothing listens.
     text = "; ".join(map(str, failures))
-    for kind in (TlsFailed, NothingListens):
-        if any(isinstance(each, kind) for each in failures):
-            raise kind(text)
+    if any(isinstance(each, TlsFailed) for each in failures):
+        raise TlsFailed(text)
+    usable = [each for each in failures if getattr(each.__cause__, "errno", None) not in _UNUSABLE]
+    if usable and all(isinstance(each, NothingListens) for each in usable):
+        raise NothingListens(text)
     raise Unreachable(text)
 
 

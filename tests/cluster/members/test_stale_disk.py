@@ -209,10 +209,13 @@ async def test_all_other_members_with_an_address_are_asked_at_once() -> None:
 @pytest.mark.parametrize("answer", [NothingListens(), mock.Mock(founding=None)])
 async def test_a_refusal_or_an_answer_without_a_cluster_ends_the_wait(answer: object) -> None:
     asking = Asking(answer)
-    async with asyncio.timeout(1.5):
-        await asking.check.ask_members()
+    task = asyncio.create_task(asking.check.ask_members())
+    await asyncio.sleep(1.5)
 
     assert not asking.check.is_asking
+    assert task.done() != isinstance(answer, NothingListens)
+    asking.answer = REPORT
+    await task
 
 
 @pytest.mark.parametrize("error", [OSError(), ProtocolError("bad")])

@@ -92,7 +92,7 @@ MUTANTS = (
     ),
     Mutant(
         "let_commands_overtake_a_deferred_one",
-        Edit("DeferralOrder.would_overtake", "return True", "return False"),
+        Edit("DeferralOrder.take_turn", "number < numbers[0]", "True"),
         test="test_under_lasting_overload_a_refused_command_was_not_executed",
     ),
     Mutant(

@@ -9,7 +9,9 @@ from liferaft.replicated.serving.admission import (
     COMMANDS_MAX,
     COMMANDS_MIN,
     COMMANDS_SHARED,
+    DEFERRED_MAX,
     Admission,
+    DeferralOrder,
     Ticket,
 )
 
@@ -219,3 +221,32 @@ def test_a_queue_that_stays_slow_refuses_a_deadline_above_the_permitted_wait() -
         host.pass_tick()
 
     assert host.ask(b"hasty", time_left=2.0) is not None
+
+
+def deferred(*numbers: int) -> DeferralOrder:
+    order = DeferralOrder()
+    for number in numbers:
+        order.note_deferred(b"s", number)
+    return order
+
+
+def test_deferred_commands_return_in_their_order() -> None:
+    order = deferred(5, 6, 6, 7)
+
+    assert [5, 6, 7, 8] == [n for n in (6, 8, 5, 7, 8, 6, 7, 8) if order.take_turn(b"s", n, 1)]
+    assert 0 == order.count
+
+
+def test_a_command_that_was_given_up_blocks_no_other() -> None:
+    order = deferred(5, 6, 7)
+    order.take_turn(b"s", 5, 1)
+
+    assert [False, True] == [order.take_turn(b"s", number, 7) for number in (8, 7)]
+
+
+def test_a_client_that_sends_no_command_again_is_not_blocked_for_ever() -> None:
+    assert deferred(5, 6, 7).take_turn(b"s", 8, 6)
+
+
+def test_the_memory_for_deferred_numbers_is_limited() -> None:
+    assert deferred(*range(DEFERRED_MAX + 10)).count <= DEFERRED_MAX

@@ -81,6 +81,31 @@ def test_a_connection_to_an_address_that_was_replaced_is_closed() -> None:
     run_simulated(run)
 
 
+def test_a_late_error_is_raised_when_its_address_has_its_next_turn() -> None:
+    async def fail(_: Address) -> None:
+        await asyncio.sleep(1.5)
+        raise Unreachable("the certificate has ended")
+
+    async def run() -> None:
+        attempts = Attempts(Mock(connect=fail), lambda: [A, B])
+        for address, text in ((A, "did not answer"), (B, "did not answer"), (A, "certificate")):
+            with pytest.raises(Unreachable, match=text):
+                await attempts.connect(address, after=0)
+        await attempts.aclose()
+
+    run_simulated(run)
+
+
+def test_attempts_to_a_dead_machine_do_not_pile_up() -> None:
+    async def run() -> None:
+        slow = Slow({A: 1000})
+        await slow.try_each(*[A] * 50)
+        assert len(asyncio.all_tasks()) < 15
+        await slow.attempts.aclose()
+
+    run_simulated(run)
+
+
 class Sink:
     async def put(self, data: bytes) -> int:
         return len(data)

@@ -7,7 +7,7 @@ two ways:
 
 - Each envelope names the last entry that its receiver is known to have stored.
 - After a restart, the node asks the members. It takes part in elections only when each has answered
-  or refused the connection, or after `MEMBERS_WAIT_MAX`, and goes on asking the silent ones.
+  or refused the connection, or after `MEMBERS_WAIT_MAX`, and goes on asking the others.
   Envelopes are not enough here: the only member that knows the newer entries may be a follower,
   which may send nothing before the election is over.
 
@@ -54,6 +54,8 @@ class StaleDiskCheck:
         self._driver = driver
         self._reach = reach
         self._asked: set[str] = set()
+        # The addresses that have neither answered nor refused the connection.
+        self._awaited: set[str] = set()
 
     def verify(self, acknowledged: EntryId) -> bool:
         """Return whether the node still has an entry that it has acknowledged; stop it if not."""
@@ -90,7 +92,8 @@ class StaleDiskCheck:
         nodes, known = members(self._driver.core.configuration), self._table.addresses.current
         timer = asyncio.get_running_loop().call_later(MEMBERS_WAIT_MAX, self._end_waiting)
         try:
-            await self._ask_all({node: at for node, at in known.items() if node in nodes})
+            async with asyncio.TaskGroup() as group:
+                self._ask_all(group, {node: at for node, at in known.items() if node in nodes})
         finally:
             timer.cancel()
         self._end_waiting()
@@ -100,32 +103,38 @@ class StaleDiskCheck:
             self.is_asking = False
             self._driver.post(Started())
 
-    async def _ask_all(self, addresses: Mapping[NodeId, str]) -> None:
-        async with asyncio.TaskGroup() as group:
-            for node_id, address in addresses.items():
-                if node_id != self._table.node_id and address not in self._asked:
-                    self._asked.add(address)
-                    group.create_task(self._check_with(node_id, address))
+    def _stop_waiting_for(self, address: str) -> None:
+        self._awaited.discard(address)
+        if not self._awaited:
+            self._end_waiting()
 
-    async def _check_with(self, node_id: NodeId, address: str) -> None:
+    def _ask_all(self, group: asyncio.TaskGroup, addresses: Mapping[NodeId, str]) -> None:
+        for node_id, address in addresses.items():
+            if node_id != self._table.node_id and address not in self._asked:
+                self._asked.add(address)
+                self._awaited.add(address)
+                group.create_task(self._check_with(group, node_id, address))
+
+    async def _check_with(self, group: asyncio.TaskGroup, node_id: NodeId, address: str) -> None:
         report = await self._ask(node_id, address)
-        if report is None or report.founding is None:
-            return
-        if report.founding.cluster != self._table.cluster:
-            return  # The address now belongs to another cluster, which may use the same names.
-        own = self._table.node_id
-        if report.members.get(own) == self._table.own.disk_id:
-            self.verify(report.acknowledged.get(own, NOTHING))
-        # An older copy lacks the members that were added or moved after it was made.
-        await self._ask_all(report.addresses)
+        # The address may now belong to another cluster that uses the same names.
+        if report and report.founding and report.founding.cluster == self._table.cluster:
+            own = self._table.node_id
+            if report.members.get(own) == self._table.own.disk_id:
+                self.verify(report.acknowledged.get(own, NOTHING))
+            # An older copy lacks the members that were added or moved after it was made.
+            self._ask_all(group, report.addresses)
+        self._stop_waiting_for(address)
 
     async def _ask(self, node_id: NodeId, address: str) -> IdentityReport | None:
-        """Ask a node until it answers. Return None if it has ended, or is no member any more."""
+        """Ask a node until it answers. Return None if it is no member any more."""
         while self.is_asking or node_id in members(self._driver.core.configuration):
             try:
                 return await identify(self._reach, address, ATTEMPT_SECONDS_MAX)
             except NothingListens:
-                return None  # A node remembers the entries of others only while it runs.
+                # A node remembers the entries of others only while it runs. Ask again nevertheless,
+                # because a firewall can refuse for a node that runs.
+                self._stop_waiting_for(address)
             except (LiferaftError, OSError) as error:
                 # The event log and `PeersOptionCheck` report unreachable members to the operator.
                 _log.debug("%s did not report its identity: %s", address, error)

@@ -13,6 +13,7 @@ that makes a single call at a time.
 This module has no clock: `now` is a parameter, in seconds.
 """
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
@@ -29,6 +30,9 @@ an equal share."""
 COMMANDS_MIN: Final = 64
 """The limit on open commands never falls below this number, however low the throughput is. If such
 a short queue is slow, the cause is the disk, and refusing commands would not help."""
+
+DEFERRED_MAX: Final = 65_536
+"""The deferred commands whose numbers a leader remembers, to keep their order."""
 
 SHORT_QUEUE: Final = 8
 """Behind fewer commands than this, a command waits only for the network and the disks."""
@@ -178,29 +182,53 @@ class Admission:
         return is_small and usage.count < limit // sessions
 
 
+class _DeferredNumbers(msgspec.Struct):
+    """The sorted numbers of a session's deferred commands, and whether one of them has returned."""
+
+    numbers: list[int] = []
+    has_returned: bool = False
+
+
 class DeferralOrder:
     """Keeps the commands of a session from overtaking one that was deferred.
 
-    The commands that are on their way are deferred too, until the client starts over.
+    A deferred command blocks the later ones until it returns, or its client has given it up.
     """
 
     def __init__(self) -> None:
-        self.highest: Final[dict[bytes, int]] = {}
-        """The number of the last deferred command, for the sessions that have not started over."""
+        self.count = 0
+        """The deferred commands of all sessions."""
+        self._sessions: dict[bytes, _DeferredNumbers] = {}
 
     def note_deferred(self, session: bytes, number: int) -> None:
         """Record that a command was deferred."""
-        self.highest[session] = max(number, self.highest.get(session, 0))
-        if len(self.highest) > COMMANDS_MAX:
-            del self.highest[next(iter(self.highest))]  # Its client has probably ended.
+        numbers = self._sessions.setdefault(session, _DeferredNumbers()).numbers
+        place = bisect_left(numbers, number)
+        if numbers[place : place + 1] != [number]:
+            numbers.insert(place, number)
+            self.count += 1
+        if self.count > DEFERRED_MAX:
+            # The client of the oldest session has probably ended.
+            self.count -= len(self._sessions.pop(next(iter(self._sessions))).numbers)
 
-    def would_overtake(self, session: bytes, number: int, acked_below: int) -> bool:
-        """Return whether a command must be deferred because an earlier one was."""
-        highest = self.highest.get(session)
-        if highest is not None and acked_below <= highest < number:
+    def take_turn(self, session: bytes, number: int, acked_below: int) -> bool:
+        """Return whether no earlier command blocks this one, which then blocks no later one."""
+        deferred = self._sessions.get(session)
+        if deferred is None:
             return True
-        self.highest.pop(session, None)
-        return False
+        numbers = deferred.numbers
+        ended = bisect_left(numbers, acked_below)
+        if ended and not deferred.has_returned:
+            # This client may take each deferral as final, and would then be blocked for ever.
+            ended = len(numbers)
+        if numbers[ended : ended + 1] == [number]:
+            deferred.has_returned = True
+            ended += 1
+        del numbers[:ended]
+        self.count -= ended
+        if not numbers:
+            del self._sessions[session]
+        return not numbers or number < numbers[0]
 
 
 class Throughput:

@@ -85,7 +85,7 @@ class Attempts:
         clock = asyncio.get_running_loop().time
         while (found := self._take_result(address, clock())) is None and clock() < until:
             seconds = until - clock()
-            tasks = [each.task for each in self._open]
+            tasks = [each.task for each in self._open if not each.task.done()]
             if not tasks:
                 await asyncio.sleep(seconds)
                 break
@@ -98,10 +98,10 @@ class Attempts:
         """Return a connection, preferably to `address`, or raise the error of that address."""
         valid = self._addresses()
         for attempt in sorted(self._open, key=lambda each: each.address != address):
-            is_outdated = attempt.address not in valid or now > attempt.began + ATTEMPT_SECONDS_MAX
-            if is_outdated or (attempt.has_failed and attempt.address != address):
+            if attempt.address not in valid or now > attempt.began + ATTEMPT_SECONDS_MAX:
                 self._drop(attempt)
-            elif attempt.task.done():
+            # The error of another address is kept until that address has its turn.
+            elif attempt.task.done() and (attempt.address == address or not attempt.has_failed):
                 self._open.remove(attempt)
                 return attempt.address, attempt.task.result()
         return None

@@ -1,11 +1,12 @@
 """`DeferredCalls`: the commands that wait in the stub, because the leader's queue is full.
 
 The leader *defers* a command that it cannot take now: it refuses that copy, and all later commands
-of the session until one is sent again (`replicated.serving.admission.DeferralOrder`). The client
+of the session until it is sent again (`replicated.serving.admission.DeferralOrder`). The client
 holds these commands and its new ones, and sends them in the order of their numbers:
 
 - one for each reply, which has made room in the leader's queue;
-- at intervals a burst, which doubles until the leader defers a command again.
+- at intervals a few more, and a second one for each reply since the last deferral. So the commands
+  in flight double with each commit, as in TCP's slow start (RFC 5681).
 
 A command keeps its number, so it is executed at most once. This module has no clock.
 """
@@ -36,8 +37,6 @@ class DeferredCalls(Generic[WaiterT]):
         """The leader's latest estimate of the wait in its queue, in seconds."""
         self._numbers: list[int] = []
         self._burst = BURST_FIRST
-        # The sent commands that the leader will defer too. No held call may overtake them.
-        self._expected: set[int] = set()
         # The seconds from sending a command to its deferral, and from sending it to its reply.
         self._round_trip = 0.0
         self._latency = 0.0
@@ -49,25 +48,11 @@ class DeferredCalls(Generic[WaiterT]):
             self.calls[call.number] = call
             heapq.heappush(self._numbers, call.number)
 
-    def defer(
-        self,
-        call: PendingCall[WaiterT],
-        pending: dict[int, PendingCall[WaiterT]],
-        retry_after: float,
-        now: float,
-    ) -> None:
-        """Hold a command that the leader has deferred. `pending` has all calls of the session."""
+    def defer(self, call: PendingCall[WaiterT], retry_after: float, now: float) -> None:
+        """Hold a command that the leader has deferred."""
         if not self.calls:
             self._numbers.clear()
-            self._expected.clear()
             self._latency = 0.0
-        if call.number not in self._expected:
-            self._expected = {
-                number
-                for number, each in pending.items()
-                if number > call.number and number not in self.calls and not each.method.is_query
-            }
-        self._expected.discard(call.number)
         self.hold(call)
         self.retry_after = retry_after
         self._burst = BURST_FIRST
@@ -77,7 +62,6 @@ class DeferredCalls(Generic[WaiterT]):
     def forget(self, call: PendingCall[WaiterT]) -> None:
         """Note that a call has ended."""
         self.calls.pop(call.number, None)
-        self._expected.discard(call.number)
 
     def count_after_reply(self, call: PendingCall[WaiterT], now: float) -> int:
         """Note the reply to a call, and return how many held calls to send."""
@@ -86,14 +70,16 @@ class DeferredCalls(Generic[WaiterT]):
             # Follow a rise at once, but a fall slowly: the leader's queue varies.
             seconds = now - call.begun_at
             self._latency = max(seconds, 0.99 * self._latency)
-        return 0 if self._expected or call.method.is_query else 1
+        if call.method.is_query:
+            return 0
+        self._burst += 1
+        return 1
 
     def begin_burst(self, now: float) -> int:
         """Return how many held calls to send at `burst_at`."""
-        self._expected.clear()  # Their deferrals were lost, or the leader has accepted them.
         self.burst_at = now + max(BURST_INTERVAL_MIN, self._round_trip)
         count = self._burst
-        self._burst = 2 * count
+        self._burst = BURST_FIRST
         return count
 
     def take_first(self) -> PendingCall[WaiterT]:

@@ -433,7 +433,7 @@ class OutgoingCalls(Generic[WaiterT]):
         if deferral.time_left in call.deferred_copies:
             return  # The network has duplicated a frame.
         call.deferred_copies |= {deferral.time_left}
-        self.deferred.defer(call, self.session.pending, deferral.retry_after, now)
+        self.deferred.defer(call, deferral.retry_after, now)
         self._wake_at(self.deferred.burst_at)
 
     def _send_deferred(self, count: int, now: float) -> None:

@@ -17,6 +17,9 @@ it would refuse the rest of a larger burst. Calls to a plain server are queued o
 handshake, because a running method may wait for a later call.
 """
 
+RESERVE_MAX: Final = 1.0
+"""A queued call fails when it has only this many seconds left, or half of a shorter timeout."""
+
 
 class CallQueue:
     """Tasks that wait, in order of arrival, until a connection has room for their calls."""
@@ -48,10 +51,10 @@ class CallQueue:
             return None
         clock = asyncio.get_running_loop().time
         deadline = clock() + time_left
-        # Keep half of the time for the cluster. Otherwise, under lasting overload, each call would
+        # Keep some of the time for the cluster. Otherwise, under lasting overload, each call would
         # be sent just before its deadline, and would end with an unknown outcome.
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(time_left / 2):
+            async with asyncio.timeout(time_left - min(time_left / 2, RESERVE_MAX)):
                 await self._wait()
             # The process may have been paused after this task was woken.
             if (remaining := deadline - clock()) > 0:
@@ -59,7 +62,7 @@ class CallQueue:
         if not self._calls.state.is_bound:
             raise unsent_error(self._calls.failure)
         text = (
-            f"{name} was not sent: it waited behind other calls of this stub for half of its"
+            f"{name} was not sent: it waited behind other calls of this stub for most of its"
             " timeout. Make fewer calls at once, or use a longer timeout"
         )
         raise mark_as_call_error(Overloaded(text))
