@@ -461,7 +461,7 @@ export class Connection {
     const error = errors[code] ? new errors[code](message) : ourError(code, message);
     if (errors[code]) {
       for (const waiter of this.#waiting.splice(0)) waiter.reject(error);
-      for (const call of [...this.#pending.values()]) if (!call.sent) this.#settle(call, error);
+      for (const call of [...this.#pending.values()]) if (!call.sent) this.#cancel(call, error);
     }
     return this.#leave(error, false);
   }
@@ -505,7 +505,7 @@ export class Connection {
     this.#deferral ??= { error, until: Date.now() + RESEND_FIRST_MS };
     (call.deferredCopies ??= new Set()).add(timeLeft);
     const isTooLate = call.until < this.#deferral.until + 2000 * retryAfter;
-    if (isTooLate && call.deferredCopies.size === call.sent) this.#settle(call, error);
+    if (isTooLate && call.deferredCopies.size === call.sent) this.#cancel(call, error);
     else this.#hold(call);
   }
 

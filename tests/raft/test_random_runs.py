@@ -16,6 +16,7 @@ RUNS_PER_SIZE = 120
 STEPS = 700
 
 TIGHT = RaftConfig(
+    election_timeout=0.3,
     append_bytes_max=100,
     inflight_messages_max=3,
     inflight_bytes_max=400,

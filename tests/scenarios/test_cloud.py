@@ -153,6 +153,24 @@ def test_waiting_commands_delay_no_query_and_run_once_unless_cancelled(
     assert list(range(200)) == sorted(cluster.replica(leader_of(cluster)).numbers)
 
 
+def test_deferred_commands_that_expire_do_not_delay_the_others(cluster: SimulatedCluster) -> None:
+    journal = connected(cluster)
+
+    async def add(number: int) -> None:
+        with liferaft.deadline(10 if number % 2 else 0.3):
+            await journal.add(number)
+
+    async def stall() -> list[object]:
+        async with lasting(cluster.world, Cloud(sync=1)):
+            first = asyncio.ensure_future(write(journal, count=100, per_second=1000))
+            await asyncio.sleep(0.3)
+        return await asyncio.gather(first, *map(add, range(200)), return_exceptions=True)
+
+    began = cluster.now
+    assert 100 == cluster.run(stall).count(None)
+    assert cluster.now - began < 2
+
+
 def test_a_slow_commit_is_no_overload(cluster: SimulatedCluster) -> None:
     journal = connected(cluster)
 

@@ -307,7 +307,8 @@ def test_the_page_supports_zoom_drag_jump_filter_and_hover(run: Recorded, tmp_pa
     assert span(dragged) == pytest.approx(span(zoomed))
     assert dragged[0] > zoomed[0]
     assert stepped[0] <= first <= stepped[1]
-    assert sum(clicked) / 2 == pytest.approx(fourth)
+    # The view begins at 0 at the earliest.
+    assert sum(clicked) / 2 == pytest.approx(max(fourth, span(clicked) / 2))
     assert ["PreVote"] == visit["filtered"]
     assert all(field in visit["told"] for field in ("sent", "received", "term", "index", "round"))
     assert visit["isHidden"]

@@ -211,6 +211,19 @@ class DeferralOrder:
             # The client of the oldest session has probably ended.
             self.count -= len(self._sessions.pop(next(iter(self._sessions))).numbers)
 
+    def forget(self, session: bytes, number: int) -> None:
+        """Record that the client has given up a command."""
+        deferred = self._sessions.get(session)
+        if deferred is None:
+            return
+        numbers = deferred.numbers
+        place = bisect_left(numbers, number)
+        if numbers[place : place + 1] == [number]:
+            del numbers[place]
+            self.count -= 1
+        if not numbers:
+            del self._sessions[session]
+
     def take_turn(self, session: bytes, number: int, acked_below: int) -> bool:
         """Return whether no earlier command blocks this one, which then blocks no later one."""
         deferred = self._sessions.get(session)

@@ -165,6 +165,10 @@ class ReplicatedDispatcher(BatchDispatcher):
             requests, self._queries = self._queries, []
             self._driver.read(_Queries(self, requests), self._reads)
 
+    def give_up(self, session: bytes, number: int) -> None:
+        """Let the commands behind a deferred one continue. An accepted command still runs."""
+        self._commands.order.forget(session, number)
+
     def answer(self, requests: list[Request]) -> None:
         """Answer confirmed queries, or let them wait."""
         for request in requests:

@@ -208,6 +208,8 @@ class RpcProtocol:
                 # may still be running.
                 for dispatcher in self.session_dispatchers:
                     dispatcher.cancel(session, frame.number)
+                for batching in self._batch_dispatchers:
+                    batching.give_up(session, frame.number)
             case wire.Ping():
                 for dispatcher in self.session_dispatchers:
                     dispatcher.acknowledge(session, frame.acked_below)

@@ -96,8 +96,6 @@ class DeferredCalls(Generic[WaiterT]):
         """
         if call.deadline is None:
             return False
-        # A call that was sent has a smaller reserve, so that it can be sent again: the leader waits
-        # for that.
         reserve = max(self._latency, self._round_trip, BURST_INTERVAL_MIN)
         reserve = min(reserve, (call.deadline - call.made_at) / 3)
-        return call.deadline - now < reserve * (1.5 if call.sent_count else 2.0)
+        return call.deadline - now < 1.5 * reserve

@@ -181,12 +181,16 @@ class Dispatcher(Protocol):
 class BatchDispatcher(ABC):
     """The base class of a `Dispatcher` that starts the calls of one socket read together.
 
-    `RpcProtocol` calls `flush` only on subclasses of this class.
+    `RpcProtocol` calls these methods only on subclasses of this class.
     """
 
     @abstractmethod
     def flush(self) -> None:
         """Start the collected calls. The connection calls this method after each socket read."""
+
+    @abstractmethod
+    def give_up(self, session: bytes, number: int) -> None:
+        """Note that a client will not send this call again."""
 
 
 @runtime_checkable

@@ -452,6 +452,8 @@ class OutgoingCalls(Generic[WaiterT]):
             f"{call.method.name} was not executed: the leader's queue was too long or too slow for"
             " its deadline. Make fewer calls, or use a longer timeout"
         )
+        if call.sent_count:
+            self._send_if_bound(wire.Cancel(call.number))  # The leader waits for its return.
         self.session.note_refused(call.number)
         self.answer(call, copy_error(Overloaded(text, self.deferred.retry_after)))
 
