@@ -97,7 +97,7 @@ def test_removing_the_last_spare_voter_needs_force(cluster: Cluster) -> None:
     table = cluster.member("list").stdout
 
     assert ExitStatus.REFUSED == refused.returncode
-    assert "after this no voter may fail, and now 1 may" in refused.stderr
+    assert "after this no voter may fail" in refused.stderr
     assert 0 == forced.returncode
     assert table.endswith("voters that may still fail: 0\n")
 

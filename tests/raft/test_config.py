@@ -1,6 +1,7 @@
 """The validation of settings."""
 
 import pytest
+from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import RaftConfig, checked
@@ -31,4 +32,4 @@ def test_the_election_timeout_must_exceed_two_heartbeat_intervals() -> None:
 @pytest.mark.parametrize("name", ["inflight_bytes_max", "uncommitted_bytes_max"])
 def test_the_queues_must_hold_a_full_message(name: str) -> None:
     with pytest.raises(ConfigurationError, match=f"{name} 10 must not be below append_bytes_max"):
-        checked(RaftConfig(**{name: 10}))
+        checked(replace(RaftConfig(), **{name: 10}))

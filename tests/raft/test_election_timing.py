@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.events import PeerRefused, Received, Started, TimePassed
-from liferaft.raft.messages import RequestVote, RequestVoteReply
+from liferaft.raft.messages import RequestVote, RequestVoteReply, TimeoutNow
 from tests.raft.harness import Cluster, core_of
 
 DEFAULT = RaftConfig()
@@ -125,6 +125,13 @@ def test_the_timeout_of_a_voter_doubles_once_in_each_term() -> None:
         core.step(Received(RequestVote(term, "b", "a", 0, 0, is_prevote=False)), 0.0)
 
         assert least <= core.deadline < 2 * least
+
+
+def test_the_target_of_a_transfer_has_twice_the_time() -> None:
+    core = core_of(config=DEFAULT, terms=[1])
+    core.step(Received(TimeoutNow(1, "b", "a")), 0.0)
+
+    assert 2 <= core.deadline < 4
 
 
 def test_a_leader_ends_the_doubling() -> None:

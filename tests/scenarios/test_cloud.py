@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.cluster.admin.service import AdminService
 from liferaft.errors import Overloaded
 from liferaft.raft.config import RaftConfig
 from liferaft.sim.environment.network import Conditions
@@ -55,7 +56,7 @@ def leader_of(cluster: SimulatedCluster) -> str:
 
 async def write(journal: Any, *, count: int, per_second: int) -> list[object]:
     """Make calls without waiting for their replies, and return their outcomes."""
-    calls = []
+    calls: list[asyncio.Future[object]] = []
     for number in range(count):
         calls.append(asyncio.ensure_future(journal.add(number)))
         if number % 10 == 0:
@@ -97,18 +98,19 @@ def test_short_pauses_of_the_leader_cause_no_election(cluster: SimulatedCluster)
 def test_a_transfer_succeeds_on_slow_networks_and_disks(cluster: SimulatedCluster) -> None:
     journal = connected(cluster, timeout=30)
     leader = leader_of(cluster)
-    driver = cluster.world.nodes[leader].driver
+    node = cluster.world.nodes[leader]
+    admin = AdminService(node, reach=node.peers.reach_admin)
 
     async def transfer() -> None:
         async with lasting(cluster.world, WORST):
             writing = asyncio.ensure_future(write(journal, count=50, per_second=50))
             await asyncio.sleep(1)
             context = cluster.world.machines[leader].context
-            await asyncio.create_task(driver.transfer(None), context=context)
+            await asyncio.create_task(admin.transfer(""), context=context)
+            assert cluster.leader not in (None, leader)
             await writing
 
     cluster.run(transfer)
-    assert leader != cluster.run(cluster.wait_leader)
 
 
 @pytest.mark.parametrize("timeout", [3.0, 1e18])
@@ -157,7 +159,7 @@ def test_deferred_commands_that_expire_do_not_delay_the_others(cluster: Simulate
     journal = connected(cluster)
 
     async def add(number: int) -> None:
-        with liferaft.deadline(10 if number % 2 else 0.3):
+        with liferaft.deadline(0.3 if number % 2 else 10):
             await journal.add(number)
 
     async def stall() -> list[object]:

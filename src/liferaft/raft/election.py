@@ -126,6 +126,9 @@ def start_election(state: RaftState, outbox: Outbox, *, is_transfer: bool = Fals
     # `Stored`.
     state.hard_state = HardState(current_term=state.current_term + 1, voted_for=state.node_id)
     state.role = Candidate(is_transfer=is_transfer)
+    if is_transfer:
+        # No other candidate splits this vote, so a second election would only undo a slow one.
+        state.votes_without_result += 1
     # "Reset election timer."
     _wait_for_result(state)
     # "Send RequestVote RPCs to all other servers."

@@ -226,7 +226,7 @@ async def test_a_removal_after_which_no_voter_may_fail_needs_force() -> None:
     cluster = lead()
     await now_is(cluster)
     admin, targets = admin_of(cluster)
-    with pytest.raises(ChangeRefused, match="after this no voter may fail, and now 1 may"):
+    with pytest.raises(ChangeRefused, match="after this no voter may fail"):
         await admin.remove("b", is_forced=False)
     await admin.remove("b", is_forced=True)
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.status.events import BURST, INTERVAL, EventLog
 from liferaft.cluster.status.observer import DriverTurn, Observation
 from liferaft.cluster.status.report import NodeEvent
@@ -85,6 +86,19 @@ def test_a_leader_logs_the_loss_of_its_majority_and_the_next_leader(
     assert line.startswith(f"WARNING node {leader}: {lost} commands fail until a majority has")
     assert 1 == len(healed)
     assert re.search(r"is the leader of term 2; this node knew no leader for \d+\.\d s$", healed[0])
+
+
+def test_a_leader_that_removes_itself_logs_no_loss(cluster: SimulatedCluster, lines: Lines) -> None:
+    leader = cluster.run(cluster.wait_leader)
+    cluster.sleep(1)
+    node = cluster.world.nodes[leader]
+    removal = AdminService(node, reach=node.peers.reach_admin).remove(leader, is_forced=True)
+    cluster.run(
+        lambda: asyncio.create_task(removal, context=cluster.world.machines[leader].context)
+    )
+    cluster.sleep(1)
+
+    assert "lost contact" not in "".join(lines.take())
 
 
 def test_an_isolated_follower_logs_its_isolation_once(

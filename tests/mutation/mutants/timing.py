@@ -4,6 +4,18 @@ from tests.mutation.mutant import Edit, Mutant
 
 MUTANTS = (
     Mutant(
+        "give_the_election_of_a_transfer_one_timeout",
+        Edit("start_election", "state.votes_without_result += 1", "pass"),
+        test="test_the_target_of_a_transfer_has_twice_the_time",
+    ),
+    Mutant(
+        "wait_for_a_cancelled_command",
+        Edit(
+            "ReplicatedDispatcher.give_up", "self._commands.order.forget(session, number)", "pass"
+        ),
+        test="test_deferred_commands_that_expire_do_not_delay_the_others",
+    ),
+    Mutant(
         "ignore_the_refusal_of_the_leader",
         Edit("leader_refused", "role.contact = -inf", "pass"),
         test="test_the_followers_of_a_refusing_leader_begin_in_the_order_of_their_names",
@@ -93,7 +105,7 @@ MUTANTS = (
     Mutant(
         "let_commands_overtake_a_deferred_one",
         Edit("DeferralOrder.take_turn", "number < numbers[0]", "True"),
-        test="test_under_lasting_overload_a_refused_command_was_not_executed",
+        test="test_deferred_commands_return_in_their_order",
     ),
     Mutant(
         "take_a_slow_commit_for_overload",

@@ -319,6 +319,8 @@ class EventLog:
         """Log that the leader stepped down although no higher term has begun."""
         self._is_absence_logged = True
         self._logged_leader = (core.current_term, None)
+        if core.state.node_id not in core.configuration.voters:
+            return  # It has resigned, because it was removed.
         self.note(
             EventKind.MAJORITY_LOST,
             electorate=list(core.configuration.voters),
