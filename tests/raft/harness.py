@@ -70,8 +70,8 @@ from tools.exhaustive.invariants import check_state, check_transition, observe
 NODES = ("a", "b", "c", "d", "e")
 MANY_NODES = (*NODES, "f", "g")
 
-CONFIG = RaftConfig(election_timeout=0.3)
-"""The tests that name times assume this timeout."""
+CONFIG = RaftConfig(election_timeout=0.3, disk_stall_max=3.0)
+"""The tests that name times assume these limits."""
 
 
 def entries_of(terms: Sequence[int], *, first: int = 1) -> tuple[Entry, ...]:

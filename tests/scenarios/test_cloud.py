@@ -95,6 +95,19 @@ def test_short_pauses_of_the_leader_cause_no_election(cluster: SimulatedCluster)
     assert 1 == cluster.world.safety.elections
 
 
+def test_a_write_that_waits_for_ten_slow_syncs_causes_no_election(
+    cluster: SimulatedCluster,
+) -> None:
+    journal = connected(cluster)
+
+    async def stall() -> None:
+        async with lasting(cluster.world, Cloud(sync=10 * WORST.sync)):
+            await journal.add(1)
+
+    cluster.run(stall)
+    assert 1 == cluster.world.safety.elections
+
+
 def test_a_transfer_succeeds_on_slow_networks_and_disks(cluster: SimulatedCluster) -> None:
     journal = connected(cluster, timeout=30)
     leader = leader_of(cluster)

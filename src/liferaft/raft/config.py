@@ -72,7 +72,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     apply_bytes_max: int = 4 * 1024 * 1024
     read_bytes_max: int = 1024 * 1024
     keep_entries: int = 5_000
-    disk_stall_max: float = 3.0
+    disk_stall_max: float = 5.0
     lease_clock_error: float | None = None
     has_early_elections: bool = True
 
@@ -82,7 +82,7 @@ PROFILES: Final[Mapping[str, RaftConfig]] = {
     "default": RaftConfig(),
     # With the "lan" profile, a silent leader is replaced in about 0.15 s. A working leader is
     # replaced only if eight consecutive heartbeats are lost, or if it pauses for 0.1 s.
-    "lan": RaftConfig(election_timeout=0.1, heartbeat_interval=0.0125),
+    "lan": RaftConfig(election_timeout=0.1, heartbeat_interval=0.0125, disk_stall_max=3.0),
     # The "wan" profile is for round trips of up to 0.5 s, and for pauses of up to 2 s.
     "wan": RaftConfig(election_timeout=3.0, heartbeat_interval=0.25),
 }

@@ -75,11 +75,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     compare_interval: float = COMPARE_INTERVAL
 
     def with_timing(self, profile: RaftConfig) -> "Settings":
-        """Return a copy with the election timeout and the heartbeat interval of a profile."""
+        """Return a copy with the times of a profile."""
         raft = replace(
             self.raft,
             election_timeout=profile.election_timeout,
             heartbeat_interval=profile.heartbeat_interval,
+            disk_stall_max=profile.disk_stall_max,
         )
         return replace(self, raft=raft)
 

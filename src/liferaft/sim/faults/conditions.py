@@ -30,7 +30,7 @@ from liferaft.sim.world import DISK_LATENCY_MIN, World
 
 KIND: Final = "lasting conditions"
 
-EVENTFUL: Final = RaftConfig(election_timeout=0.3)
+EVENTFUL: Final = RaftConfig(election_timeout=0.3, disk_stall_max=3.0)
 """The timing of most runs. Faults last about a second, so they cause many elections with it."""
 
 PAUSE_INTERVAL: Final = 2.0
@@ -136,7 +136,7 @@ CALM_KINDS: Final[Mapping[str, Callable[[World, Random], Awaitable[None]]]] = {
 
 
 def draw_timing(seed: int) -> RaftConfig:
-    """Return the profile whose election timeout and heartbeat interval a run uses."""
+    """Return the profile whose times a run uses."""
     timings = EVENTFUL, PROFILES["default"], PROFILES["lan"]
     return Random(f"{seed} timing").choices(timings, weights=(67, 30, 3))[0]
 
