@@ -197,14 +197,15 @@ def loaded_as(cls: Any, value: Any) -> Any:
         ({"READ": 1, "WRITE": 3, "ADMIN": 7}, 3, {"READ": 1, "ADMIN": 3, "WRITE": 5}, 5),
         ({"A": 3, "B": 6, "C": 5}, 7, {"A": 1, "B": 2, "C": 8}, 11),
         ({"A": 1, "B": 2, "ALL": 3}, 3, {"A": 1, "B": 2, "C": 4, "ALL": 7}, 3),
-        ({"A": 1, "ALL": -1}, -1, {"A": 2, "ALL": -1}, -1),
+        ({"A": 1, "B": 2, "ALL": -1}, -1, {"A": 2, "B": 1, "ALL": -1}, -1),
         ({"A": 1}, 9, {"A": 2, "ALL": -1}, 10),
     ],
 )
 def test_a_flag_keeps_its_members_of_several_bits(
     old: dict[str, int], stored: int, new: dict[str, int], loaded: int
 ) -> None:
-    assert loaded == loaded_as(flag(new), flag(old)(stored))
+    # Python 3.15 turns -1 into the union of all members.
+    assert flag(new)(loaded).value == loaded_as(flag(new), flag(old)(stored))
 
 
 def test_unnamed_bits_do_not_become_a_member_of_several_bits() -> None:
