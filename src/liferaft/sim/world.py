@@ -27,6 +27,7 @@ from liferaft.cluster.members.exclusion import exclusion_for, exclusion_path
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.status.observer import DriverTurn, Observation
 from liferaft.errors import (
+    ConfigurationError,
     DataDirectoryError,
     DiskFailed,
     DiskFull,
@@ -508,8 +509,20 @@ class World:
             self.marks.hit("a node detects that its disk is outdated, and ends")
         elif isinstance(failure, Removed) and node_id in self.members.committed.retired:
             self.marks.hit("a removed node is notified, and ends")
+        elif isinstance(failure, ConfigurationError) and self._has_outdated_class(node_id):
+            # The version rose between the node's start and its first message from a member.
+            self.counts["a node starts with an outdated class, and ends"] += 1
         else:
             self.violate(failure)
+
+    def _has_outdated_class(self, node_id: NodeId) -> bool:
+        if self.releases is None:
+            return False
+        own = self.releases.running[node_id].cls.liferaft_version
+        active = (
+            each.versions.report.active.get(TALLY) for each in self.releases.machines.values()
+        )
+        return any(each is not None and each.version > own for each in active)
 
     # Nodes that never run again.
 
