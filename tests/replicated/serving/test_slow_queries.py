@@ -197,7 +197,7 @@ def test_other_clients_leave_a_node_that_executes_a_slow_query(cluster: Simulate
     cluster.run(read_meanwhile)
 
 
-@pytest.mark.parametrize("seconds", [0.7, 1.0, 2.0])
+@pytest.mark.parametrize("seconds", [0.7, 0.9, 2.3, 2.8])
 def test_a_query_that_holds_the_gil_blocks_at_most_two_leaders(
     cluster: SimulatedCluster, seconds: float
 ) -> None:
