@@ -17,12 +17,16 @@ import os
 import signal
 import sys
 import threading
+import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
 from subprocess import PIPE, Popen
 from typing import IO, Any, Final, Self
+
+PAUSE_TIMEOUT = 2.0
+"""Seconds to wait until a paused process has stopped."""
 
 TERMINATE_TIMEOUT = 5.0
 """Seconds that `stop` waits after SIGTERM before it sends SIGKILL."""
@@ -89,6 +93,21 @@ class ChildProcess:
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal, if the process still runs."""
         self._process.send_signal(number)
+
+    def pause(self) -> None:
+        """Freeze the process with SIGSTOP, and wait until all its threads have stopped.
+
+        One thread gets the signal, and the others continue until that one has had a CPU.
+        """
+        self.send_signal(signal.SIGSTOP)
+        if not hasattr(os, "waitid"):
+            return  # macOS has it from Python 3.13 on.
+        # The wait has a limit, because a thread does not stop inside a sync.
+        until = time.monotonic() + PAUSE_TIMEOUT
+        flags = os.WSTOPPED | os.WEXITED | os.WNOWAIT | os.WNOHANG
+        with contextlib.suppress(ChildProcessError):  # The process has ended.
+            while os.waitid(os.P_PID, self.pid, flags) is None and time.monotonic() < until:
+                time.sleep(0.0005)
 
     def write_line(self, line: str) -> bool:
         """Write a line to the child's standard input; return whether the pipe took all of it."""

@@ -247,7 +247,7 @@ class LocalCluster:
 
     def pause(self, node: NodeId) -> None:
         """Freeze a node with SIGSTOP."""
-        self._children[node].send_signal(signal.SIGSTOP)
+        self._children[node].pause()
 
     def resume(self, node: NodeId) -> None:
         """Continue a paused node."""
