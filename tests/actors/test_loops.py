@@ -154,6 +154,25 @@ def test_a_script_removes_its_client_when_it_exits(client: liferaft.Client) -> N
     assert 0 == count_clients(client)
 
 
+BLOCK = """
+import threading
+liferaft.actors.session.LEAVE_SECONDS = 0.1
+async def block():
+    is_blocked.set()
+    threading.Event().wait()
+is_blocked = threading.Event()
+threading.Thread(target=liferaft.BackgroundLoop().run, args=[block()], daemon=True).start()
+is_blocked.wait()
+"""
+
+
+def test_a_script_exits_although_the_background_loop_is_blocked(client: liferaft.Client) -> None:
+    command = [sys.executable, "-c", SCRIPT + BLOCK, client.address]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+    assert (0, "") == (done.returncode, done.stderr)
+
+
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
 def test_a_forked_child_of_a_method_is_outside_of_the_actor(
     client: liferaft.Client, diaries: liferaft.Actors[Diary]

@@ -215,8 +215,10 @@ class MailSession(AsyncHelper[ActorStore]):
             await asyncio.wait([self._main])
 
     def _end_at_exit(self, bridge: Bridge) -> None:
-        with suppress(StubClosed):  # The loop has just ended, or this is a forked child.
-            bridge.run(self.end_if_idle())
+        # `StubClosed`: the loop has just ended, or this is a forked child.
+        # `TimeoutError`: user code blocks the loop, so the client's lease has to end by itself.
+        with suppress(StubClosed, TimeoutError):
+            bridge.submit(self.end_if_idle()).result(3 * LEAVE_SECONDS)
 
     @contextmanager
     def _in_use(self) -> Iterator[None]:
