@@ -8,6 +8,7 @@ The tests run on Linux, and imitate the other systems by removing the names that
 """
 
 import asyncio
+import atexit
 import contextlib
 import errno
 import os
@@ -18,6 +19,7 @@ import sys
 import threading
 import time
 import warnings
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final, NoReturn
@@ -39,6 +41,11 @@ TCP_NOTSENT_LOWAT: Final[int | None] = getattr(
 
 _PIDFD_OPEN: Final = 434
 """The number of this system call of Linux, on x86, Arm, PowerPC, RISC-V and s390."""
+
+_EXIT_PAUSE: Final = 0.05
+"""The seconds for which an event loop pauses in each iteration while the interpreter exits."""
+_EXIT_WAIT_MAX: Final = 1.0
+"""The seconds that the exit waits for those pauses to begin. User code may block a loop."""
 
 
 def check_can_run_node() -> None:
@@ -107,15 +114,6 @@ def replace_process(command: list[str], environment: dict[str, str]) -> NoReturn
         # There, `execve` starts a second process and ends this one with status 0.
         raise SystemExit(subprocess.call(command, env=environment))  # noqa: S603
     os.execve(command[0], command, environment)  # noqa: S606
-
-
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return a uvloop loop (about three times as fast) if available, otherwise an asyncio loop."""
-    try:
-        import uvloop  # noqa: PLC0415 - not available on Windows
-    except ImportError:
-        return asyncio.new_event_loop()
-    return uvloop.new_event_loop()
 
 
 def suspended_seconds() -> float:
@@ -302,3 +300,65 @@ def lock_file(descriptor: int, *, is_shared: bool = False) -> None:
 def unlock_file(descriptor: int) -> None:
     """Release the lock on a file, also for the forked children that have the file open."""
     fcntl.flock(descriptor, fcntl.LOCK_UN)
+
+
+# Event loops.
+
+_uvloops: Final[set[weakref.ref[asyncio.AbstractEventLoop]]] = set()
+"""Unlike a `WeakSet`, this set can be copied while another thread adds to it."""
+_is_exiting: Final = threading.Event()
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Return a uvloop loop (about three times as fast) if available, otherwise an asyncio loop.
+
+    The loop may still run on a daemon thread when the interpreter exits.
+    """
+    try:
+        import uvloop  # noqa: PLC0415 - not available on Windows
+    except ImportError:
+        return asyncio.new_event_loop()
+    loop = uvloop.new_event_loop()
+    _uvloops.add(weakref.ref(loop, _uvloops.discard))
+    if _is_exiting.is_set():
+        loop.call_soon(_pause, loop, threading.Event())
+    return loop
+
+
+class _ExitGuard:
+    """Makes each uvloop wait in Python code, instead of in libuv, while the interpreter exits.
+
+    Python safely stops a daemon thread that waits in Python code. A thread that waits in libuv
+    calls `PyGILState_Ensure` at its next timer or packet. That is a segmentation fault between the
+    end of the interpreter and the end of the process (CPython issue 124619).
+
+    The destructor does the work, because `atexit` releases its arguments after it has called all
+    functions, and before daemon threads stop. So no `atexit` function sees a slow loop.
+    """
+
+    def __del__(self) -> None:
+        if threading.main_thread().is_alive():
+            return  # This is no exit: `multiprocessing` clears the `atexit` functions in a child.
+        _is_exiting.set()
+        pauses: dict[asyncio.AbstractEventLoop, threading.Event] = {}
+        for reference in _uvloops.copy():
+            if loop := reference():
+                pauses[loop] = threading.Event()
+                with contextlib.suppress(RuntimeError):  # The loop is closed.
+                    loop.call_soon_threadsafe(_pause, loop, pauses[loop])
+        end = time.monotonic() + _EXIT_WAIT_MAX
+        for loop, has_begun in pauses.items():
+            while loop.is_running() and not has_begun.is_set() and time.monotonic() < end:
+                has_begun.wait(0.005)  # The loop may stop without running the callback.
+
+
+def _pause(loop: asyncio.AbstractEventLoop, has_begun: threading.Event) -> None:
+    # The pause is not endless, because a later destructor may still wait for the loop. With a
+    # callback ready, libuv does not wait between two pauses.
+    loop.call_soon(_pause, loop, has_begun)
+    has_begun.set()
+    threading.Event().wait(_EXIT_PAUSE)  # gevent may have replaced `time.sleep`
+
+
+atexit.register(lambda _: None, _ExitGuard())
+after_fork(_uvloops.clear)  # The threads of these loops do not exist in the child.

@@ -34,11 +34,12 @@ stub = liferaft.connect(Adder, server.address, timeout=60)
 
 
 def output_of(*parts: str) -> str:
-    """Return standard output and standard error of a program."""
+    """Return standard output and standard error of a program, which no signal may end."""
     source = "\n".join(map(textwrap.dedent, parts))
     # Python 3.12 warns of each fork in a process with threads.
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", source]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode >= 0, done.stderr
     return (done.stdout + done.stderr).strip()
 
 
@@ -127,6 +128,104 @@ def test_a_destructor_at_the_exit_does_not_wait_for_the_ended_loop() -> None:
         del last
     """
     assert "the stub is closed" == output_of(START, program)
+
+
+LATE_EVENT = """
+import asyncio, atexit, ctypes, socket, threading
+import liferaft
+from liferaft import operating_system
+
+async def wake_after_the_interpreter():
+    reader, writer = socket.socketpair()
+    asyncio.get_running_loop().add_reader(reader.detach(), print)
+    # The C library calls these functions after the end of the interpreter, the last one first.
+    libc = ctypes.CDLL(None)
+    libc.__cxa_atexit(libc.usleep, ctypes.c_long(300_000), None)
+    libc.__cxa_atexit(libc.close, ctypes.c_long(writer.detach()), None)
+"""
+
+
+def test_an_event_after_the_end_of_the_interpreter_does_not_crash_the_background_loop() -> None:
+    program = "liferaft.BackgroundLoop().run(wake_after_the_interpreter()); print(double(1))"
+    assert "2" == output_of(LATE_EVENT, START, program)
+
+
+def test_such_an_event_does_not_crash_a_loop_that_a_thread_starts_during_the_exit() -> None:
+    program = """
+        import uvloop
+
+        def run_loop():
+            may_start.wait()
+            loop = operating_system.new_event_loop()
+            loop.run_until_complete(wake_after_the_interpreter())
+            loop.call_soon(is_ready.set)
+            loop.run_forever()
+
+        may_start = threading.Event()
+        is_ready = threading.Event()
+        threading.Thread(target=run_loop, daemon=True).start()
+
+        class Last:
+            def __del__(self):
+                may_start.set()
+                print(is_ready.wait())
+                threading.Event().wait(0.12)  # an exit that takes longer than one pause
+
+        atexit.register(id, Last())
+    """
+    assert "True" == output_of(LATE_EVENT, program)
+
+
+def test_a_stub_works_until_the_interpreter_stops_its_threads() -> None:
+    hooks = """
+        import atexit
+
+        class Last:
+            def __del__(self):
+                print(double(2))
+
+        atexit.register(lambda _: print(double(1)), Last())
+    """
+    assert ["2", "2", "4", "4"] == output_of(hooks, START, hooks).split()
+
+
+def test_the_loop_does_not_pause_before_the_last_atexit_function() -> None:
+    first = "import atexit; atexit.register(lambda: print(double(1)))"
+    assert "2" == output_of(first, START, "liferaft.operating_system._EXIT_PAUSE = 1000")
+
+
+def test_the_loop_does_not_pause_when_the_atexit_functions_are_cleared() -> None:
+    program = """
+        liferaft.operating_system._EXIT_PAUSE = 1000
+        atexit._clear()
+        with server, stub:
+            print(double(1))
+    """
+    assert "2" == output_of(START, program)
+
+
+def test_the_exit_does_not_wait_for_a_closed_loop_or_that_of_the_parent() -> None:
+    program = """
+        liferaft.operating_system._EXIT_WAIT_MAX = 1000
+        if os.fork():
+            print(os.wait()[1])
+            closed = liferaft.operating_system.new_event_loop()
+            closed.close()
+    """
+    assert "0" == output_of(START, program)
+
+
+def test_a_blocked_loop_does_not_prevent_the_exit() -> None:
+    program = """
+        async def block():
+            is_blocked.set()
+            threading.Event().wait()
+
+        is_blocked = threading.Event()
+        threading.Thread(target=liferaft.BackgroundLoop().run, args=[block()], daemon=True).start()
+        is_blocked.wait()
+    """
+    assert "" == output_of(START, program)
 
 
 def test_a_server_continues_after_the_main_thread_has_returned() -> None:
