@@ -8,7 +8,12 @@ import asyncio
 import random as random_module
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from random import Random
+from unittest.mock import Mock
 
+from liferaft.cluster.blobs.keeper import BlobKeeper
+from liferaft.cluster.blobs.memory import BlobMemory
+from liferaft.cluster.blobs.repair import Members
+from liferaft.cluster.blobs.writer import BlobDriver
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.divergence import Checkpoints, Verdict
 from liferaft.cluster.engine.apply_queue import Halt
@@ -21,12 +26,17 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.versions.gate import VersionGate
 from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.blobs.values import Manifest, id_of
 from liferaft.storage.disk import Disk
+from liferaft.storage.snapshots.store import SnapshotStore
 from tools.memory_network import MemoryNetwork
 
 
 class ListMachine:
-    """A state machine whose state is the text of all commands, one per line."""
+    """A state machine whose state is the text of all commands, one per line.
+
+    The command `blob:KEY:VALUE` also makes a blob, which replaces the last one of its key.
+    """
 
     propose_verdict: Callable[[Verdict, Proposal], None]
 
@@ -34,6 +44,7 @@ class ListMachine:
         self.lines: list[bytes] = []
         self.applied_index = 0
         self.prepared = 0
+        self.blobs = BlobMemory()
         self.versions = VersionGate({})
         self.can_snapshot = True
         self.corrected_index = 0
@@ -43,7 +54,13 @@ class ListMachine:
         assert entry.index > self.applied_index
         self.applied_index = entry.index
         self.lines.append(entry.data)
+        if entry.data.startswith(b"blob:"):
+            self.blobs.add(entry.data)
         return [b"%d" % len(self.lines)]
+
+    def live_blobs(self) -> Manifest:
+        newest = {line.split(b":")[1]: line for line in self.lines if line.startswith(b"blob:")}
+        return Manifest.of(map(id_of, newest.values()))
 
     def snapshot(self) -> Iterator[bytes]:
         yield b"%d" % self.applied_index
@@ -77,6 +94,11 @@ class ListMachine:
 
     def encoded_state(self, name: str) -> bytes:
         raise NoSuchObject(name)
+
+
+def lone_keeper(store: SnapshotStore, disk: Disk) -> BlobKeeper:
+    """Return the keeper for the `Snapshots` of a test that has no node and no blobs."""
+    return BlobKeeper(BlobMemory(), store, disk, Mock(Members), lambda: Mock(BlobDriver))
 
 
 class Lines:

@@ -17,6 +17,7 @@ A command passes through the package in these steps:
 Subpackages:
 
 - `engine`: runs the Raft core
+- `blobs`: the large values of the state, which live on disk
 - `members`: which nodes belong to the cluster, with which disks and addresses
 - `upgrades`: changes of the hosted classes
 - `status`: what the node reports about itself: its state, problems, events and measurements

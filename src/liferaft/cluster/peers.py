@@ -27,6 +27,7 @@ import msgspec
 from typing_extensions import TypeForm, override
 
 from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.blobs.transfer import BLOB_OBJECT, BlobSource
 from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
 from liferaft.cluster.divergence import Reach as ReachReplica
 from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
@@ -194,6 +195,10 @@ class PeerConnections:
     def reach_snapshots(self, node_id: NodeId) -> AbstractAsyncContextManager[SnapshotSource]:
         """Connect to the `SnapshotSource` of a node; see `_reach_other`."""
         return self._reach_other(node_id, SnapshotSource, SNAPSHOT_OBJECT)
+
+    def reach_blobs(self, node_id: NodeId) -> AbstractAsyncContextManager[BlobSource]:
+        """Connect to the `BlobSource` of a node; see `_reach_other`."""
+        return self._reach_other(node_id, BlobSource, BLOB_OBJECT)
 
     def reach_replica(self, node_id: NodeId) -> AbstractAsyncContextManager[ReplicaComparison]:
         """Connect to a node to compare the states; see `_reach_other`."""

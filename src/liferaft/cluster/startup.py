@@ -111,6 +111,7 @@ async def recover_node(
     parts.callback(directory.close)
     await disk.run(partial(check_not_excluded, disk, directory))
     store = await open_snapshots(disk, config.data, config.cluster_name)
+    parts.callback(store.blobs.close)
     wal, recovered = await WriteAheadLog.open(
         disk,
         config.data,

@@ -24,6 +24,7 @@ Other modules and subpackages:
 - `object_api`: the names that a replicated class uses, such as `query`, `now` and `after`
 - `log_time`: the cluster's monotonic clock
 - `timers`: the pending timers
+- `blob`: large values that live on disk, for liferaft's own classes
 - `wakeups`: the keys that wake waiting queries
 - `recursion`: the same recursion limit in every process
 - `event_loops`: refuses tasks in the code of a replicated class

@@ -31,6 +31,7 @@ from liferaft.rpc.context import replica
 from liferaft.rpc.schema.interface import QUERY
 
 if TYPE_CHECKING:
+    from liferaft.cluster.blobs.memory import BlobMemory
     from liferaft.replicated.timers import Timers
 
 ArgumentsT = TypeVarTuple("ArgumentsT")
@@ -76,6 +77,7 @@ class QueryContext:
 
     def __init__(self, wall_clock: Callable[[], float] = time.time) -> None:
         self.wall_clock = wall_clock
+        self.blobs: BlobMemory | None = None
         self.generation = 0
 
 
@@ -90,6 +92,7 @@ class CommandContext:
         self.log_time = log_time
         self.timers: Final = timers
         self.wakeups: Final = Wakeups()
+        self.blobs: BlobMemory | None = None
         self.wall_now = 0.0
         self.generation = 0
         self._generator = random_module.Random(seed)

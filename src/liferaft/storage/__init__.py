@@ -12,8 +12,10 @@ Modules and packages, from the bottom up:
 - `memory`: a disk in memory, for a `liferaft.Node` without a data directory
 - `fork`: runs a write in a forked process, so that the node continues while it saves a snapshot
 - `checksum`: CRC32C
+- `compression`: Zstandard
 - `directory`: the data directory, with its lock, its identity and its file names
 - `wal/`: the write-ahead log (`WriteAheadLog`); its docstring describes the write path
+- `blobs/`: the large values that snapshots name (`BlobStore`)
 - `snapshots/`: snapshot files (`SnapshotStore`)
 - `inspection`, `repair`: examine a data directory and cut a damaged log (`liferaft wal`)
 

@@ -329,6 +329,7 @@ class SystemDisk(Disk):
 
     def __init__(self, *, is_read_only: bool = False) -> None:
         check_can_run_node()
+        self.is_read_only: Final = is_read_only
         self._access = os.O_RDONLY if is_read_only else os.O_RDWR
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None

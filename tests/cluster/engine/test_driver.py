@@ -36,7 +36,7 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import DiskSpeed, ResultT
 from liferaft.storage.snapshots.store import SnapshotStore
 from liferaft.storage.wal.log import WriteAheadLog
-from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster
+from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster, lone_keeper
 from tools.memory_network import MemoryNetwork
 
 DISK_SECONDS = 1.0
@@ -113,14 +113,16 @@ async def driven(
         random=Random(1),
     )
     event_log = EventLog("a")
+    store = SnapshotStore(disk, "/data", "blue")
     world.driver = Driver(
         core=core,
         log=log,
         machine=world.machine,
         deliver=world.deliver,
         snapshots=lambda post, position, wait: Snapshots(
-            SnapshotStore(disk, "/data", "blue"),
+            store,
             world.machine,
+            blobs=lone_keeper(store, disk),
             disk=disk,
             cluster=lambda: "blue",
             policy=SnapshotPolicy(),

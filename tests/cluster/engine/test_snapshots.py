@@ -26,7 +26,7 @@ from liferaft.rpc.client.download import PIECE_BYTES
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
 from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snapshot_directory
-from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster
+from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster, lone_keeper
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -331,6 +331,7 @@ async def test_no_snapshot_is_taken_without_a_configuration() -> None:
     snapshots = Snapshots(
         store,
         ListMachine(),
+        blobs=lone_keeper(store, disk),
         disk=disk,
         cluster=lambda: "blue",
         policy=SnapshotPolicy(entries=1),

@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from liferaft.cluster.engine.apply_queue import ApplyQueue, Halt
@@ -140,6 +141,7 @@ class Driver:
         self._has_deferred_timer = False
         self._is_scheduled = False
         self._has_deferred_write = False
+        self._after_pause: list[Callable[[], None]] | None = None  # None unless applying is paused
         self.is_stopped = False
         """Whether the driver was stopped, or has failed, perhaps in the middle of a turn."""
         self._leader_waiters: list[asyncio.Future[None]] = []
@@ -388,7 +390,7 @@ class Driver:
         # Send the messages first, so that the followers can write their logs while this node
         # applies entries.
         executor.flush()
-        has_entries = bool(applying.waiting)
+        has_entries = bool(applying.waiting) and self._may_apply()
         if self._has_deferred_write and not (has_entries and self.core.role == "leader"):
             # A follower writes its log before it applies entries, because the leader waits for its
             # acknowledgement.
@@ -417,7 +419,7 @@ class Driver:
         self._snapshots.after_turn(
             applied_index, executor.applied_commands, self._log.written_bytes
         )
-        if applying.waiting:
+        if applying.waiting and self._may_apply():
             self._schedule()
         self._arm_timer(self.core.deadline)
         self.event_log.turn_ended(self.core)
@@ -425,6 +427,24 @@ class Driver:
         turn = DriverTurn(self.core, events, effects, applied_index, applying.slice_seconds, counts)
         for observer in self._observers:
             observer(turn)
+
+    def pause_applying(self, is_paused: bool, /) -> None:
+        """Begin no further entry, or continue. The state machine's own writes need this to keep up.
+
+        Meanwhile the log reports no writes and reads, as on a stalled disk. So the waiting entries
+        stay bounded, and after `disk_stall_max` a leader steps down.
+        """
+        if is_paused and self._after_pause is None:
+            self._after_pause = []
+        elif not is_paused and self._after_pause is not None:
+            # The caller may be an effect of the running turn.
+            for step in self._after_pause:
+                self._loop.call_soon(self._run, step)
+            self._after_pause = None
+            self._schedule()
+
+    def _may_apply(self) -> bool:
+        return self._after_pause is None or self.applying.is_inside_entry
 
     def _apply_slice(self) -> None:
         if (halt := self.applying.run_slice()) is not None:
@@ -468,6 +488,9 @@ class Driver:
             self._stored(mark)
 
     def _stored(self, mark: int) -> None:
+        if self._after_pause is not None:
+            self._after_pause.append(partial(self._stored, mark))
+            return
         self.event_log.write_ended(mark)
         if self.is_stopped:
             return
@@ -503,6 +526,9 @@ class Driver:
         await asyncio.wait([self._snapshots.fetch(FetchSnapshot(source, snapshot))])
 
     def _read_entries(self, effect: ReadEntries) -> None:
+        if self._after_pause is not None:
+            self._after_pause.append(partial(self._read_entries, effect))
+            return
         task = self._loop.create_task(self._read_from_log(effect))
         self._disk_reads.add(task)
         task.add_done_callback(self._disk_reads.discard)

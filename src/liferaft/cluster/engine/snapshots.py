@@ -20,6 +20,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from liferaft.cluster.blobs.keeper import BlobKeeper
 from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.status.events import EventLog
 from liferaft.cluster.tasks import cancel_and_wait
@@ -36,6 +37,7 @@ from liferaft.raft.types import Configuration, NodeId, Snapshot
 from liferaft.rpc.client.download import PIECE_BYTES, download
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.interface import role
+from liferaft.storage.blobs.values import Manifest
 from liferaft.storage.disk import Disk
 from liferaft.storage.snapshots.store import SnapshotStore
 
@@ -234,6 +236,9 @@ class SnapshotMachine(Protocol):
     def snapshot(self) -> Iterator[bytes]:
         """Yield the whole state in chunks, which are made on demand; changes nothing."""
 
+    def live_blobs(self) -> Manifest:
+        """Return the blobs that the state names; changes nothing."""
+
     def prepare(self, chunks: Iterable[bytes], /) -> Prepared:
         """Decode a state from chunks, which may be split at any byte.
 
@@ -249,6 +254,7 @@ class Snapshots:
         store: SnapshotStore,
         machine: SnapshotMachine,
         *,
+        blobs: BlobKeeper,
         disk: Disk,
         cluster: Callable[[], str],
         policy: SnapshotPolicy,
@@ -260,6 +266,7 @@ class Snapshots:
     ) -> None:
         self.store = store
         self._machine = machine
+        self._blobs = blobs
         self._disk = disk
         self._cluster = cluster
         self._policy = policy
@@ -276,7 +283,7 @@ class Snapshots:
         self._take_after = 0.0
         self._fetching: asyncio.Task[None] | None = None
         self._fetched_for: Snapshot | None = None
-        self._fetched: tuple[Snapshot, Prepared] | None = None
+        self._fetched: tuple[Snapshot, Prepared, Manifest] | None = None
         self._is_fetch_reported = False
         self._commands_at_last = 0
         self._log_bytes_at_last = 0
@@ -343,8 +350,21 @@ class Snapshots:
             await self._disk.prepare_background_write()
         await self._wait_between_entries()
         at = self._position()
-        state = self._machine.snapshot()
-        snapshot = await self.store.take(at.index, at.term, at.configuration, state)
+        with self._blobs.memory.snapshot() as period:
+
+            async def write_blobs(manifest: Manifest) -> None:
+                await self._blobs.writer.write(manifest)
+                period.manifest = manifest
+
+            snapshot = await self.store.take(
+                at.index,
+                at.term,
+                at.configuration,
+                self._machine.snapshot(),
+                find_blobs=self._machine.live_blobs,
+                write_blobs=write_blobs,
+            )
+        self._blobs.snapshot_stored()
         self._event_log.snapshot_taken(snapshot, self._loop.time() - began)
         return snapshot
 
@@ -377,7 +397,8 @@ class Snapshots:
         snapshot = effect.snapshot
         began = self._loop.time()
         try:
-            await self._fetch_file(effect)
+            manifest = await self._fetch_file(effect)
+            await self._blobs.repair.complete(manifest, effect.source, snapshot.index)
             state = self.store.fetched_state(snapshot)
             prepared = await self._disk.run_concurrently(partial(self._machine.prepare, state))
             await self.store.keep_fetched(snapshot)
@@ -387,11 +408,11 @@ class Snapshots:
             self._post(SnapshotLost(snapshot))
         else:
             self._event_log.snapshot_fetched(snapshot, effect.source, self._loop.time() - began)
-            self._fetched = (snapshot, prepared)
+            self._fetched = (snapshot, prepared, manifest)
             self._post(SnapshotFetched(snapshot))
             self._is_fetch_reported = True
 
-    async def _fetch_file(self, effect: FetchSnapshot) -> None:
+    async def _fetch_file(self, effect: FetchSnapshot) -> Manifest:
         snapshot, store = effect.snapshot, self.store
         offset = await store.fetched_bytes(snapshot)
         pieces = fetch_pieces(
@@ -405,11 +426,12 @@ class Snapshots:
         async with aclosing(pieces):
             async for at, piece in pieces:
                 await store.add_fetched(snapshot, at, piece)
-        await store.verify_fetched(snapshot)
+        return await store.verify_fetched(snapshot)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the state of the machine by the fetched snapshot."""
         if self._fetched is None or self._fetched[0] != snapshot:
             raise InvariantViolated(f"{snapshot} cannot be restored, because it was not fetched")
-        _, prepared = self._fetched
+        _, prepared, manifest = self._fetched
         prepared.install()
+        self._blobs.installed(manifest)

@@ -80,6 +80,17 @@ class ProblemKind(Enum):
     DISK_FULL = _Wording("its disk is full", *_FREE_SPACE)
     DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
     CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
+    VALUES_LOST = _Wording(
+        "large values that neither it nor a reachable member has: {count}",
+        "start the members that are down, and remove none of them. If all run, the values are lost:"
+        " delete the actors that fail, or restore a backup",
+        "large-values-are-missing",
+    )
+    VALUES_MISSING = _Wording(
+        "large values that are damaged or missing on its disk: {count}",
+        "keep the other nodes running while {node} copies them, and then check its disk",
+        "large-values-are-missing",
+    )
     DISK_LOW = _Wording(
         "its disk lacks space: {free_bytes:size} are free, and it should have {needed_bytes:size}",
         *_FREE_SPACE,

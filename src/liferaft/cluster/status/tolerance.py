@@ -23,9 +23,14 @@ UP_TO_DATE_ENTRIES: Final = 1000
 
 Under full load, the cluster commits that many entries in a fraction of a second."""
 
-_UNRELIABLE: Final = (ProblemKind.DISK_LOW, ProblemKind.CERTIFICATE_ENDED)
+_UNRELIABLE: Final = (
+    ProblemKind.DISK_LOW,
+    ProblemKind.CERTIFICATE_ENDED,
+    ProblemKind.VALUES_MISSING,
+    ProblemKind.VALUES_LOST,
+)
 """A voter with such a problem works now, but may not when another one has failed: its disk can fill
-at any moment, or it can make no new connection."""
+at any moment, it can make no new connection, or it lacks a part of the state."""
 
 
 # The members by the leader's heartbeats.

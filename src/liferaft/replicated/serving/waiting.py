@@ -28,6 +28,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.errors import InvalidArgument, InvariantViolated, NotYet, Overloaded, UsageError
 from liferaft.raft.state import Follower, Leader
 from liferaft.raft.types import NodeId
+from liferaft.replicated.blob import LOADED
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.serving.query_queue import QueryQueue
@@ -157,6 +158,7 @@ class WaitingQueries:
         self._evaluations: dict[_Query, _Evaluation] = {}
         self._applied_index = 0
         machine.wakeups.awaited = self._by_key
+        machine.blobs.on_loaded = self._wake_for_blobs
 
     # Adding and removing calls.
 
@@ -295,6 +297,12 @@ class WaitingQueries:
         else:
             self._driver.after_applying = self._machine.wakeups.check = None
 
+    def _wake_for_blobs(self) -> None:
+        self._evaluations.clear()
+        if LOADED in self._by_key:
+            self._machine.wakeups.changed[LOADED] = None
+            self._wake()
+
     def _wake(self) -> None:
         """Queue the groups whose result may have changed, and the calls to redirect."""
         self._evaluations.clear()
@@ -428,6 +436,8 @@ class WaitingQueries:
         for group in self._groups.values():
             if not group.keys or group in self._woken or wakeups.changed.keys() & group.keys:
                 continue
+            if LOADED in group.keys:
+                continue  # The end of the read wakes it.
             query = group.query
             if self._evaluate(query).answer(group.seen) is not None:
                 raise InvariantViolated(

@@ -3,11 +3,16 @@
 import asyncio
 import math
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Final
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from contextlib import aclosing
+from itertools import islice
+from typing import Final, TypeVar
 
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.context.deadline import deadline
+
+RequestT = TypeVar("RequestT")
+ResultT = TypeVar("ResultT")
 
 PIECE_BYTES: Final = 512 * 1024
 """The size of a piece. A larger one would occupy the connection and the event loop for long."""
@@ -25,27 +30,42 @@ Read = Callable[[int, int], Awaitable[bytes | None]]
 async def download(read: Read, start: int, end: int) -> AsyncGenerator[bytes, None]:
     """Yield the bytes from `start` to `end` in order. End early if the file is gone.
 
-    Raises `DeadlineExceeded` if no further piece arrives, and the errors of `read`.
+    Raises the errors of `pipelined`.
     """
-    offsets = deque(range(start, end, PIECE_BYTES))
-    in_flight: deque[asyncio.Future[bytes | None]] = deque()
+    answers = pipelined(lambda offset: read(offset, PIECE_BYTES), range(start, end, PIECE_BYTES))
+    async with aclosing(answers):
+        async for offset, piece in answers:
+            if piece is None or len(piece) != min(PIECE_BYTES, end - offset):
+                return
+            yield piece
+
+
+async def pipelined(
+    call: Callable[[RequestT], Awaitable[ResultT]], requests: Iterable[RequestT]
+) -> AsyncGenerator[tuple[RequestT, ResultT], None]:
+    """Yield each request for a piece with its result, in order.
+
+    Raises `DeadlineExceeded` if no further piece arrives, and the errors of `call`.
+    """
+    rest = iter(requests)
+    in_flight: deque[tuple[RequestT, asyncio.Future[ResultT]]] = deque()
     window = 1  # It grows with each piece, so that a slow link is not flooded at once.
     try:
-        while offsets or in_flight:
+        while True:
             # A call has no deadline of its own, because it also waits for the pieces before it.
             with deadline(math.inf):
-                while offsets and len(in_flight) < window:
-                    in_flight.append(asyncio.ensure_future(read(offsets.popleft(), PIECE_BYTES)))
-            await asyncio.wait([in_flight[0]], timeout=PIECE_SECONDS_MAX)
-            if not in_flight[0].done():
-                raise DeadlineExceeded(f"no piece of the file arrived for {PIECE_SECONDS_MAX:g} s")
-            piece = in_flight.popleft().result()
-            if piece is None or len(piece) != min(PIECE_BYTES, end - start):
+                for request in islice(rest, window - len(in_flight)):
+                    in_flight.append((request, asyncio.ensure_future(call(request))))
+            if not in_flight:
                 return
-            start += len(piece)
+            request, first = in_flight[0]
+            await asyncio.wait([first], timeout=PIECE_SECONDS_MAX)
+            if not first.done():
+                raise DeadlineExceeded(f"no piece of the file arrived for {PIECE_SECONDS_MAX:g} s")
+            in_flight.popleft()
             window = min(window + 1, PIECES_IN_FLIGHT_MAX)
-            yield piece
+            yield request, first.result()
     finally:
-        for call in in_flight:
-            call.cancel()
-        await asyncio.gather(*in_flight, return_exceptions=True)
+        for _, future in in_flight:
+            future.cancel()
+        await asyncio.gather(*(future for _, future in in_flight), return_exceptions=True)

@@ -2,6 +2,7 @@ r"""The format of snapshot files, and functions that write, verify and read them
 
     magic "LIFESNAP", version u32, length u32 of the head
     head      JSON: the cluster, the last entry covered, and the membership at that entry
+    manifest  the number u32 of the blobs that the state names, and their ids in ascending order
     state     a zstd stream (RFC 8878) of the bytes that the state machine produced
     checksum  u32: CRC32C of everything before it
 
@@ -11,7 +12,6 @@ defined in `liferaft.replicated`.
 """
 
 import struct
-import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 
@@ -19,19 +19,17 @@ import msgspec
 
 from liferaft.errors import DamagedSnapshot, DataDirectoryError
 from liferaft.raft.types import Configuration, Snapshot
+from liferaft.storage.blobs.values import ID_BYTES, NO_BLOBS, Manifest
 from liferaft.storage.checksum import checksum
+from liferaft.storage.compression import zstd
 from liferaft.storage.disk import Disk, File, sync
 
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
-
 MAGIC = b"LIFESNAP"
-VERSION = 2
+VERSION = 3
 
 _PRELUDE = struct.Struct("<8sII")
 _CHECKSUM = struct.Struct("<I")
+_COUNT = struct.Struct("<I")
 _HEAD_BYTES_MAX = 1024 * 1024
 _ZSTD_LEVEL = 3
 _SLICE_BYTES = 1024 * 1024
@@ -53,11 +51,12 @@ class SnapshotHead(msgspec.Struct, frozen=True):
 
 
 class SnapshotContent(msgspec.Struct, frozen=True):
-    """The head of a verified file, with its size and its checksum."""
+    """The head of a verified file, with its size, its checksum and the blobs that it names."""
 
     head: SnapshotHead
     size_bytes: int
     checksum: int
+    manifest: Manifest = NO_BLOBS
 
     @property
     def snapshot(self) -> Snapshot:
@@ -89,7 +88,7 @@ class _Writer:
 
 
 def write_snapshot(
-    disk: Disk, path: str, head: SnapshotHead, state: Iterable[bytes]
+    disk: Disk, path: str, head: SnapshotHead, state: Iterable[bytes], manifest: Manifest = NO_BLOBS
 ) -> SnapshotContent:
     """Write a snapshot file and sync it, but not its directory; blocking. Raises `OSError`."""
     file = disk.open(path, create=True)
@@ -97,7 +96,8 @@ def write_snapshot(
         file.truncate(0)
         writer = _Writer(file, path)
         encoded = msgspec.json.encode(head)
-        writer.write(_PRELUDE.pack(MAGIC, VERSION, len(encoded)) + encoded)
+        prelude = _PRELUDE.pack(MAGIC, VERSION, len(encoded))
+        writer.write(prelude + encoded + _COUNT.pack(len(manifest)) + manifest.joined)
         compressor = zstd.ZstdCompressor(level=_ZSTD_LEVEL)
         for chunk in _slices(state):
             if data := compressor.compress(chunk):
@@ -106,7 +106,7 @@ def write_snapshot(
         found = writer.checksum
         writer.write(_CHECKSUM.pack(found))
         writer.sync()
-        return SnapshotContent(head, writer.size_bytes, found)
+        return SnapshotContent(head, writer.size_bytes, found, manifest)
     finally:
         file.close()
 
@@ -119,7 +119,7 @@ def _slices(chunks: Iterable[bytes]) -> Iterator[memoryview]:
 
 
 def _read_head(file: File, path: str) -> tuple[SnapshotHead, int]:
-    """Return the head and the offset of the state, without checking the checksum; blocking.
+    """Return the head and the offset of the manifest, without checking the checksum; blocking.
 
     Raises `DamagedSnapshot`, `DataDirectoryError` for an unknown format version, and `OSError`.
     """
@@ -143,6 +143,15 @@ def _read_head(file: File, path: str) -> tuple[SnapshotHead, int]:
     return head, _PRELUDE.size + length
 
 
+def _read_manifest(file: File, path: str, offset: int) -> tuple[Manifest, int]:
+    """Return the manifest and the offset of the state."""
+    size_bytes = ID_BYTES * int.from_bytes(file.read(offset, _COUNT.size), "little")
+    start = offset + _COUNT.size
+    if start + size_bytes > file.size():
+        raise _damaged(path, "its manifest is incomplete")
+    return Manifest(file.read(start, size_bytes)), start + size_bytes
+
+
 def read_head(disk: Disk, path: str) -> SnapshotHead:
     """Return the head of a file that was verified before; blocking.
 
@@ -160,7 +169,7 @@ def verify_snapshot(disk: Disk, path: str) -> SnapshotContent:
     """
     file = disk.open(path)
     try:
-        head, _ = _read_head(file, path)
+        head, after_head = _read_head(file, path)
         size = file.size()
         end = size - _CHECKSUM.size
         found = 0
@@ -168,7 +177,8 @@ def verify_snapshot(disk: Disk, path: str) -> SnapshotContent:
             found = checksum(file.read(offset, min(_SLICE_BYTES, end - offset)), seed=found)
         if file.read(end, _CHECKSUM.size) != _CHECKSUM.pack(found):
             raise _damaged(path, "its checksum is wrong")
-        return SnapshotContent(head, size, found)
+        manifest, _ = _read_manifest(file, path, after_head)
+        return SnapshotContent(head, size, found, manifest)
     finally:
         file.close()
 
@@ -180,7 +190,8 @@ def read_state(disk: Disk, path: str) -> Iterator[bytes]:
     """
     file = disk.open(path)
     try:
-        _, start = _read_head(file, path)
+        _, after_head = _read_head(file, path)
+        _, start = _read_manifest(file, path, after_head)
         end = file.size() - _CHECKSUM.size
         decompressor = zstd.ZstdDecompressor()
         for offset in range(start, end, _SLICE_BYTES):

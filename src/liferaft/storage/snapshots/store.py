@@ -19,8 +19,9 @@ import asyncio
 import contextlib
 import errno
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
+from typing import Final
 
 import msgspec
 
@@ -33,6 +34,8 @@ from liferaft.errors import (
     StorageError,
 )
 from liferaft.raft.types import Configuration, EntryId, Snapshot
+from liferaft.storage.blobs.store import open_blobs
+from liferaft.storage.blobs.values import NO_BLOBS, Manifest
 from liferaft.storage.directory import NEW_SUFFIX, SNAPSHOTS_DIRECTORY, rejoin_advice
 from liferaft.storage.disk import (
     Disk,
@@ -101,7 +104,8 @@ async def open_snapshots(disk: Disk, directory: str, cluster_name: str) -> "Snap
 class SnapshotStore:
     """The snapshots in a data directory, for use from one event loop. See `open_snapshots`.
 
-    `on_damaged` is called when a snapshot turns out to be damaged after the start.
+    `on_damaged` is called when a snapshot turns out to be damaged after the start. `blobs` has
+    the values that the snapshots name, and must be closed after its use.
     """
 
     def __init__(self, disk: Disk, directory: str, cluster_name: str) -> None:
@@ -110,6 +114,9 @@ class SnapshotStore:
         self._directory = snapshot_directory(directory)
         self._cluster_name = cluster_name
         self._kept: list[Snapshot] = []
+        self.blobs: Final = open_blobs(disk, directory)
+        self._manifests: dict[tuple[int, int], Manifest] = {}
+        self._incoming: SnapshotContent | None = None
         self._read_at: dict[str, float] = {}
         # The highest entry that a damaged snapshot covered.
         self._damaged = EMPTY
@@ -136,6 +143,7 @@ class SnapshotStore:
                 else:
                     self._check_cluster(path, content.head)
                     self._kept.append(content.snapshot)
+                    self._manifests[_key(content.snapshot)] = content.manifest
         # An earlier process may have been killed after it renamed a snapshot and before it synced
         # the directory. Sync now, so that the new name survives a power failure.
         sync_directory(self._disk, self._directory)
@@ -193,6 +201,15 @@ class SnapshotStore:
         """Yield the state of a snapshot in pieces; blocking."""
         return read_state(self._disk, self.path(snapshot))
 
+    def manifest(self, snapshot: Snapshot) -> Manifest:
+        """Return the blobs that a kept snapshot names."""
+        return self._manifests[_key(snapshot)]
+
+    def manifests(self) -> list[Manifest]:
+        """Return the manifests of the kept snapshots, and of a fetched one that is not kept yet."""
+        incoming = [] if self._incoming is None else [self._incoming.manifest]
+        return [*self._manifests.values(), *incoming]
+
     def path(self, snapshot: Snapshot) -> str:
         """Return the path of a snapshot's file."""
         return f"{self._directory}/{snapshot_name(snapshot)}"
@@ -214,17 +231,30 @@ class SnapshotStore:
     # Taking snapshots.
 
     async def take(
-        self, index: int, term: int, configuration: Configuration, state: Iterable[bytes]
+        self,
+        index: int,
+        term: int,
+        configuration: Configuration,
+        state: Iterable[bytes],
+        *,
+        find_blobs: Callable[[], Manifest] = lambda: NO_BLOBS,
+        write_blobs: Callable[[Manifest], Awaitable[None]] | None = None,
     ) -> Snapshot:
         """Store the state after the entry `index`, as it is at the moment of the call.
+
+        `find_blobs` reads the same state, perhaps in a forked process. `write_blobs` must put those
+        blobs on stable storage: the log, which can make them again, is dropped after this call.
 
         Raises `OSError` (including `StorageError`), and any exception that `state` raises.
         """
         head = SnapshotHead(self._cluster_name, index, term, configuration)
         path = f"{self._directory}/{snapshot_name(head)}"
-        written = self._disk.write_in_background(state, partial(_write, self._disk, path, head))
+        chunks = _after_manifest(find_blobs, state)
+        written = self._disk.write_in_background(chunks, partial(_write, self._disk, path, head))
         try:
             content = msgspec.msgpack.decode(await written, type=SnapshotContent)
+            if write_blobs is not None:
+                await write_blobs(content.manifest)
         except Exception as error:
             # Remove the incomplete file: if the disk is full, the log needs that space.
             await self._disk.run_concurrently(partial(_remove, self._disk, path + NEW_SUFFIX))
@@ -237,7 +267,7 @@ class SnapshotStore:
                 )
                 raise _no_space(path, needed, await self._free_bytes()) from error
             raise
-        await self._keep(path + NEW_SUFFIX, content.snapshot)
+        await self._keep(path + NEW_SUFFIX, content)
         return content.snapshot
 
     # Sending snapshots to other nodes.
@@ -253,12 +283,19 @@ class SnapshotStore:
         if found is None:
             return None
         path = self.path(found)
-        self._read_at[path] = asyncio.get_running_loop().time()
+        self.keep_for_reader(index)
         if offset == 0 and not await self._is_valid(found):
             return None
         return await self._disk.run_concurrently(
             partial(read_file, self._disk, path, length, offset=offset)
         )
+
+    def keep_for_reader(self, index: int) -> bool:
+        """Keep a snapshot and its blobs for `KEPT_AFTER_READ`; return False if it is gone."""
+        found = [each for each in self._kept if each.index == index]
+        for each in found:
+            self._read_at[self.path(each)] = asyncio.get_running_loop().time()
+        return bool(found)
 
     async def _is_valid(self, snapshot: Snapshot) -> bool:
         """Verify a snapshot again; rename it if it is damaged."""
@@ -294,30 +331,40 @@ class SnapshotStore:
             needed = f"{size_text(snapshot.size_bytes - offset)} of it are missing"
             raise _no_space(path, needed, await self._free_bytes()) from error
 
-    async def verify_fetched(self, snapshot: Snapshot) -> None:
-        """Check that the fetched file is complete and is this snapshot.
+    async def verify_fetched(self, snapshot: Snapshot) -> Manifest:
+        """Check that the fetched file is complete and is this snapshot; return its manifest.
 
         If the check fails, removes the file and raises `DamagedSnapshot`. Raises `OSError`.
         """
         path = self._fetched_path(snapshot)
         try:
-            await self._disk.run_concurrently(partial(self._check_fetched, path, snapshot))
+            content = await self._disk.run_concurrently(
+                partial(self._check_fetched, path, snapshot)
+            )
         except DamagedSnapshot:
             await self._disk.run_concurrently(partial(self._disk.remove, path))
             raise
+        self._incoming = content
+        return content.manifest
 
     def fetched_state(self, snapshot: Snapshot) -> Iterator[bytes]:
         """Yield the state of a fetched and verified snapshot in pieces; blocking."""
         return read_state(self._disk, self._fetched_path(snapshot))
 
     async def keep_fetched(self, snapshot: Snapshot) -> None:
-        """Add a fetched and verified snapshot to this node's own snapshots."""
-        await self._keep(self._fetched_path(snapshot), snapshot)
+        """Add a fetched and verified snapshot to this node's own snapshots.
 
-    def _check_fetched(self, path: str, snapshot: Snapshot) -> None:
+        Its blobs must be on stable storage. Raises `OSError`.
+        """
+        if self._incoming is None or self._incoming.snapshot != snapshot:
+            raise StorageError(f"a newer snapshot has replaced the one up to {snapshot.index}")
+        await self._keep(self._fetched_path(snapshot), self._incoming)
+
+    def _check_fetched(self, path: str, snapshot: Snapshot) -> SnapshotContent:
         content = verify_snapshot(self._disk, path)
         if content.snapshot != snapshot or content.head.cluster_name != self._cluster_name:
             raise DamagedSnapshot(f"{path} is not the expected snapshot {snapshot}")
+        return content
 
     async def _free_bytes(self) -> int:
         return await self._disk.run_concurrently(partial(self._disk.free_bytes, self._directory))
@@ -328,13 +375,17 @@ class SnapshotStore:
 
     # Keeping new snapshots and deleting old ones.
 
-    async def _keep(self, path: str, snapshot: Snapshot) -> None:
-        """Rename the file of `snapshot` to its final name, and delete other, outdated snapshots.
+    async def _keep(self, path: str, content: SnapshotContent) -> None:
+        """Rename the file of a snapshot to its final name, and delete other, outdated snapshots.
 
-        `snapshot` need not be the newest. The store can hold newer snapshots that the core does not
+        It need not be the newest. The store can hold newer snapshots that the core does not
         know of, if the task that stored them was cancelled just before it finished.
         """
+        snapshot = content.snapshot
+        # This comes first, because the file gets its name even if this task is cancelled.
+        self._manifests[_key(snapshot)] = content.manifest
         await self._disk.run(partial(self._publish, path, snapshot))
+        self._manifests[_key(snapshot)] = content.manifest  # A concurrent call may have removed it.
         others = [each for each in self._kept if self.path(each) != self.path(snapshot)]
         kept = sorted([*others, snapshot], key=lambda each: (each.index, each.term))
         old = [
@@ -346,6 +397,14 @@ class SnapshotStore:
         for each in old:
             self._read_at.pop(self.path(each), None)
             await self._disk.run(partial(self._disk.remove, self.path(each)))
+        kept_keys = set(map(_key, self._kept))
+        self._manifests = {
+            (index, checksum): manifest
+            for (index, checksum), manifest in self._manifests.items()
+            if (index, checksum) in kept_keys or index > self.covered
+        }
+        if self._incoming is not None and self._incoming.head.index < snapshot.index:
+            self._incoming = None  # `_publish` has removed its file.
 
     def _was_read_recently(self, snapshot: Snapshot) -> bool:
         read_at = self._read_at.get(self.path(snapshot))
@@ -368,9 +427,21 @@ class SnapshotStore:
                 self._disk.remove(f"{self._directory}/{name}")
 
 
-def _write(disk: Disk, path: str, head: SnapshotHead, state: Iterable[bytes]) -> bytes:
+def _key(snapshot: Snapshot) -> tuple[int, int]:
+    return snapshot.index, snapshot.checksum
+
+
+def _after_manifest(find_blobs: Callable[[], Manifest], state: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the chunks for `_write`. Only chunks are made from the state of one moment."""
+    yield find_blobs().joined
+    yield from state
+
+
+def _write(disk: Disk, path: str, head: SnapshotHead, chunks: Iterable[bytes]) -> bytes:
+    state = iter(chunks)
+    manifest = Manifest(next(state))
     disk.make_directory(path.rpartition("/")[0])
-    return msgspec.msgpack.encode(write_snapshot(disk, path + NEW_SUFFIX, head, state))
+    return msgspec.msgpack.encode(write_snapshot(disk, path + NEW_SUFFIX, head, state, manifest))
 
 
 def _remove(disk: Disk, path: str) -> None:
@@ -450,6 +521,8 @@ def change_cluster(disk: Disk, directory: str, cluster_name: str) -> None:
             content = verify_snapshot(disk, path)
             if content.head.cluster_name != cluster_name:
                 head = msgspec.structs.replace(content.head, cluster_name=cluster_name)
-                write_snapshot(disk, path + NEW_SUFFIX, head, read_state(disk, path))
+                write_snapshot(
+                    disk, path + NEW_SUFFIX, head, read_state(disk, path), content.manifest
+                )
                 disk.rename(path + NEW_SUFFIX, path)
                 sync_directory(disk, place)

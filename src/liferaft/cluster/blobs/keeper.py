@@ -1,0 +1,245 @@
+"""`BlobKeeper`: the blobs of one node, as its snapshots, its queries and other nodes use them."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Final
+
+from liferaft.cluster.blobs.memory import BlobMemory
+from liferaft.cluster.blobs.repair import BlobRepair, Found, Members
+from liferaft.cluster.blobs.transfer import in_file_order
+from liferaft.cluster.blobs.writer import BlobDriver, BlobWriter
+from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.errors import InvalidArgument, LiferaftError, Refused
+from liferaft.rpc.client.download import PIECE_BYTES
+from liferaft.storage.blobs.values import (
+    BATCH_ITEMS,
+    ID_BYTES,
+    BlobId,
+    Manifest,
+    Verified,
+    batches,
+    pack,
+    size_of,
+)
+from liferaft.storage.disk import Disk
+from liferaft.storage.snapshots.store import SnapshotStore
+
+LOAD_BYTES: Final = 2 * 1024 * 1024
+"""The values that are read before the waiting queries are evaluated again."""
+
+SCRUB_SPEED_UP: Final = 32
+"""Damage seldom comes alone, so the node reads this much faster once it has found some."""
+
+_log: Final = logging.getLogger("liferaft.cluster")
+
+
+class _Requests:
+    """The blobs for which queries wait. Each is requested once, until its batch is handled."""
+
+    def __init__(self, handle: Callable[[list[BlobId]], Awaitable[None]]) -> None:
+        self.ids: Final[dict[BlobId, None]] = {}
+        self._handle = handle
+        self._has_ids = asyncio.Event()
+
+    def add(self, blob: BlobId) -> None:
+        self.ids[blob] = None
+        self._has_ids.set()
+
+    def remove(self, batch: list[BlobId]) -> None:
+        for blob in batch:
+            del self.ids[blob]
+        if not self.ids:
+            self._has_ids.clear()
+
+    async def run(self) -> None:
+        while await self._has_ids.wait():
+            await self._handle(next(batches(self.ids, LOAD_BYTES)))
+
+
+class BlobKeeper:
+    """Runs the writer and the repair, and reads blobs. Each read reports what the disk lacks."""
+
+    def __init__(
+        self,
+        memory: BlobMemory,
+        snapshots: SnapshotStore,
+        disk: Disk,
+        members: Members,
+        driver: Callable[[], BlobDriver],
+    ) -> None:
+        """Make the keeper of a state that was restored from the newest of the `snapshots`."""
+        if snapshots.newest is not None:
+            memory.installed(snapshots.manifest(snapshots.newest))
+        self.memory: Final = memory
+        self.writer: Final = BlobWriter(memory, snapshots, disk, driver)
+        self.repair: Final = BlobRepair(memory, snapshots.blobs, self.writer, members, driver)
+        self._snapshots = snapshots
+        self._store = snapshots.blobs
+        self._members = members
+        self._driver = driver
+        # Two queues, so that a member that does not answer delays no read of the own disk.
+        self._from_disk = _Requests(self._load_from_disk)
+        self._from_members = _Requests(self._load_from_members)
+        # The calls of a transfer would otherwise take all threads, and read out of order.
+        self._sending = asyncio.Lock()
+        self._has_found_damage = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        memory.request = self._request
+
+    def start(self) -> None:
+        """Start the work in the background."""
+        loops = (
+            self.writer.keep_spilling,
+            self.writer.keep_sweeping,
+            self.repair.keep_repairing,
+            self._from_disk.run,
+            self._from_members.run,
+            self._keep_scrubbing,
+        )
+        self._tasks = [asyncio.create_task(self._supervise(each)) for each in loops]
+
+    async def stop(self) -> None:
+        """Cancel the work in the background."""
+        await cancel_and_wait(*self._tasks)
+
+    def snapshot_stored(self) -> None:
+        """Begin to delete the blobs that only the snapshots before the kept ones have named."""
+        self.writer.error = None
+        self.writer.must_sweep.set()
+
+    def installed(self, manifest: Manifest) -> None:
+        """Note that a fetched snapshot has replaced the state."""
+        self.memory.installed(manifest)
+        self.repair.check_again()
+        self.snapshot_stored()
+
+    async def positions(self, index: int | None, ids: list[BlobId]) -> list[int]:
+        """See `BlobSource`."""
+        self._check_request(index, ids)
+        if not ids:
+            return []
+        async with self._sending:
+            found = await self.writer.run(partial(self._store.positions, ids))
+        return [found.get(each, 0) for each in ids]
+
+    async def read(
+        self, index: int | None, ids: list[BlobId], *, asks_members: bool
+    ) -> list[bytes | None]:
+        """See `BlobSource`. A backup `asks_members`; two members would ask each other for ever."""
+        self._check_request(index, ids)
+        if len(ids) > 1 and sum(map(size_of, ids)) > PIECE_BYTES:
+            raise InvalidArgument(f"a call can read one blob, or at most {PIECE_BYTES} bytes")
+        async with self._sending:
+            found = await self._read_own(ids)
+        if asks_members:
+            found |= await self._search([each for each in ids if each not in found])
+        return [found[each].packed if each in found else None for each in ids]
+
+    def _check_request(self, index: int | None, ids: list[BlobId]) -> None:
+        if len(ids) > BATCH_ITEMS or any(len(each) != ID_BYTES for each in ids):
+            raise InvalidArgument(f"a call can have {BATCH_ITEMS} ids, of {ID_BYTES} bytes each")
+        # Without its snapshot, a deleted blob would look like a lost one.
+        if index is not None and not self._snapshots.keep_for_reader(index):
+            raise Refused(f"the node no longer has the snapshot up to {index}")
+
+    async def _read_own(self, ids: list[BlobId]) -> Found:
+        """Return the values that this node has. Raises `OSError`."""
+        unwritten = self.memory.unwritten
+        new = {each: unwritten[each] for each in ids if each in unwritten}
+        stored = [each for each in ids if each not in new]
+
+        def read() -> Found:
+            found = {blob: Verified(new[blob], packed) for blob, packed in pack(new).items()}
+            return found | self._store.get(stored)
+
+        found = await self.writer.run(read)
+        if self.repair.note_missing(each for each in stored if each not in found):
+            self._has_found_damage.set()
+        return found
+
+    async def _search(self, ids: list[BlobId]) -> Found:
+        found: Found = {}
+        async with aclosing(self._members.search(ids)) as copied:
+            async for batch in copied:
+                found |= batch
+        return found
+
+    def _request(self, blob: BlobId) -> None:
+        if blob not in self._from_members.ids:
+            self._from_disk.add(blob)
+
+    async def _load_from_disk(self, ids: list[BlobId]) -> None:
+        try:
+            found = await self._read_own(ids)
+        except OSError as error:
+            if self.repair.note_missing(ids):
+                _log.warning("large values could not be read: %s", error)
+            found = {}
+        self._from_disk.remove(ids)
+        for blob in ids:
+            if blob not in found:
+                self._from_members.add(blob)
+        self.memory.loaded(found)
+
+    async def _load_from_members(self, ids: list[BlobId]) -> None:
+        found = await self._search(ids)
+        self._from_members.remove(ids)
+        # The repair may have stored some meanwhile. It removes only the marks of missing blobs.
+        self.memory.unavailable.update(self.repair.missing.keys() & (ids - found.keys()))
+        self.memory.loaded(found)
+
+    async def _keep_scrubbing(self) -> None:
+        """Read all blobs again and again. Otherwise damage would collect on the followers."""
+        await self.memory.is_used.wait()
+        while True:
+            try:
+                await self._scrub()
+            except (LiferaftError, OSError) as error:
+                _log.warning("the check of the large values has ended early: %s", error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self.memory.limits.scrub_pause):
+                    await self._has_found_damage.wait()
+
+    async def _scrub(self) -> None:
+        is_urgent = self._has_found_damage.is_set()
+        self._has_found_damage.clear()
+        ordered = await in_file_order(partial(self.positions, None), self.memory.needed())
+        for batch in batches(ordered, PIECE_BYTES):
+            seconds = sum(map(size_of, batch)) / self.memory.limits.scrub_bytes_per_second
+            if is_urgent or self._has_found_damage.is_set():
+                seconds /= SCRUB_SPEED_UP
+            await asyncio.sleep(seconds)
+            await self._read_own(batch)
+
+    async def _supervise(self, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except Exception as error:  # noqa: BLE001 - without this work, queries would wait for ever
+            failure = LiferaftError(f"the node ends: {type(error).__name__}: {error}")
+            failure.__cause__ = error
+            self._driver().fail(failure)
+
+
+class BlobProvider:
+    """Implements `BlobSource`. `cluster` returns the id of the node's cluster, if it has one."""
+
+    def __init__(self, keeper: BlobKeeper, cluster: Callable[[], str]) -> None:
+        self._keeper = keeper
+        self._cluster = cluster
+
+    async def positions(self, cluster: str, index: int | None, ids: list[bytes]) -> list[int]:
+        """See `BlobSource`."""
+        self._check_cluster(cluster)
+        return await self._keeper.positions(index, ids)
+
+    async def read(self, cluster: str, index: int | None, ids: list[bytes]) -> list[bytes | None]:
+        """See `BlobSource`."""
+        self._check_cluster(cluster)
+        return await self._keeper.read(index, ids, asks_members=False)
+
+    def _check_cluster(self, cluster: str) -> None:
+        if not cluster or cluster != self._cluster():
+            raise Refused("the node belongs to another cluster")

@@ -1,0 +1,143 @@
+"""`BlobMemory`: all that commands and queries know about blobs. It never uses the disk."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import chain
+from typing import Final
+
+import msgspec
+
+from liferaft.storage.blobs.values import NO_BLOBS, BlobId, Manifest, Verified, id_of
+
+_MIB: Final = 1024 * 1024
+
+
+class BlobLimits(msgspec.Struct, frozen=True):
+    """The limits of a node's blobs. Only tests and the simulator change them.
+
+    - `cache_bytes`: the values that stay in memory after a read.
+    - `unwritten_bytes`: above this, new values are written without waiting for a snapshot. Below
+      it, a value that is replaced before the next snapshot is never written.
+    - `unwritten_bytes_max`: above this, the node applies no further entries.
+    - `scrub_bytes_per_second`, `scrub_pause`: the speed at which the node reads all of its blobs
+      to find damage, and the seconds until it begins again.
+    """
+
+    cache_bytes: int = 32 * _MIB
+    unwritten_bytes: int = 64 * _MIB
+    unwritten_bytes_max: int = 128 * _MIB
+    scrub_bytes_per_second: float = 2 * _MIB
+    scrub_pause: float = 600.0
+
+
+class Period:
+    """The time from one snapshot to the next: the blobs at its start, and those made in it.
+
+    The manifest is empty until the snapshot is stored. Until then, the earlier periods stay.
+    """
+
+    def __init__(self, manifest: Manifest = NO_BLOBS) -> None:
+        self.manifest = manifest
+        self.made: Final[dict[BlobId, None]] = {}
+
+
+class BlobMemory:
+    """The blobs of one state machine.
+
+    Invariant: `periods` has each blob of the state, and of a snapshot that is being written. Each
+    of those is in `unwritten`, or was written to the disk.
+    """
+
+    def __init__(self) -> None:
+        self.limits = BlobLimits()
+        self.periods: Final = [Period()]
+        self.unwritten: Final[OrderedDict[BlobId, bytes]] = OrderedDict()
+        self.unwritten_bytes = 0
+        self.unavailable: Final[set[BlobId]] = set()
+        """The blobs that no reachable member had at the last attempt."""
+        self.is_used: Final = asyncio.Event()
+        """Set at the first blob. A node without blobs does no work for them."""
+        self.request: Callable[[BlobId], None] = lambda _: None
+        """Lets the node read a blob, and then call `loaded`."""
+        self.on_loaded: Callable[[], None] = lambda: None
+        self.on_resized: Callable[[], None] = lambda: None
+        """Called after each change of `unwritten_bytes`."""
+        self._cache: OrderedDict[BlobId, bytes] = OrderedDict()
+        self._cached_bytes = 0
+        self._is_in_snapshot = False
+
+    def add(self, data: bytes) -> BlobId:
+        """Keep a value that a command has made, and return its id."""
+        blob = id_of(data)
+        self.is_used.set()
+        # It counts as new even if the disk has it: the writer may be deleting that copy.
+        self.periods[-1].made[blob] = None
+        self.unavailable.discard(blob)
+        if blob not in self.unwritten:
+            self.unwritten[blob] = data
+            self.unwritten_bytes += len(data)
+            self.on_resized()
+        return blob
+
+    def find(self, blob: BlobId) -> bytes | None:
+        """Return a value if it is in memory."""
+        if blob in self._cache:
+            self._cache.move_to_end(blob)
+            return self._cache[blob]
+        return self.unwritten.get(blob)
+
+    def loaded(self, values: Mapping[BlobId, Verified]) -> None:
+        """Cache values that were requested, and wake the queries that wait for blobs."""
+        # Make room first, so that the queries find all of the new values.
+        while self._cached_bytes > self.limits.cache_bytes:
+            self._cached_bytes -= len(self._cache.popitem(last=False)[1])
+        for blob, value in values.items():
+            if blob not in self._cache:
+                self._cache[blob] = value.data
+                self._cached_bytes += len(value.data)
+        self.on_loaded()
+
+    def drop(self, ids: Iterable[BlobId]) -> None:
+        """Free unwritten values that are on disk now, or that nothing names."""
+        for blob in ids:
+            self.unwritten_bytes -= len(self.unwritten.pop(blob, b""))
+        self.on_resized()
+
+    def is_needed(self, blob: BlobId) -> bool:
+        """Return whether the state may name a blob."""
+        return any(blob in each.made or blob in each.manifest for each in self.periods)
+
+    def needed(self) -> Iterator[BlobId]:
+        """Return the blobs that the state may name at the time of this call; some may repeat."""
+        return chain(*[chain(each.manifest, list(each.made)) for each in self.periods])
+
+    @contextmanager
+    def snapshot(self) -> Iterator[Period]:
+        """Begin a period at the index of a snapshot. Store it and set the manifest in the block."""
+        period = Period()
+        self.periods.append(period)
+        self._is_in_snapshot = True
+        try:
+            yield period
+        except BaseException:
+            # Join the two periods again, because snapshots on a full disk can fail for days.
+            self.periods[self.periods.index(period) - 1].made.update(period.made)
+            self.periods.remove(period)
+            raise
+        finally:
+            self._is_in_snapshot = False
+        self._forget_before(period)
+
+    def installed(self, manifest: Manifest) -> None:
+        """Note that a snapshot from the disk has replaced the state."""
+        self.periods.append(Period(manifest))
+        if manifest:
+            self.is_used.set()
+        if not self._is_in_snapshot:
+            self._forget_before(self.periods[-1])
+
+    def _forget_before(self, period: Period) -> None:
+        del self.periods[: self.periods.index(period)]
+        self.drop(set(self.unwritten).difference(*(each.made for each in self.periods)))

@@ -1,0 +1,83 @@
+"""Reads many blobs from a node, in the order of its file, for followers and for backups.
+
+The order of the ids is random, so reading in that order would need a seek for each blob. The
+receiver therefore asks for the positions first. The sender keeps no state and no transaction.
+"""
+
+import asyncio
+import struct
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from contextlib import aclosing
+from typing import Final, Protocol, TypeAlias
+
+from liferaft.errors import ProtocolError
+from liferaft.rpc.client.download import PIECE_BYTES, pipelined
+from liferaft.rpc.schema.interface import idempotent, role
+from liferaft.storage.blobs.values import ID_BYTES, BlobId, batches, pages
+
+Locate: TypeAlias = Callable[[list[BlobId]], Awaitable[list[int]]]
+Read: TypeAlias = Callable[[list[BlobId]], Awaitable[list[bytes | None]]]
+
+BLOB_OBJECT: Final = "_blobs"
+"""The name of the `BlobSource` on every node."""
+
+_GROUP_POSITIONS: Final = 4096
+_PLACED: Final = struct.Struct(f"<H{ID_BYTES}s")
+
+
+@role("peer")
+class BlobSource(Protocol):
+    """The remote object through which other members copy this node's blobs.
+
+    With an `index`, the node keeps its snapshot at that index for a while. Both methods raise
+    `Refused` if it no longer has that snapshot, or belongs to another cluster.
+    """
+
+    @idempotent
+    async def positions(self, cluster: str, index: int | None, ids: list[bytes]) -> list[int]:
+        """Return the position of each blob in the node's file; any number if it has none."""
+
+    @idempotent
+    async def read(self, cluster: str, index: int | None, ids: list[bytes]) -> list[bytes | None]:
+        """Return the compressed values of one piece; None for each that this node lacks."""
+
+
+async def in_file_order(locate: Locate, ids: Iterable[BlobId]) -> Iterator[BlobId]:
+    """Return the ids in the order of their positions."""
+    # One sort of a million ids would block the event loop for a second.
+    groups: defaultdict[int, bytearray] = defaultdict(bytearray)
+    async with aclosing(pipelined(locate, pages(ids))) as answers:
+        async for page, positions in answers:
+            _check_count(page, len(positions))
+            for blob, position in zip(page, positions, strict=True):
+                group, place = divmod(position, _GROUP_POSITIONS)
+                groups[group] += _PLACED.pack(place, blob)
+    return (
+        blob for group in sorted(groups) for _, blob in sorted(_PLACED.iter_unpack(groups[group]))
+    )
+
+
+async def download_blobs(
+    locate: Locate, read: Read, ids: Iterable[BlobId], bytes_per_second: float
+) -> AsyncGenerator[dict[BlobId, bytes | None], None]:
+    """Yield the compressed values in pieces, which the caller must verify.
+
+    A blob that the source lacks has None. Raises the errors of `pipelined`.
+    """
+    loop = asyncio.get_running_loop()
+    ordered = await in_file_order(locate, ids)
+    due = loop.time()
+    async with aclosing(pipelined(read, batches(ordered, PIECE_BYTES))) as answers:
+        async for piece, values in answers:
+            _check_count(piece, len(values))
+            yield dict(zip(piece, values, strict=True))
+            size_bytes = sum(len(each) for each in values if each is not None)
+            # The caller writes several pieces at once, and may make up for a second of that.
+            due = max(due, loop.time() - 1) + size_bytes / bytes_per_second
+            await asyncio.sleep(due - loop.time())
+
+
+def _check_count(ids: list[BlobId], count: int) -> None:
+    if count != len(ids):
+        raise ProtocolError(f"a node has sent {count} answers for {len(ids)} blobs")

@@ -1,0 +1,361 @@
+"""`SqliteBlobs`: the blobs of a real disk, in one table of SQLite.
+
+The files are named `NUMBER.sqlite`, and only the one with the highest number is written. A file
+that is malformed or was deleted is *set aside*: the next number begins, and the old file remains a
+source until the new one is complete. Names are never reused, because SQLite finds and deletes the
+write-ahead log of a file by its name.
+
+SQLite has no checksums. In a trial, 300 flipped bits gave 184 wrong values, 31 missing rows and
+only 24 errors, so each value is checked against its id.
+
+A thread waits for the GIL after each row of a result. So each statement handles many blobs, and
+returns one row.
+"""
+
+# ruff: noqa: S608 - statements are joined from constants and from marks for parameters
+
+import errno
+import logging
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from itertools import chain
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from liferaft.errors import DiskFailed
+from liferaft.storage.blobs.values import BATCH_ITEMS, ID_BYTES, BlobId, Verified, pages, verify
+from liferaft.storage.disk import SystemDisk, sync_directory
+
+ResultT = TypeVar("ResultT")
+
+_log: Final = logging.getLogger("liferaft.storage")
+
+_SUFFIX: Final = ".sqlite"
+
+_STATEMENT_BLOBS: Final = 480
+"""SQLite before 3.32 accepts 999 parameters."""
+
+_FREE_PAGES_MAX: Final = 32 * 1024
+"""The file keeps these 128 MiB of free pages, or a quarter of its size if that is less. The next
+snapshot reuses them, whereas returning them moves other pages."""
+
+_SETUP: Final = """
+    PRAGMA page_size = 4096;
+    PRAGMA auto_vacuum = INCREMENTAL;
+    PRAGMA journal_mode = WAL;
+    CREATE TABLE IF NOT EXISTS blobs (id BLOB NOT NULL UNIQUE, data BLOB NOT NULL);
+"""
+_WRITER: Final = """
+    PRAGMA synchronous = FULL;
+    PRAGMA fullfsync = ON;
+    PRAGMA secure_delete = OFF;
+    PRAGMA temp_store = MEMORY;
+    PRAGMA cell_size_check = ON;
+    PRAGMA journal_size_limit = 16777216;
+"""
+
+_FAILED_SYNC: Final = ("SQLITE_IOERR_FSYNC", "SQLITE_IOERR_DIR_FSYNC")
+_NO_SPACE: Final = ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE")
+_UNREADABLE: Final = ("SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ", "SQLITE_IOERR_CORRUPTFS")
+_OF_THE_SYSTEM: Final = ("SQLITE_IOERR", "SQLITE_CANTOPEN", "SQLITE_BUSY", "SQLITE_PROTOCOL")
+
+
+class _Malformed(Exception):
+    """The file is damaged or deleted, and must not be written any more."""
+
+
+@contextmanager
+def _translated_errors(path: str) -> Iterator[None]:
+    """Raise `OSError` for a fault of the system, and `_Malformed` for all other errors.
+
+    Damage shows in many ways, such as a missing table, or a message that is not UTF-8.
+    """
+    try:
+        yield
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        name = getattr(error, "sqlite_errorname", "")
+        if name in _FAILED_SYNC:
+            raise DiskFailed(f"{path} could not be synced: {error}") from error
+        if name in _NO_SPACE:
+            raise OSError(errno.ENOSPC, f"no space is left for {path}") from error
+        if name.startswith(_OF_THE_SYSTEM) and name not in _UNREADABLE:
+            raise OSError(errno.EIO, f"{path} cannot be used: {error} ({name})") from error
+        raise _Malformed(str(error)) from error
+
+
+class _Connection:
+    """A connection that opens at its first use, and that one thread uses at a time."""
+
+    def __init__(self, path: str, mode: str, prepare: Callable[[sqlite3.Connection], None]) -> None:
+        self._path = path
+        self._uri = f"{Path(path).absolute().as_uri()}?mode={mode}"
+        self._prepare = prepare
+        self._lock = threading.Lock()
+        self._opened: sqlite3.Connection | None = None
+        self._is_closed = False
+
+    @contextmanager
+    def use(self) -> Iterator[sqlite3.Connection]:
+        with self._lock, _translated_errors(self._path):
+            if self._is_closed:
+                raise OSError(errno.EBADF, f"{self._path} is closed")
+            self._opened = self._opened or self._open()
+            yield self._opened
+
+    def _open(self) -> sqlite3.Connection:
+        # A cached statement would keep copies of its values.
+        connection = sqlite3.connect(
+            self._uri, uri=True, isolation_level=None, check_same_thread=False, cached_statements=0
+        )
+        try:
+            self._prepare(connection)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            if self._opened is not None:
+                self._opened.close()
+
+
+def _row(connection: sqlite3.Connection, statement: str, values: Sequence[bytes] = ()) -> Any:
+    return connection.execute(statement, values).fetchall()[0]
+
+
+def _marks(items: Sequence[object], mark: str = "?") -> str:
+    return ",".join([mark] * len(items))
+
+
+def _prepare_reader(connection: sqlite3.Connection) -> None:
+    # The first read opens the files, which stay readable if another program deletes them.
+    _row(connection, "PRAGMA schema_version")
+
+
+def _prepare_writer(connection: sqlite3.Connection) -> None:
+    connection.executescript(_WRITER)
+    if not _row(connection, "SELECT count(*) FROM sqlite_master")[0]:
+        connection.executescript(_SETUP)
+    try:
+        # An earlier process may have ended between a commit and its sync. Those blobs are visible,
+        # so a snapshot would rely on them.
+        _row(connection, "PRAGMA wal_checkpoint(TRUNCATE)")
+    except sqlite3.OperationalError as error:
+        # A checkpoint syncs the write-ahead log before it needs space.
+        if error.sqlite_errorname != "SQLITE_FULL":
+            raise
+
+
+class _Database:
+    """One file. A second connection reads, so that a query does not wait for a sync.
+
+    Only one connection writes: with two, SQLite before 3.51.3 can lose a commit in a checkpoint.
+    """
+
+    def __init__(self, disk: SystemDisk, path: str) -> None:
+        self.path: Final = path
+        self._disk = disk
+        self._writer = _Connection(path, "rw", _prepare_writer)
+        self._reader = _Connection(path, "ro", _prepare_reader)
+        self._file_ids: list[tuple[int, int] | None] | None = None
+
+    def check(self) -> None:
+        """Open the file, or raise `_Malformed` if its writes would go to a deleted file."""
+        if self._disk.is_read_only:
+            return
+        paths = (self.path, f"{self.path}-wal")
+        if self._file_ids is None and self._disk.exists(self.path):
+            with self._writer.use(), self._reader.use():
+                self._file_ids = list(map(self._disk.file_id, paths))
+        if self._file_ids != list(map(self._disk.file_id, paths)):
+            raise _Malformed("it was deleted or replaced")
+
+    def put(self, packed: Mapping[BlobId, bytes]) -> None:
+        with self._writer.use() as connection, connection:
+            connection.execute("BEGIN")
+            for rows in pages(packed.items(), _STATEMENT_BLOBS):
+                statement = f"REPLACE INTO blobs VALUES {_marks(rows, '(?,?)')}"
+                connection.execute(statement, list(chain.from_iterable(rows)))
+        self.check()
+
+    def repair(self, packed: Mapping[BlobId, bytes]) -> None:
+        self.put(packed)
+        # A damaged index can hide a row however often it is written, and without an error.
+        if len(self.get(list(packed))) < len(packed):
+            raise _Malformed("a value is wrong right after its write")
+
+    def get(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:
+        return verify(self._column("CAST(data AS BLOB)", ids))
+
+    def salvage(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:
+        """Return the values that can still be read. One damaged page fails a whole statement."""
+        try:
+            return self.get(ids)
+        except _Malformed:
+            half = len(ids) // 2
+            return self.salvage(ids[:half]) | self.salvage(ids[half:]) if half else {}
+        except OSError:
+            if self._disk.exists(self.path):
+                raise
+            return {}
+
+    def positions(self, ids: Sequence[BlobId]) -> dict[BlobId, int]:
+        return self._column("rowid", ids)
+
+    def _column(self, column: str, ids: Sequence[BlobId]) -> dict[BlobId, Any]:
+        values = []
+        for page in pages(ids, _STATEMENT_BLOBS):
+            fields = _marks(page, f"(SELECT {column} FROM blobs WHERE id = ?)")
+            with self._reader.use() as connection:
+                values += _row(connection, f"SELECT {fields}", page)
+        return {blob: each for blob, each in zip(ids, values, strict=True) if each is not None}
+
+    def ids_after(self, last: BlobId) -> list[BlobId]:
+        page = f"SELECT id FROM blobs WHERE id > ? ORDER BY id LIMIT {BATCH_ITEMS}"
+        with self._reader.use() as connection:
+            (text,) = _row(connection, f"SELECT group_concat(hex(id), ' ') FROM ({page})", [last])
+        ids = map(bytes.fromhex, (text or "").split())
+        # A damaged index can return any bytes, and the caller's loop must still end.
+        return sorted(each for each in ids if len(each) == ID_BYTES and each > last)
+
+    def delete(self, ids: Sequence[BlobId]) -> None:
+        with self._writer.use() as connection:
+            with connection:
+                connection.execute("BEGIN")
+                for page in pages(ids, _STATEMENT_BLOBS):
+                    connection.execute(f"DELETE FROM blobs WHERE id IN ({_marks(page)})", page)
+            (free,) = _row(connection, "PRAGMA freelist_count")
+            (total,) = _row(connection, "PRAGMA page_count")
+            surplus = free - min(_FREE_PAGES_MAX, (total - free) // 3)
+            if surplus > 0:
+                connection.executescript(f"PRAGMA incremental_vacuum({surplus})")
+
+    def close(self) -> None:
+        self._reader.close()
+        self._writer.close()
+
+
+class SqliteBlobs:
+    """Implements `BlobStore`. On a read-only disk, it can read the blobs of a running node."""
+
+    def __init__(self, disk: SystemDisk, directory: str) -> None:
+        self._disk = disk
+        self._directory = directory
+        self._lock = threading.Lock()
+        self._is_listed = False
+        self._is_closed = False
+        self._files: dict[int, _Database] = {}
+        self._generation = 1  # the number of the file that is written, which need not exist yet
+
+    def put(self, packed: Mapping[BlobId, bytes]) -> None:
+        """See `BlobStore`."""
+        self._write(lambda file: file.put(packed))
+
+    def repair(self, packed: Mapping[BlobId, bytes]) -> None:
+        """See `BlobStore`."""
+        self._write(lambda file: file.repair(packed))
+
+    def get(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:
+        """See `BlobStore`."""
+        found = self._use(lambda file: file.get(ids)) or {}
+        for file in self._files_before(self._generation).values():
+            found |= file.salvage([each for each in ids if each not in found])
+        return found
+
+    def positions(self, ids: Sequence[BlobId]) -> dict[BlobId, int]:
+        """See `BlobStore`."""
+        return self._use(lambda file: file.positions(ids)) or {}
+
+    def ids_after(self, last: BlobId) -> list[BlobId]:
+        """See `BlobStore`."""
+        return self._use(lambda file: file.ids_after(last)) or []
+
+    def delete(self, ids: Sequence[BlobId]) -> None:
+        """See `BlobStore`."""
+        self._use(lambda file: file.delete(ids))
+
+    def generation(self) -> int:
+        """See `BlobStore`."""
+        self._use(lambda _: None)
+        return self._generation
+
+    def discard_before(self, generation: int) -> None:
+        """See `BlobStore`."""
+        for number, file in self._files_before(generation).items():
+            with self._lock:
+                del self._files[number]
+            file.close()
+            for suffix in ("-shm", "-wal", ""):
+                with suppress(FileNotFoundError):
+                    self._disk.remove(file.path + suffix)
+
+    def close(self) -> None:
+        """See `BlobStore`."""
+        with self._lock:
+            self._is_closed = True
+            for file in self._files.values():
+                file.close()
+
+    def _use(self, work: Callable[[_Database], ResultT]) -> ResultT | None:
+        """Call `work` with the present file; return None if there is none, or it is malformed."""
+        file = self._present(may_create=False)
+        if file is None:
+            return None
+        try:
+            file.check()
+            return work(file)
+        except _Malformed as error:
+            self._set_aside(file, error)
+            return None
+
+    def _write(self, work: Callable[[_Database], None]) -> None:
+        for _ in range(2):
+            file = self._present(may_create=True)
+            assert file is not None
+            try:
+                file.check()
+                return work(file)
+            except _Malformed as error:
+                self._set_aside(file, error)
+        raise DiskFailed(f"a new file in {self._directory} was damaged at once")
+
+    def _present(self, *, may_create: bool) -> _Database | None:
+        with self._lock:
+            if self._is_closed:
+                raise OSError(errno.EBADF, f"{self._directory} is closed")
+            if not self._is_listed:
+                self._list_files()
+            if may_create and self._generation not in self._files:
+                file = self._file(self._generation)
+                self._disk.make_directory(self._directory)
+                # SQLite would let all users read it. Its other files get the mode of this one.
+                self._disk.open(file.path, create=True).close()
+                sync_directory(self._disk, self._directory)
+                self._files[self._generation] = file
+            return self._files.get(self._generation)
+
+    def _list_files(self) -> None:
+        names = self._disk.names(self._directory) if self._disk.exists(self._directory) else []
+        for name in names:
+            number = name.removesuffix(_SUFFIX)
+            if name.endswith(_SUFFIX) and number.isdecimal():
+                self._files[int(number)] = self._file(int(number))
+        self._generation = max(self._files, default=1)
+        self._is_listed = True
+
+    def _file(self, number: int) -> _Database:
+        return _Database(self._disk, f"{self._directory}/{number}{_SUFFIX}")
+
+    def _files_before(self, generation: int) -> dict[int, _Database]:
+        with self._lock:
+            return {number: each for number, each in self._files.items() if number < generation}
+
+    def _set_aside(self, file: _Database, error: _Malformed) -> None:
+        with self._lock:
+            if file is self._files.get(self._generation):
+                self._generation += 1
+                _log.error("%s is damaged, and is not written any more: %s", file.path, error)
