@@ -416,6 +416,7 @@ class Peers:
             for _ in range(2)
         )
         self.reach_snapshots: Final[Reach] = self._connections.reach_snapshots
+        self.reach_blobs: Final = self._connections.reach_blobs
         self.reach_replica: Final[ReachReplica] = self._connections.reach_replica
         self.reach_identity: Final = self._connections.reach_identity
         self.reach_shutdown: Final = self._connections.reach_shutdown
