@@ -199,6 +199,7 @@ UNMARKED = {
 docs/guides/remote-objects/threads-event-loops-and-processes.md lists them."""
 
 WITHOUT_BLOCKING_FORM = {
+    "liferaft.History.aread",
     "liferaft.AsyncMonitor",
     "liferaft.Client.aclose",
     "liferaft.RetryPolicy.arepeat",

@@ -6,6 +6,7 @@ Modules:
 
 - `encoding`: `PlainState` and `CustomState` encode and restore these two kinds of state
 - `parts`: lets a large class, such as the store of actors, keep its attributes in several objects
+- `history`: `History`, an attribute that only grows at its end
 - `attribute_types`: finds the declared type of each attribute, which decoding needs
 - `encoding_check`: checks that encoding and decoding do not change a value
 - `field_check`: refuses records with removed fields, or with defaults that differ between nodes

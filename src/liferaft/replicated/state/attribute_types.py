@@ -13,12 +13,13 @@ import dataclasses
 import functools
 import inspect
 from collections.abc import Callable, Iterator
-from types import FunctionType
+from types import FunctionType, GenericAlias
 from typing import Any, ClassVar, Final, get_args, get_origin
 
 from msgspec import inspect as types
 
 from liferaft.errors import ConfigurationError
+from liferaft.replicated.state.history import History
 from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.generics import hints_of
@@ -38,13 +39,34 @@ def declared_types(cls: type) -> dict[str, object]:
     return _only_attributes(hints | in_class)
 
 
+def history_types(instance: object, hints: dict[str, object]) -> dict[str, object]:
+    """Return `list[T]` for each attribute that is declared as `History[T]`.
+
+    Raises `ConfigurationError` if only one of an attribute's type and value is a history.
+    """
+    found: dict[str, object] = {
+        name: GenericAlias(list, get_args(hint) or (Any,))
+        for name, hint in hints.items()
+        if _is_history(hint)
+    }
+    for name, value in vars(instance).items():
+        if isinstance(value, History) != (name in found):
+            where = f"{type(instance).__qualname__}.{name}"
+            raise ConfigurationError(f"{where} cannot be stored: {_HISTORY_RULE}")
+    return found
+
+
+def _is_history(hint: object) -> bool:
+    return (get_origin(hint) or hint) is History
+
+
 def mutable_class_attributes(cls: type) -> set[str]:
     """Return the names of the mutable class attributes, which all instances share."""
     hints = _evaluated(cls, cls.__qualname__, None)
     return {
         name
         for name, hint in hints.items()
-        if isinstance(getattr(cls, name, None), dict | list | set | bytearray)
+        if isinstance(getattr(cls, name, None), dict | list | set | bytearray | History)
         and not any(mark in (hint, get_origin(hint)) for mark in (ClassVar, Final))
     }
 
@@ -138,6 +160,11 @@ def _mangled(cls: type, attribute: str) -> str:
 
 RESTORE_ADVICE: Final = "annotate the attribute with types that msgspec knows"
 
+_HISTORY_RULE: Final = (
+    "a history must be a direct attribute, as in"
+    " `self.items: liferaft.History[Item] = liferaft.History()`"
+)
+
 _NOT_RESTORABLE: Final = (types.RawType, types.ExtType, types.MemoryViewType)
 
 
@@ -185,6 +212,8 @@ def _fault_of(node: types.Type) -> str | None:
     if isinstance(node, types.AnyType):
         return "Any does not define the type of a restored value"
     if isinstance(node, types.CustomType):
+        if _is_history(node.cls):
+            return _HISTORY_RULE
         return f"msgspec does not know {node.cls.__qualname__}, and it has no liferaft.codec"
     if isinstance(node, _NOT_RESTORABLE):
         return "use bytes instead"

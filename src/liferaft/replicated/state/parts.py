@@ -3,10 +3,17 @@
 A record in an attribute is one piece of a snapshot, however large it is, and cannot refer to
 another attribute. So the attributes of a part count as attributes of the replicated object instead,
 with names such as "_rows._table". Snapshots and digests then split them like all others.
+
+In the same way, a `History` counts as two attributes: the list of its items, and its first index.
 """
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
+
+from liferaft.replicated.state.history import History, HistoryContents, contents_of, history_with
+
+FIRST_INDEX: Final = ".first_index"
+"""Follows the name of a history in the name of its second attribute."""
 
 
 class StatePart:
@@ -31,12 +38,15 @@ def state_attributes(instance: object) -> dict[str, Any]:
             for inner, each in vars(value).items():
                 if not isinstance(each, StatePart):
                     found[f"{name}.{inner}"] = each
+        elif isinstance(value, History):
+            found[name] = contents_of(value).tail
+            found[name + FIRST_INDEX] = value.first_index
         else:
             found[name] = value
     return found
 
 
-def replace_attributes(instance: object, attributes: Mapping[str, object]) -> None:
+def replace_attributes(instance: object, attributes: Mapping[str, Any]) -> None:
     """Replace all attributes that `state_attributes` returns."""
     parts = parts_of(instance)
     for owner in (instance, *parts.values()):
@@ -47,5 +57,7 @@ def replace_attributes(instance: object, attributes: Mapping[str, object]) -> No
         outer, _, inner = name.partition(".")
         if outer in parts:
             vars(parts[outer])[inner] = value
-        else:
+        elif (index := attributes.get(name + FIRST_INDEX)) is not None:
+            vars(instance)[name] = history_with(HistoryContents(index, index, value))
+        elif not name.endswith(FIRST_INDEX):
             vars(instance)[name] = value
