@@ -111,4 +111,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 10Gi }
+          # Three times the disk quota of actors: older snapshots keep their values too.
+          requests: { storage: 24Gi }

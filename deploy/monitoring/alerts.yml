@@ -168,7 +168,15 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.object }} of cluster {{ $labels.cluster_name }} uses more than 80 % of its quota."
+          summary: "{{ $labels.object }} of cluster {{ $labels.cluster_name }} uses more than 80 % of its memory quota."
+          runbook: docs/guides/operations/troubleshooting.md#a-quota-is-full
+
+      - alert: LiferaftDiskQuotaAlmostFull
+        expr: max by (cluster_name, object) (liferaft_disk_quota_used_bytes / liferaft_disk_quota_bytes) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.object }} of cluster {{ $labels.cluster_name }} uses more than 80 % of its disk quota."
           runbook: docs/guides/operations/troubleshooting.md#a-quota-is-full
 
       - alert: LiferaftDeadLetters

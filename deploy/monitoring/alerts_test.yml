@@ -74,11 +74,15 @@ tests:
       - { series: 'liferaft_quota_used_bytes{object="JobQueue", node_id="n1"}', values: 0 99 99 0x5 90x12 }
       - { series: 'liferaft_quota_used_bytes{object="JobQueue", node_id="n2"}', values: 0 99 99 0x5 90x12 }
       - { series: 'liferaft_quota_used_bytes{object="KeyValue", node_id="n1"}', values: 70x20 }
+      - { series: 'liferaft_disk_quota_bytes{object="ActorStore", node_id="n1"}', values: 100x20 }
+      - { series: 'liferaft_disk_quota_used_bytes{object="ActorStore", node_id="n1"}', values: 0 99 99 0x5 90x12 }
     promql_expr_test:
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [] }
       - expr: count by (alertname, object) (ALERTS{alertstate="firing"})
         eval_time: 18m
-        exp_samples: [{ labels: '{alertname="LiferaftQuotaAlmostFull", object="JobQueue"}', value: 1 }]
+        exp_samples:
+          - { labels: '{alertname="LiferaftQuotaAlmostFull", object="JobQueue"}', value: 1 }
+          - { labels: '{alertname="LiferaftDiskQuotaAlmostFull", object="ActorStore"}', value: 1 }
 
   - name: dead letters and an overdue schedule raise alerts, and one node that is behind raises none
     interval: 1m

@@ -217,7 +217,7 @@ class QuotaExceeded(LimitReached):
 
 
 class InvalidState(LiferaftError):
-    """The state of an actor cannot be stored, or no worker can read it. The actor is unchanged."""
+    """The state of an actor cannot be stored or read, or no node has it. The actor is unchanged."""
 
 
 class NoLeader(Refused):

@@ -15,7 +15,7 @@ from liferaft.actors.store import ActorStore
 from liferaft.catalog import RECIPES
 from liferaft.cluster.status.report import Problem
 from liferaft.errors import InterfaceMismatch, LiferaftError
-from liferaft.recipes.quota import Quota
+from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.rpc.runtime.typed_calls import acall
 
 STUCK_SECONDS: Final = 60.0
@@ -35,6 +35,7 @@ async def read_warnings(
             stub = await stub_of(RECIPES[name])
             warnings = list(quota_warnings(name, await acall(stub.quota)))
             if RECIPES[name] is ActorStore:
+                warnings += quota_warnings(name, await acall(stub.disk_quota), "disk")
                 warnings += actor_warnings(await acall(stub.status))
         except InterfaceMismatch:
             return []  # A user's class has the name of a recipe, such as Counter.
@@ -47,19 +48,25 @@ async def read_warnings(
     return [each for found in await asyncio.gather(*map(read, names)) for each in found]
 
 
-def quota_warnings(recipe: str, quota: Quota) -> Iterator[Problem]:
-    """Yield a warning if the quota of a recipe is full or nearly full."""
+def quota_warnings(recipe: str, quota: Quota, kind: QuotaKind = "memory") -> Iterator[Problem]:
+    """Yield a warning if a quota of a recipe is full or nearly full."""
     used_bytes = quota.used_bytes
     limit_bytes = quota.limit_bytes
     if used_bytes >= FULL_SHARE * limit_bytes:
         level = "full" if used_bytes >= limit_bytes else "nearly full"
+        option = " --disk" if kind == "disk" else ""
         yield Problem(
             "quota_full",
-            facts={"recipe": recipe, "used_bytes": used_bytes, "limit_bytes": limit_bytes},
-            text=f"the quota of {recipe} is {level}",
+            facts={
+                "recipe": recipe,
+                "quota": kind,
+                "used_bytes": used_bytes,
+                "limit_bytes": limit_bytes,
+            },
+            text=f"the {kind} quota of {recipe} is {level}",
             cause=f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit",
             action="delete data, or raise the quota",
-            command=f"liferaft quota {recipe} SIZE",
+            command=f"liferaft quota {recipe} SIZE{option}",
             section="a-quota-is-full",
         )
 

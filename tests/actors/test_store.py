@@ -16,6 +16,7 @@ from liferaft.actors.mail import (
     MailEffects,
     MailError,
     MailRequest,
+    NoState,
     Raised,
     Request,
     Result,
@@ -421,7 +422,7 @@ def test_unused_classes_make_room_for_new_ones(bench: Bench) -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) -> None:
     draw, held, requests = Random(seed), list[tuple[Hand, Turn]](), list[Request]([wait()])
-    outcomes = [Done, Done, Done, Failed, Unfit, Interrupted, Stuck, GivenBack, Late]
+    outcomes = [Done, Done, Done, Failed, Unfit, NoState, Interrupted, Stuck, GivenBack, Late]
     for _ in range(1000):
         key, action = draw.choice("abc"), draw.random()
         held += [(each, turn) for each in bench.workers for turn in each.turns() if turn.mails]

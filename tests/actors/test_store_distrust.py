@@ -16,6 +16,7 @@ from liferaft.actors.mail import (
     MailEffects,
     MailRequest,
     NoResultYet,
+    NoState,
     Result,
     SentMail,
     Stored,
@@ -68,7 +69,7 @@ effects = st.builds(
     st.sampled_from([False, False, True]),
 )
 outcomes = st.sampled_from(
-    [Done] * 5 + [Failed, Failed, Unfit, Stuck, Late, Interrupted, GivenBack]
+    [Done] * 5 + [Failed, Failed, Unfit, NoState, Stuck, Late, Interrupted, GivenBack]
 )
 ACTIONS = ["submit"] * 3 + ["commit"] * 6 + ["advance", "crash", "delete", "retry"]
 

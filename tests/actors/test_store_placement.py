@@ -9,6 +9,7 @@ from liferaft.actors.mail import (
     GivenBack,
     Interrupted,
     Late,
+    NoState,
     Slots,
     Unfit,
     WorkerClass,
@@ -101,7 +102,9 @@ def test_an_interruption_counts_as_an_attempt_but_not_as_a_lost_worker(bench: Be
     assert 1 == Hand(bench).turn().mails[0].attempt
 
 
-@pytest.mark.parametrize(("outcome", "kind"), [(Late, "timed_out"), (Unfit, "unknown")])
+@pytest.mark.parametrize(
+    ("outcome", "kind"), [(Late, "timed_out"), (Unfit, "unknown"), (NoState, "unknown")]
+)
 def test_an_interrupted_call_is_never_reported_as_not_executed(
     bench: Bench, outcome: type, kind: str
 ) -> None:

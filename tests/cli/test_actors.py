@@ -171,7 +171,7 @@ def test_the_status_warns_of_a_stuck_method() -> None:
         RunningMethod("Cart", "bo", "add", "w2", 1),
     ]
     status = ActorsStatus([replace(Bench().figures, name="Cart")], [], running, [], [])
-    tables, warning = status_text(status, Quota(100)).split("warning: ")
+    tables, warning = status_text(status, Quota(100), Quota(100)).split("warning: ")
 
     assert "1.0 s Cart bo add w2" in " ".join(tables.split())
     assert warning.startswith("Cart['ann'].pay has run for 90 s on w1")
@@ -207,6 +207,18 @@ def test_the_quota_of_actors_can_be_changed(run: Command) -> None:
         assert ("healthy", []) == (status["health"], status["problems"])
         assert "quota_full" in [each["kind"] for each in status["warnings"]]
         assert f"\nwarnings: {len(status['warnings'])}, see below\n" in run("status")
+
+
+def test_the_disk_quota_is_shown_and_changed_beside_that_for_memory(run: Command) -> None:
+    assert "8,192.0 MiB" in run("quota")
+    assert "has no disk quota" in run("quota KeyValue 1GiB --disk", 2)
+    with ExitStack() as stack:
+        stack.callback(run, "quota ActorStore 8GiB --disk")
+        changed = json.loads(run("quota ActorStore 0 --disk --json"))["ActorStore"]
+
+        assert (2**28, 0) == (changed["limit_bytes"], changed["disk"]["limit_bytes"])
+        assert "liferaft quota ActorStore SIZE --disk" in run("status")
+        assert "the disk quota of ActorStore is full" in run("actors status")
 
 
 def test_the_log_names_a_large_actor_once_and_the_status_while_it_is_large(
@@ -331,6 +343,7 @@ def test_only_the_role_admin_changes_a_quota(tmp_path: Path, command: Command) -
         for recipe in recipes:
             assert "needs the role admin" in command(f"quota {recipe} 1GiB {client}", 5)
             assert "1,024.0 MiB" in command(f"quota {recipe} 1GiB {admin}")
+        assert "needs the role admin" in command(f"quota ActorStore 1GiB --disk {client}", 5)
 
 
 def test_the_status_counts_the_failing_mails_that_it_does_not_list() -> None:
@@ -338,11 +351,11 @@ def test_the_status_counts_the_failing_mails_that_it_does_not_list() -> None:
     worker = Hand(bench)
     for key in range(20):
         worker.run(str(key), outcome=Failed)
-    assert " more;" not in status_text(bench.store.status(), bench.store.quota())
+    assert " more;" not in status_text(bench.store.status(), Quota(100), Quota(100))
 
     for key in range(20, 23):
         worker.run(str(key), outcome=Failed)
-    assert "\nand 3 more;" in status_text(bench.store.status(), bench.store.quota())
+    assert "\nand 3 more;" in status_text(bench.store.status(), Quota(100), Quota(100))
 
 
 @pytest.mark.parametrize(("length", "shown"), [(80, 80 * "x"), (81, 77 * "x" + "...")])
@@ -350,4 +363,4 @@ def test_the_status_shortens_long_errors(length: int, shown: str) -> None:
     bench = Bench()
     Hand(bench).run(outcome=Failed, error=length * "x")
 
-    assert shown in status_text(bench.store.status(), bench.store.quota()).split()
+    assert shown in status_text(bench.store.status(), Quota(100), Quota(100)).split()

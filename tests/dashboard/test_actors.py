@@ -124,6 +124,7 @@ def test_the_page_shows_problems_and_states_as_text_and_changes_after_asking(add
         expect(classes.get_by_text("no worker")).to_have_count(2)
         expect(classes.locator("mark", has_text="no worker")).to_have_count(1)
         expect(page.get_by_label("Table of the workers")).to_contain_text("Cart v1")
+        expect(page.get_by_role("row", name="Disk")).to_contain_text("8.0 GiB")
         expect(main).to_contain_text(f"OSError: {SECRET}")
         main.get_by_text("Traceback", exact=True).first.click()
         expect(main.get_by_text("raise OSError(card)").first).to_be_visible()

@@ -38,6 +38,8 @@ BATCH_BYTES_MAX: Final = 2 * MIB
 
 MAIL_BYTES: Final = 900
 """The memory of a stored mail besides its texts, with a mailbox of its own."""
+BLOB_BYTES: Final = 200
+"""The memory of a value on disk: its id in the state, and in the manifests of the snapshots."""
 
 MESSAGE_PREFIX: Final = "m"
 TIMER_PREFIX: Final = "t"
@@ -202,24 +204,56 @@ class TurnMail(Struct, frozen=True, gc=False, array_like=True):
     trace: str | None
 
 
+class ColdState(Struct, frozen=True, gc=False, array_like=True, tag=1):
+    """The node is still reading the state of a turn, so the worker must ask for that turn again."""
+
+    size_bytes: int
+
+
+class MissingState(Struct, frozen=True, gc=False, array_like=True, tag=2):
+    """The actor has a state, but no reachable member has its bytes. It must not begin as new."""
+
+
+STATE_IS_MISSING: Final = (
+    "the state of this actor is damaged or missing on each node that can be reached. Nothing was"
+    " executed. Start the nodes that are down, restore a backup, or delete the actor"
+)
+
+
+class StoreRoom(Struct, frozen=True, gc=False, array_like=True):
+    """The bytes that commands may still add to the store. They are negative beyond a limit.
+
+    A value of more than `inline_bytes_max` is kept on disk.
+    """
+
+    memory_bytes: int
+    disk_bytes: int
+    inline_bytes_max: int
+
+
+def space_of(size_bytes: int, inline_bytes_max: int) -> tuple[int, int]:
+    """Return the bytes that a value of this size counts for the memory and for the disk."""
+    return (size_bytes, 0) if size_bytes <= inline_bytes_max else (BLOB_BYTES, size_bytes)
+
+
 class Turn(Struct, frozen=True, gc=False, array_like=True):
     """The right to run the next mails of an actor. `number` is the fencing token.
 
     A new actor has no `state`. `timers` are the pending ones and those among the dead letters,
-    which a command can also cancel. Commands may add `room_bytes` to the store.
+    which a command can also cancel.
     """
 
     number: int
     actor: str
-    state: bytes | None
+    state: bytes | ColdState | MissingState | None
     version: int
     timers: tuple[TurnMail, ...]
     mails: tuple[TurnMail, ...]
-    room_bytes: int
+    room: StoreRoom
 
 
 class Receipt(Struct, frozen=True, gc=False, array_like=True):
-    """The result of a commit, with `room_bytes` as in `Turn`.
+    """The result of a commit.
 
     `void` has the worker's turns whose actors were deleted, or whose queries were withdrawn.
     `withdrawn` has the call ids of its mails that must not begin, because their callers have left.
@@ -227,7 +261,7 @@ class Receipt(Struct, frozen=True, gc=False, array_like=True):
 
     void: tuple[int, ...]
     withdrawn: tuple[str, ...]
-    room_bytes: int
+    room: StoreRoom
 
 
 # From a worker to the store. Each report names its turn by its number.
@@ -342,7 +376,11 @@ class GivenBack(Struct, frozen=True, gc=False, array_like=True, tag=7):
     turn: int
 
 
-Report: TypeAlias = Done | Failed | Unfit | Stuck | Late | Interrupted | GivenBack
+class NoState(Undone, frozen=True, tag=8):
+    """The turn had a `MissingState`, so the method was not called. The worker is not at fault."""
+
+
+Report: TypeAlias = Done | Failed | Unfit | NoState | Stuck | Late | Interrupted | GivenBack
 
 
 # Mail as the store keeps it, and shows it to operators.

@@ -16,7 +16,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, TypeVarTuple
 
 from msgspec.structs import replace
 
@@ -51,6 +51,7 @@ from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.typed_calls import acall, call_as_poll
 
 ResultT = TypeVar("ResultT")
+ValuesT = TypeVarTuple("ValuesT")
 
 RETRIES: Final = RetryPolicy()
 
@@ -93,11 +94,11 @@ async def close_if_idle(client: Client) -> None:
         await session.end_if_idle()
 
 
-async def poll(query: Callable[[int, int], ResultT], holder: int, position: int) -> ResultT:
+async def poll(query: Callable[[*ValuesT], ResultT], *values: *ValuesT) -> ResultT:
     """Wait for the result of a query of the store, through all outages."""
     while True:
         try:
-            return await call_as_poll(query, (holder, position), POLL_SECONDS)
+            return await call_as_poll(query, values, POLL_SECONDS)
         except DeadlineExceeded:
             continue
         except RETRIES.errors as error:

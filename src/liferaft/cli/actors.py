@@ -46,10 +46,11 @@ def status(
     """
     store = connection.client().connect(ActorStore)
     try:
-        found, quota = store.status(name), store.quota()
+        found = store.status(name)
+        text = status_text(found, store.quota(), store.disk_quota())
     finally:
         close(store)
-    report(json, found, status_text(found, quota))
+    report(json, found, text)
     return ExitStatus.OK
 
 
@@ -235,7 +236,7 @@ def _stored(name: str, connection: ConnectionOptions) -> closing[Actors[object]]
     return closing(Actors(object, cluster=connection.client(), name=name))
 
 
-def status_text(found: ActorsStatus, quota: Quota) -> str:
+def status_text(found: ActorsStatus, quota: Quota, disk_quota: Quota) -> str:
     """Return the tables of classes, workers and running methods, and then the warnings."""
     classes = [
         (c.name, c.actors, c.workers, c.mails, c.retrying, c.dead_letters) for c in found.classes
@@ -265,7 +266,11 @@ def status_text(found: ActorsStatus, quota: Quota) -> str:
         parts[-1] += (
             f"\nand {hidden:,} more; `liferaft actors show CLASS KEY` has those of an actor"
         )
-    problems = [*quota_warnings(ActorStore.__name__, quota), *actor_warnings(found)]
+    problems = [
+        *quota_warnings(ActorStore.__name__, quota),
+        *quota_warnings(ActorStore.__name__, disk_quota, "disk"),
+        *actor_warnings(found),
+    ]
     warnings = "\n".join(problem_lines("warning", problems))
     text = "\n\n".join([*parts, warnings]).strip()
     return text or "there are no actors and no workers: run `liferaft worker MODULE:CLASS`"

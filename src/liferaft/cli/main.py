@@ -37,7 +37,7 @@ COMMANDS: Final = {
     "locks": (RECIPES, "List the holders and waiters of all locks, or release one."),
     "kv": (RECIPES, "Read, write and watch the key-value store."),
     "queue": (RECIPES, "Put jobs into queues, work on them, and handle dead letters."),
-    "quota": (RECIPES, "Show or change the limits on the memory of the recipes."),
+    "quota": (RECIPES, "Show or change the quotas for memory and disk."),
     "worker": (ACTORS, "Run the methods of actors."),
     "actors": (ACTORS, "Inspect and delete actors, send messages, and handle dead letters."),
     "serve": (OBJECTS, "Serve an object of your class."),

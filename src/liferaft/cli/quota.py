@@ -1,16 +1,20 @@
-"""`liferaft quota`: show and change the limits on the memory of the recipes."""
+"""`liferaft quota`: show and change the limits on the memory and the disk space of the recipes."""
 
 import re
 from contextlib import ExitStack, suppress
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+from cyclopts import Parameter
+from msgspec.structs import asdict
+
+from liferaft.actors.store import ActorStore
 from liferaft.api import close
 from liferaft.catalog import RECIPES
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
 from liferaft.errors import InvalidArgument, NoSuchObject
-from liferaft.recipes.quota import Quota
+from liferaft.recipes.quota import Quota, QuotaKind
 
 _UNITS: Final[dict[str, int]] = {"": 1, "b": 1} | {
     letter + ending: base**power
@@ -24,24 +28,30 @@ def quota(
     size: str = "",
     /,
     *,
+    is_disk: Annotated[bool, Parameter(name="--disk", negative="")] = False,
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Show how much of their memory quotas the recipes use, or change a quota for all nodes.
+    """Show how much of their quotas the recipes use, or change a quota for all nodes.
 
     Parameters
     ----------
     recipe
         Coordination, KeyValue, JobQueue, Counter or ActorStore. By default all are shown.
     size
-        The new quota, such as 500MB or 1GiB. Each node needs several times as much memory.
+        The new quota, such as 500MB or 1GiB. Each node needs several times its memory quotas.
         A change needs the role admin.
+    is_disk
+        Change the quota for the disk, and not that for the memory. Only ActorStore has one.
     """
     classes = {name: each for name, each in RECIPES.items() if hasattr(each, "set_quota")}
     if recipe and recipe not in classes:
         raise InvalidArgument(f"{recipe!r} has no quota: name one of {', '.join(classes)}")
+    if is_disk and recipe and classes[recipe] is not ActorStore:
+        raise InvalidArgument(f"{recipe} has no disk quota. Nothing was changed: omit --disk")
     limit_bytes = _parse_size(size) if size else None
-    found: dict[str, Quota] = {}
+    found: dict[str, dict[str, object]] = {}
+    rows = []
     for name in [recipe] if recipe else classes:
         with ExitStack() as stack:
             if not recipe:
@@ -49,10 +59,15 @@ def quota(
             stub: Any = connection.client().connect(classes[name])
             stack.callback(close, stub)
             if limit_bytes is not None:
-                stub.set_quota(limit_bytes)
-            found[name] = stub.quota()
-    rows = [(name, _text(each.used_bytes), _text(each.limit_bytes)) for name, each in found.items()]
-    text = table([("RECIPE", "USED", "QUOTA"), *rows])
+                set_limit = stub.set_disk_quota if is_disk else stub.set_quota
+                set_limit(limit_bytes)
+            memory = stub.quota()
+            found[name] = asdict(memory)
+            rows.append(_row(name, "memory", memory))
+            if classes[name] is ActorStore:
+                disk = found[name]["disk"] = stub.disk_quota()
+                rows.append(_row(name, "disk", disk))
+    text = table([("RECIPE", "KIND", "USED", "QUOTA"), *rows])
     report(json, found, text if rows else "the cluster hosts no recipe with a quota")
     return ExitStatus.OK
 
@@ -65,6 +80,10 @@ def _parse_size(text: str) -> int:
             " with kB, MB, GB, KiB, MiB or GiB"
         )
     return round(float(found[1]) * _UNITS[found[2]])
+
+
+def _row(recipe: str, kind: QuotaKind, found: Quota) -> tuple[str, ...]:
+    return recipe, kind, _text(found.used_bytes), _text(found.limit_bytes)
 
 
 def _text(size_bytes: int) -> str:

@@ -240,6 +240,8 @@ class Dashboard:
                     return await objects.keys(prefix.encode(), bytes.fromhex(after))
                 case "actors":
                     return await objects.actors_status()
+                case "actor-quotas":
+                    return await objects.actor_quotas()
                 case "actor-keys":
                     return await objects.actor_keys(name, prefix, after)
                 case "actor":

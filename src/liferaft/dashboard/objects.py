@@ -19,6 +19,7 @@ from liferaft.recipe_warnings import read_warnings
 from liferaft.recipes.coordination import Claim, Coordination
 from liferaft.recipes.kv import KeyValue, end_of
 from liferaft.recipes.queue import JobQueue
+from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.recipes.schedule import Schedule
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.rpc.schema.description import Description
@@ -176,6 +177,11 @@ class Objects:
         """Return the classes of actors, their workers, and the running methods."""
         status = await acall((await self._reader(ActorStore)).status)
         return replace(status, failing=self._shown(status.failing))
+
+    async def actor_quotas(self) -> dict[QuotaKind, Quota]:
+        """Return the quotas that all actors share."""
+        reader = await self._reader(ActorStore)
+        return {"memory": await acall(reader.quota), "disk": await acall(reader.disk_quota)}
 
     def _shown(self, failing: list[FailingMail]) -> list[FailingMail]:
         # The text of an error can contain data.

@@ -5,7 +5,7 @@ each node, one node could refuse a command that another node executes. For the s
 computed with fixed numbers: `sys.getsizeof` differs between versions of Python.
 """
 
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
 
@@ -16,12 +16,15 @@ from liferaft.replicated.object_api import Gauge
 MIB: Final = 1024 * 1024
 QUOTA_BYTES_MAX: Final = 2**40
 
+QuotaKind: TypeAlias = Literal["memory", "disk"]
+"""Only `ActorStore` keeps values on disk, and has a second quota for them."""
+
 _WIDE_TEXT_BYTES: Final = 32
 """A string that is not ASCII has a larger header, and a second allocation."""
 
 
 class Quota(Struct):
-    """The memory that the items of an object may use on each node, and the memory that they use."""
+    """The bytes that the items of an object may use on each node, and the bytes that they use."""
 
     limit_bytes: int
     used_bytes: int = 0

@@ -74,10 +74,11 @@ CALL_ERRORS: Final[tuple[type[Exception], ...]] = (*NOT_EXECUTED, *TEMPORARY)
 
 
 class ActorStore(store.ActorStore):
-    """The store, with leases that can end several times in one run."""
+    """The store, with leases that can end several times in one run, and most states on disk."""
 
     WORKER_LEASE = 1.5
     CLIENT_LEASE = 6.0
+    INLINE_BYTES_MAX = 16
 
 
 @dataclass

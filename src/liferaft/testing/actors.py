@@ -222,8 +222,8 @@ class _ObservedStore:
                 accepted.append(request)
         return refusals + self._store.submit(client_id, batch, received, accepted)
 
-    def turns(self, worker_id: int, last: int) -> list[Turn]:
-        turns = self._store.turns(worker_id, last)
+    def turns(self, worker_id: int, last: int, cold: tuple[int, ...]) -> list[Turn]:
+        turns = self._store.turns(worker_id, last, cold)
         for turn in turns:
             for mail in turn.mails:
                 if mail.kind in ("message", "timer"):

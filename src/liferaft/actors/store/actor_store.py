@@ -14,6 +14,7 @@ from liferaft.actors.mail import (
     BATCH_ITEMS_MAX,
     VALUE_BYTES_MAX,
     WORKER_ROLE,
+    ColdState,
     DeadMail,
     Receipt,
     Report,
@@ -41,10 +42,19 @@ from liferaft.actors.store.placement import WORKERS_MAX, Placement
 from liferaft.actors.store.reports import Reports
 from liferaft.actors.store.rows import Rows
 from liferaft.actors.store.sweep import SLICE, Sweep
-from liferaft.errors import BadInput, ConfigurationError, LimitReached, NotYet
+from liferaft.errors import BadInput, ConfigurationError, InvalidState, LimitReached, NotYet
 from liferaft.recipes.errors import Lost, check_name, check_range, check_room
 from liferaft.recipes.quota import Quota
-from liferaft.replicated.object_api import Gauge, after, cancel_timer, depends_on, now, query
+from liferaft.replicated.blob import LOADED
+from liferaft.replicated.object_api import (
+    Gauge,
+    after,
+    cancel_timer,
+    changed,
+    depends_on,
+    now,
+    query,
+)
 from liferaft.rpc.schema.interface import raises, role
 
 ItemT = TypeVar("ItemT")
@@ -55,14 +65,16 @@ KEYS_PER_PAGE: Final = 1000
 class ActorStore:
     """Stores actors for `liferaft.Actors` and `liferaft.Worker`; programs use those classes."""
 
-    liferaft_version = 3
+    liferaft_version = 4
 
     # The simulator and `LocalActors` derive classes with other leases.
     WORKER_LEASE: ClassVar[float] = 5.0
     CLIENT_LEASE: ClassVar[float] = 30.0
+    # A larger value is kept on disk. The quotas depend on this, so a change needs a new version.
+    INLINE_BYTES_MAX: ClassVar[int] = 1024
 
     def __init__(self) -> None:
-        ledger = self._ledger = Ledger()
+        ledger = self._ledger = Ledger(self.INLINE_BYTES_MAX)
         sweep = self._sweep = Sweep()
         alarms = self._alarms = Alarms(sweep)
         clients = self._clients = Clients(sweep)
@@ -153,13 +165,21 @@ class ActorStore:
     @role(WORKER_ROLE)
     @query
     @raises(Lost)
-    def turns(self, worker_id: int, last: int) -> list[Turn]:
-        """Wait for turns whose number is greater than `last`, and return a page of them."""
+    def turns(self, worker_id: int, last: int, cold: tuple[int, ...] = ()) -> list[Turn]:
+        """Wait for turns whose number is greater than `last` or in `cold`, and return a page.
+
+        A turn with a `ColdState` does not delay the others. The worker names it in `cold` until it
+        has arrived with its state.
+        """
         depends_on(worker_id)
-        numbers = [each for each in self._placement.present(worker_id).turns if each > last]
+        held = self._placement.present(worker_id).turns
+        numbers = [each for each in held if each > last or each in cold]
         if not numbers:
             raise NotYet
-        return _page(self._placement.contents(numbers), _turn_bytes)
+        page = _page(self._placement.contents(numbers), _turn_bytes)
+        if all(isinstance(each.state, ColdState) for each in page):
+            raise NotYet
+        return page
 
     @role(WORKER_ROLE)
     @raises(BadInput, Lost)
@@ -241,6 +261,7 @@ class ActorStore:
         return list(map(key_of, islice(names, KEYS_PER_PAGE)))
 
     @query
+    @raises(InvalidState)
     def actor(self, actor: str) -> StoredActor | None:
         """Return the actor "Class/key", or None if it has neither a state nor mail."""
         return self._overview.of_actor(actor)
@@ -264,12 +285,28 @@ class ActorStore:
     @role("admin")
     @raises(BadInput)
     def set_quota(self, limit_bytes: int) -> None:
-        """Change the quota. A limit below the present use deletes nothing."""
+        """Change the memory quota. A limit below the present use deletes nothing."""
         self._ledger.quota.set_limit(limit_bytes)
 
+    @query
+    def disk_quota(self) -> Quota:
+        """Return the bytes that the large values of actors may have, and those that they have."""
+        return replace(self._ledger.disk_quota)
+
+    @role("admin")
+    @raises(BadInput)
+    def set_disk_quota(self, limit_bytes: int) -> None:
+        """Change the disk quota. A limit below the present use deletes nothing."""
+        self._ledger.disk_quota.set_limit(limit_bytes)
+
     def liferaft_metrics(self) -> Iterator[Gauge]:
-        """Report the quota, and the figures of each class."""
+        """Report the quotas, and the figures of each class."""
         yield from self._ledger.quota.gauges()
+        disk = self._ledger.disk_quota
+        yield Gauge("liferaft_disk_quota_bytes", "Limit of the values on disk.", disk.limit_bytes)
+        yield Gauge(
+            "liferaft_disk_quota_used_bytes", "Size of the values on disk.", disk.used_bytes
+        )
         yield from self._overview.class_gauges()
 
     def _remove_client(self, client_id: int) -> None:
@@ -306,6 +343,7 @@ class ActorStore:
     def _end_command(self) -> None:
         """Give out the mailboxes that can run now, and set the timer for the remaining work."""
         self._placement.assign()
+        changed(LOADED)  # A query may wait for a cold value that this command has replaced.
         if (delay := self._sweep.new_delay()) is not None:
             after(delay, self._run_sweep)
 
@@ -322,8 +360,10 @@ def _page(items: Iterable[ItemT], size_of: Callable[[ItemT], int]) -> list[ItemT
 
 
 def _turn_bytes(turn: Turn) -> int:
+    if isinstance(turn.state, ColdState):
+        return turn.state.size_bytes  # Reads beyond a page could displace each other in the cache.
     # Small mails cost time and not space, so each counts as a thousandth of a page at least.
-    size_bytes = len(turn.state or b"")
+    size_bytes = len(turn.state) if isinstance(turn.state, bytes) else 0
     for mail in turn.mails + turn.timers:
         size_bytes += BATCH_BYTES_MAX // 1000 + len(mail.arguments)
     return size_bytes

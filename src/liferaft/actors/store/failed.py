@@ -21,6 +21,7 @@ from liferaft.actors.mail import (
     Isolation,
     Mail,
     MailError,
+    NoState,
     Undone,
     Unfit,
     class_of,
@@ -104,13 +105,18 @@ class FailedMail(StatePart):
         # For a deleted actor, the mails up to this id still have to be removed.
         self._deleted: dict[str, int] = {}
 
-    def count_failure(self, mailbox: Mailbox, report: Undone, worker_number: int) -> None:
-        """Answer the caller of a failed mail, plan its next attempt, or make it a dead letter."""
+    def count_failure(self, mailbox: Mailbox, report: Undone, worker_number: int | None) -> None:
+        """Answer the caller of a failed mail, plan its next attempt, or make it a dead letter.
+
+        The next attempt avoids the worker with this number.
+        """
         mail = self._mailboxes.take(mailbox, report.call_id)
         self._ledger.classes[mailbox.class_name].failures += 1
-        if mail.attempts and mail.kind == "call" and isinstance(report, Unfit):
+        if mail.attempts and mail.kind == "call" and isinstance(report, (Unfit, NoState)):
             # The report says that nothing was executed, but knows only of its own attempt.
             text = "its worker was lost, and no other has a class that fits it"
+            if isinstance(report, NoState):
+                text = "its worker was lost, and now no reachable node has the state of its actor"
             self._clients.respond(mail, MailError("unknown", f"{text}. {MAY_HAVE_RUN}"))
             return
         if mail.sender is not None:

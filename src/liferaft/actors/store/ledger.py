@@ -8,18 +8,22 @@ from msgspec import Struct
 from liferaft.actors.mail import (
     MAIL_BYTES,
     Mail,
+    StoreRoom,
+    space_of,
 )
 from liferaft.recipes.quota import MIB, Quota, text_bytes
+from liferaft.replicated.blob import Blob, store_blob
 from liferaft.replicated.object_api import generation
 from liferaft.replicated.state.parts import StatePart
 
 QUOTA_BYTES: Final = 256 * MIB
+DISK_QUOTA_BYTES: Final = 8 * 1024 * MIB
 CLASSES_MAX: Final = 80
 """With this many, all gauges fit into the limit of a replicated object."""
 
 EXCESS_BYTES_MIN: Final = 16 * MIB
-"""Accepted mail may exceed the quota by a quarter, and at least by this much. So a full quota
-refuses new mail before stored mail fails."""
+"""Accepted mail may exceed the memory quota by a quarter, and at least by this much. So a full
+quota refuses new mail before stored mail fails."""
 
 
 class ClassFigures(Struct, gc=False):
@@ -54,14 +58,16 @@ class ClassFigures(Struct, gc=False):
 
 
 class Ledger(StatePart):
-    """The quota, the figures of each class, and the source of ids.
+    """The quotas for memory and disk, the figures of each class, and the source of ids.
 
     Invariant: the used bytes and the counts equal a recount of the items in the other parts.
     `sim.checks.actors` checks that.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, inline_bytes_max: int) -> None:
+        self.inline_bytes_max: int = inline_bytes_max
         self.quota: Quota = Quota(QUOTA_BYTES)
+        self.disk_quota: Quota = Quota(DISK_QUOTA_BYTES)
         self.classes: dict[str, ClassFigures] = {}
         self.last_id: int = 0
 
@@ -71,10 +77,30 @@ class Ledger(StatePart):
         self.last_id = self.last_id + 1 if self.last_id >= lowest else lowest
         return self.last_id
 
-    def room_bytes(self) -> int:
+    def keep(self, data: bytes) -> bytes | Blob:
+        """Count a value for the quotas, and return it in the form that a row holds.
+
+        The part that holds it lists it in `kept_values`, and calls `release` when it drops it.
+        """
+        memory_bytes, disk_bytes = space_of(len(data), self.inline_bytes_max)
+        self.quota.used_bytes += memory_bytes
+        self.disk_quota.used_bytes += disk_bytes
+        return store_blob(data) if disk_bytes else data
+
+    def release(self, value: bytes | Blob) -> None:
+        """Stop counting a value that `keep` has returned."""
+        # The size decides, and not the type: without a node, a large value is also bytes.
+        memory_bytes, disk_bytes = space_of(len(value), self.inline_bytes_max)
+        self.quota.used_bytes -= memory_bytes
+        self.disk_quota.used_bytes -= disk_bytes
+
+    def room(self) -> StoreRoom:
         """Return the bytes that the commands of actors may still add."""
         excess_bytes = max(self.quota.limit_bytes // 4, EXCESS_BYTES_MIN)
-        return self.quota.limit_bytes + excess_bytes - self.quota.used_bytes
+        memory_bytes = self.quota.limit_bytes + excess_bytes - self.quota.used_bytes
+        # Mail needs no disk, so this quota refuses none, and needs no excess for accepted mail.
+        disk_bytes = self.disk_quota.limit_bytes - self.disk_quota.used_bytes
+        return StoreRoom(memory_bytes, disk_bytes, self.inline_bytes_max)
 
     def figures(self, class_name: str) -> ClassFigures:
         """Return the figures of a class, and add the class if it is new."""

@@ -7,6 +7,7 @@ from operator import attrgetter
 from typing import Final
 
 from liferaft.actors.mail import (
+    STATE_IS_MISSING,
     Mail,
     StoredActor,
     class_of,
@@ -25,6 +26,8 @@ from liferaft.actors.store.ledger import ClassFigures, Ledger
 from liferaft.actors.store.mailboxes import Mailboxes
 from liferaft.actors.store.placement import Placement
 from liferaft.actors.store.rows import Rows
+from liferaft.errors import InvalidState
+from liferaft.replicated.blob import BlobMissing, load_blob
 from liferaft.replicated.object_api import Gauge, now
 from liferaft.replicated.state.parts import StatePart
 
@@ -61,7 +64,12 @@ class Overview(StatePart):
         failing = self._failing(actor)
         if not (row.exists or mails or failing):
             return None
-        return StoredActor(row.state, row.version, list(row.timers), mails, failing)
+        try:
+            state = None if row.state is None else load_blob(row.state)
+        except BlobMissing as error:
+            subject = f"{class_of(actor)}[{key_of(actor)!r}]"
+            raise InvalidState(f"{subject}: {STATE_IS_MISSING}") from error
+        return StoredActor(state, row.version, list(row.timers), mails, failing)
 
     def actor_names(self, prefix: str, *, after: str, with_mail: bool) -> Iterator[str]:
         """Yield the names "Class/key" with a prefix in order; `with_mail` also without a row."""

@@ -16,9 +16,12 @@ from msgspec import Struct
 
 from liferaft.actors.mail import (
     ClassOutline,
+    ColdState,
     Mail,
+    MissingState,
     Receipt,
     Slots,
+    StoreRoom,
     Stuck,
     Turn,
     TurnMail,
@@ -33,8 +36,9 @@ from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Line, Mailbox, Mailboxes, MailboxKey
 from liferaft.actors.store.rows import Row, Rows
 from liferaft.actors.store.sweep import SLICE, Sweep
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, NotYet
 from liferaft.recipes.errors import Lost
+from liferaft.replicated.blob import Blob, BlobMissing, load_blob
 from liferaft.replicated.object_api import changed, generation, monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
@@ -236,36 +240,37 @@ class Placement(StatePart):
         return None if mailbox.turn is None else self.assignments[mailbox.turn]
 
     def contents(self, numbers: Iterable[int]) -> Iterator[Turn]:
-        """Yield turns as their worker gets them."""
-        room_bytes = self._ledger.room_bytes()
-        return (self._contents_of(self.assignments[each], room_bytes) for each in numbers)
+        """Yield turns as their worker gets them, and let the node read their cold states."""
+        room = self._ledger.room()
+        return (self._contents_of(self.assignments[each], room) for each in numbers)
 
-    def _contents_of(self, turn: Assignment, room_bytes: int) -> Turn:
+    def _contents_of(self, turn: Assignment, room: StoreRoom) -> Turn:
         actor = turn.mailbox.actor
+        if turn.is_void:
+            return Turn(turn.number, actor, None, 0, (), (), room)
         mailbox = self._mailboxes.by_key[turn.mailbox]
         # The actor may have changed since the turn of a query began. Its watch then waits with an
         # old revision, and is woken at once. But if the actor was created, is read now, and is then
         # deleted, its revision is None again, and the watch would keep the deleted state.
         was_missing = turn.is_query and turn.revision is None
         row = Row(actor) if was_missing else self._rows.read(actor, mailbox.near)
-        mails: tuple[TurnMail, ...] = ()
-        if not turn.is_void:
-            mails = _for_worker(
-                [self._mailboxes.read(mailbox, each) for each in turn.call_ids], turn
-            )
+        state = _load_state(row.state) if isinstance(row.state, Blob) else row.state
+        if isinstance(state, ColdState):
+            return Turn(turn.number, actor, state, row.version, (), (), room)
+        mails = _for_worker([self._mailboxes.read(mailbox, each) for each in turn.call_ids], turn)
         timers: tuple[TurnMail, ...] = ()
         if not turn.is_query:
             dead = self._failed.dead_timers(actor)
             if row.timers or dead:
                 timers = _for_worker([*row.timers, *(each.mail for each in dead)], turn)
-        return Turn(turn.number, actor, row.state, row.version, timers, mails, room_bytes)
+        return Turn(turn.number, actor, state, row.version, timers, mails, room)
 
     def receipt(self, worker: StoredWorker) -> Receipt:
         """Return the result of a worker's commit."""
         turns = [self.assignments[each] for each in worker.turns]
         void = [turn.number for turn in turns if turn.is_void]
         withdrawn = [each for turn in turns for each in turn.withdrawn]
-        return Receipt(tuple(void), tuple(withdrawn), self._ledger.room_bytes())
+        return Receipt(tuple(void), tuple(withdrawn), self._ledger.room())
 
     def count_repeated(self, worker: StoredWorker) -> int:
         """Count the turns of a worker whose mail has crashed before."""
@@ -441,6 +446,15 @@ def _least_busy(able: list[StoredWorker], line: Line) -> StoredWorker | None:
 def _drain_seconds(line: Line) -> float | None:
     """Return how long the mails of a line wait for an idle worker; None unless they do."""
     return None if line.isolation is None else line.isolation.drain_seconds
+
+
+def _load_state(blob: Blob) -> bytes | ColdState | MissingState:
+    try:
+        return load_blob(blob)
+    except NotYet:
+        return ColdState(len(blob))
+    except BlobMissing:
+        return MissingState()
 
 
 def _for_worker(mails: list[Mail], turn: Assignment) -> tuple[TurnMail, ...]:

@@ -25,6 +25,7 @@ from liferaft.actors.mail import (
     MailEffects,
     MailError,
     MailKind,
+    NoState,
     Raised,
     Report,
     SentMail,
@@ -130,7 +131,7 @@ class Reports(StatePart):
         self,
         worker: StoredWorker,
         turn: Assignment,
-        report: Done | Failed | Unfit | Late | Interrupted,
+        report: Done | Failed | Unfit | NoState | Late | Interrupted,
     ) -> bool:
         """Apply the outcome of one mail, and return whether its turn may continue."""
         mailbox = self._mailboxes.by_key[turn.mailbox]
@@ -154,6 +155,9 @@ class Reports(StatePart):
                 if not self._pass_on(mailbox, report.call_id, code.fingerprint):
                     self._failed.count_failure(mailbox, report, worker.number)
                 return False
+            case NoState():
+                self._failed.count_failure(mailbox, report, worker_number=None)
+                return True
             case Late():
                 self._drop_late(mailbox, report.call_id)
                 return True
@@ -189,7 +193,8 @@ class Reports(StatePart):
             self._mailboxes.write_row(Row(mail.actor), mailbox)
         elif report.state is not None and effects is None and not mailbox.has_timers:
             # Nothing of the old row remains, so most commands need not read it.
-            new = Row(mail.actor, report.state, self._ledger.next_id(), version)
+            state = self._ledger.keep(report.state)
+            new = Row(mail.actor, state, self._ledger.next_id(), version)
             self._mailboxes.write_row(new, mailbox)
         elif report.state is not None or effects is not None:
             old = self._rows.read(mail.actor, mailbox.near)
@@ -197,7 +202,8 @@ class Reports(StatePart):
             if report.state is None:
                 new = Row(mail.actor, old.state, old.revision, version, timers)
             else:
-                new = Row(mail.actor, report.state, self._ledger.next_id(), version, timers)
+                state = self._ledger.keep(report.state)
+                new = Row(mail.actor, state, self._ledger.next_id(), version, timers)
             self._mailboxes.write_row(new, mailbox)
         if effects is None:
             return

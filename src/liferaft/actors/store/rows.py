@@ -16,6 +16,7 @@ from liferaft.actors.store.clients import Clients
 from liferaft.actors.store.ledger import Ledger, mail_bytes
 from liferaft.recipes import table
 from liferaft.recipes.quota import text_bytes
+from liferaft.replicated.blob import Blob
 from liferaft.replicated.state.parts import StatePart
 
 _ROW_BYTES: Final = 260
@@ -29,11 +30,12 @@ smaller state need not measure the timers of an actor that is not tracked."""
 class Row(Struct, frozen=True, gc=False, array_like=True):
     """An actor, whose `key` is "Class/key". One that does not exist has only the defaults.
 
-    Each new state gets a new `revision`. A worker needs at least `version` of the class to read it.
+    Each new state comes from `Ledger.keep`, and gets a new `revision`. A worker needs at least
+    `version` of the class to read it.
     """
 
     key: str
-    state: bytes | None = None
+    state: bytes | Blob | None = None
     revision: int | None = None
     version: int = 0
     timers: tuple[Mail, ...] = ()
@@ -84,7 +86,6 @@ class Rows(StatePart):
             old = table.remove(self._table, new.key) or Row(new.key)
         if old.state is not None and new.state is not None and old.timers is new.timers:
             # Most commands change only the state, and need not visit up to 1,000 timers.
-            self._ledger.quota.used_bytes += len(new.state) - len(old.state)
             may_be_large = len(new.state) >= _TRACKED_BYTES
         else:
             self._note_change(old, new)
@@ -92,6 +93,8 @@ class Rows(StatePart):
         if may_be_large or new.key in self._sizes:
             self._track_size(new)
         if old.revision != new.revision:
+            if old.state is not None:
+                self._ledger.release(old.state)
             self._clients.wake(new.key)
 
     def names_from(self, first: str) -> Iterator[str]:
@@ -104,8 +107,12 @@ class Rows(StatePart):
         return sorted(found, key=itemgetter(1), reverse=True)
 
     def item_sizes(self) -> Iterator[int]:
-        """Yield the sizes that this part counts for the quota."""
+        """Yield the sizes that this part counts for the memory quota, besides `kept_values`."""
         return map(_row_bytes, table.rows(self._table, ""))
+
+    def kept_values(self) -> Iterator[bytes | Blob]:
+        """Yield the values that this part has from `Ledger.keep`."""
+        return (row.state for row in table.rows(self._table, "") if row.state is not None)
 
     def _track_size(self, row: Row) -> None:
         state_bytes = len(row.state or b"")
@@ -136,4 +143,4 @@ class Rows(StatePart):
 
 def _row_bytes(row: Row) -> int:
     timer_bytes = sum(map(mail_bytes, row.timers)) if row.timers else 0
-    return _ROW_BYTES + text_bytes(row.key) + len(row.state or b"") + timer_bytes
+    return _ROW_BYTES + text_bytes(row.key) + timer_bytes

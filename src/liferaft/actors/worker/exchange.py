@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from liferaft.actors.mail import BATCH_ITEMS_MAX, Receipt
+from liferaft.actors.mail import BATCH_ITEMS_MAX, ColdState, Receipt
 from liferaft.actors.session import RETRIES, poll, run_together
 from liferaft.actors.store import ActorStore
 from liferaft.actors.worker.held_turns import HeldTurns
@@ -77,12 +77,17 @@ class Exchange(AsyncHelper[ActorStore]):
     async def _take_turns(self, store: ActorStore, worker_id: int) -> None:
         loop = asyncio.get_running_loop()
         last_number = 0
+        cold: dict[int, None] = {}
         while True:
-            turns = await poll(store.turns, worker_id, last_number)
-            last_number = turns[-1].number
+            turns = await poll(store.turns, worker_id, last_number, tuple(cold))
+            last_number = max(last_number, turns[-1].number)
             received = self._client.process.monotonic()
             for turn in turns:
-                self._turns.begin(turn, received)
+                if isinstance(turn.state, ColdState):
+                    cold[turn.number] = None
+                else:
+                    cold.pop(turn.number, None)
+                    self._turns.begin(turn, received)
             # A poll takes longer than a quick method, so it follows the commit of that method.
             self._may_poll.clear()
             timer = loop.call_later(GATHER_INTERVAL, self._may_poll.set)

@@ -97,7 +97,7 @@ class HeldTurns:
 
     def begin(self, given: Turn, received: float) -> None:
         """Run a turn that has arrived at this time, or give it back if the worker cannot."""
-        self._room.free_bytes = given.room_bytes
+        self._room.free = given.room
         turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
         if not self._takes_turns and not (turn.is_query and self._slots().queries):
             self._outbox.add(turn, GivenBack(turn.number))
@@ -134,7 +134,7 @@ class HeldTurns:
 
     def note_commit(self, reports: list[Report], receipt: Receipt) -> None:
         """Act on the store's answer to a commit."""
-        self._room.note_commit(reports, receipt.room_bytes)
+        self._room.note_commit(reports, receipt.room)
         if receipt.void:
             self.cancel_void(receipt.void)
         if withdrawn := set(receipt.withdrawn):

@@ -27,6 +27,7 @@ from liferaft.actors.mail import (
     LARGE_ACTOR_BYTES,
     MAIL_BYTES,
     MESSAGES_MAX,
+    STATE_IS_MISSING,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
     Done,
@@ -38,6 +39,7 @@ from liferaft.actors.mail import (
     MailError,
     MethodAnswer,
     NoResultYet,
+    NoState,
     Raised,
     Report,
     Result,
@@ -47,6 +49,7 @@ from liferaft.actors.mail import (
     TurnMail,
     Unfit,
     answer_bytes,
+    space_of,
     subject_of,
 )
 from liferaft.actors.tracing import begin_span, end_span
@@ -88,7 +91,10 @@ class _Rejected(Exception):
     """The worker, and not the method, lets a mail fail. The caller gets an error of this `kind`."""
 
     def __init__(
-        self, outcome: type[Failed | Unfit], kind: ErrorKind | Literal["mismatch"], text: str
+        self,
+        outcome: type[Failed | Unfit | NoState],
+        kind: ErrorKind | Literal["mismatch"],
+        text: str,
     ) -> None:
         super().__init__(text)
         self.outcome: Final = outcome
@@ -135,7 +141,8 @@ class RunningTurn:
         self.timers: dict[str, TurnMail | SentMail] = {}
         if turn.timers:
             self.timers = {t.call_id: t for t in turn.timers if t.call_id not in self._unbegun}
-        self._state = turn.state
+        self._state = turn.state if isinstance(turn.state, bytes) else None
+        self._is_state_missing = self._state is None and turn.state is not None
         self._version = turn.version
         self._thread_id: int | None = None
         self._room = host.room
@@ -276,6 +283,8 @@ class RunningTurn:
 
     def _load(self, attempt: Attempt) -> Loaded:
         code = self.code
+        if self._is_state_missing:
+            raise _Rejected(NoState, "state", STATE_IS_MISSING)
         if self._version > code.version:
             raise _unreadable(f"version {self._version} has written it")
         instance = code.cls()
@@ -372,15 +381,24 @@ class RunningTurn:
 
     def _claim_room(self, mail: TurnMail, state: bytes, effects: MailEffects | None) -> None:
         """Let a command fail if it adds more bytes than it frees, and the store has no room."""
-        added_bytes = len(state) - len(self._state or b"") - _stored_bytes(mail)
+        inline_bytes_max = self._room.free.inline_bytes_max
+        old_memory_bytes, old_disk_bytes = space_of(len(self._state or b""), inline_bytes_max)
+        memory_bytes, disk_bytes = space_of(len(state), inline_bytes_max)
+        memory_bytes -= old_memory_bytes + _stored_bytes(mail)
+        disk_bytes -= old_disk_bytes
         if self._state is None and state:
-            added_bytes += MAIL_BYTES  # A new row needs less, but a chain of new actors must end.
+            memory_bytes += MAIL_BYTES  # A new row needs less, but a chain of new actors must end.
         if effects is not None:
-            added_bytes += sum(map(_stored_bytes, effects.messages + effects.timers))
-            added_bytes -= sum(_stored_bytes(self.timers[each]) for each in effects.cancelled)
-        if added_bytes > 0 and not self._room.claim(mail.call_id, added_bytes):
-            text = f"ActorStore is beyond its quota, and this command would add to it. {_UNDONE}"
-            raise _Rejected(Failed, "limit", f"{text}. See `liferaft quota ActorStore`")
+            memory_bytes += sum(map(_stored_bytes, effects.messages + effects.timers))
+            memory_bytes -= sum(_stored_bytes(self.timers[each]) for each in effects.cancelled)
+        if memory_bytes <= 0 and disk_bytes <= 0:
+            return
+        if full := self._room.claim(mail.call_id, memory_bytes, disk_bytes):
+            text = (
+                f"the {full} quota of ActorStore is full, and this command would add to it."
+                f" {_UNDONE}. Delete data, or raise the quota: see `liferaft quota ActorStore`"
+            )
+            raise _Rejected(Failed, "limit", text)
 
     def _end_span(self, error: BaseException | None) -> None:
         if (span := self._span) is not None:

@@ -11,6 +11,8 @@ const { Card, ChangeButton, date, duration, html, NONE, number, Permissions, Tab
 const STUCK_AFTER = 60;
 /** A busy cluster runs hundreds of methods, and only the longest matter. */
 const RUNNING_SHOWN = 10;
+/** The use from which a quota is marked, as in the warnings. */
+const FULL_SHARE = 0.9;
 
 export function Actors() {
   const { data: status, error } = useData("recipes/actors");
@@ -40,6 +42,7 @@ export function Actors() {
         <${Workers} workers=${status.workers} />
         <${Running} running=${status.running} />
       </div>
+      <${Quotas} />
     `}
   `;
 }
@@ -72,6 +75,31 @@ function Classes({ status, chosen, onChoose }) {
   return html`
     <${Card} title="Classes of actors">
       <${Table} label="Table of the classes" head=${head}>${status.classes.map(row)}<//>
+    <//>
+  `;
+}
+
+function Quotas() {
+  const { data: quotas, error } = useData("recipes/actor-quotas");
+  const row = (kind, contents, { used_bytes, limit_bytes }) =>
+    html`
+      <tr>
+        <th scope="row" class="wide">${kind}<div class="muted">${contents}</div></th>
+        <td class="number">
+          ${marked(parts.size(used_bytes), used_bytes >= FULL_SHARE * limit_bytes)}
+        </td>
+        <td class="number">${parts.size(limit_bytes)}</td>
+      </tr>
+    `;
+  return html`
+    <${Card} title="Quotas of all actors">
+      <${parts.Failure} error=${error} />
+      ${quotas && html`
+        <${Table} label="Table of the quotas" head=${["Kind", "#Used", "#Quota"]}>
+          ${row("Memory", "Keys, small states, timers and mail", quotas.memory)}
+          ${row("Disk", "Large states and histories", quotas.disk)}
+        <//>
+      `}
     <//>
   `;
 }

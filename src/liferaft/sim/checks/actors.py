@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any
 
-from liferaft.actors.mail import DeadMail, class_of
+from liferaft.actors.mail import DeadMail, class_of, space_of
 from liferaft.actors.store.alarms import RetryAlarm, TimerAlarm
 from liferaft.actors.store.clients import response_bytes
 from liferaft.actors.store.failed import Retry
@@ -41,8 +41,14 @@ def unfinished_work(store: object) -> dict[str, object]:
 
 def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     state = state_attributes(store)
-    sizes = (each.item_sizes() for each in parts_of(store).values() if hasattr(each, "item_sizes"))
-    yield "the used bytes", state["_ledger.quota"].used_bytes, sum(chain(*sizes))
+    parts = parts_of(store).values()
+    sizes = chain(*(each.item_sizes() for each in parts if hasattr(each, "item_sizes")))
+    values = chain(*(each.kept_values() for each in parts if hasattr(each, "kept_values")))
+    spaces = [space_of(len(each), state["_ledger.inline_bytes_max"]) for each in values]
+    memory_bytes = sum(sizes) + sum(in_memory for in_memory, _ in spaces)
+    disk_bytes = sum(on_disk for _, on_disk in spaces)
+    yield "the used bytes", state["_ledger.quota"].used_bytes, memory_bytes
+    yield "the used bytes on disk", state["_ledger.disk_quota"].used_bytes, disk_bytes
     classes = state["_ledger.classes"]
     counts = {(name, each): getattr(classes[name], each) for name in classes for each in _COUNTERS}
     yield "the counts", Counter(counts), _recount(state)
