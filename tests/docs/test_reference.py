@@ -195,6 +195,6 @@ def test_the_files_of_a_node_can_be_read_with_the_page_of_the_formats(
     assert 16 == len(session)
     assert "method='add'" in repr(decode_frame(bytes(frame)))
     # The to-do list has no timers.
-    assert kinds | {SectionKind.TIMERS} == {
+    assert kinds | {SectionKind.TIMERS, SectionKind.MORE} == {
         int(row[0]) for row in rows("files", "Snapshots") if row[0].isdigit()
     }

@@ -26,7 +26,7 @@ Row = TypeVar("Row", bound=_Keyed)
 Table: TypeAlias = list[tuple[Row, ...]]
 
 _BLOCK_ROWS_MAX: Final = 32
-"""Each change copies a block, and a piece of a snapshot has 2,048 blocks."""
+"""Each change copies a block."""
 
 _key_of: Final = attrgetter("key")
 

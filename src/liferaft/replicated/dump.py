@@ -7,7 +7,9 @@ from typing import Any
 import msgspec
 
 from liferaft.replicated.log_time import MICROSECONDS
-from liferaft.replicated.snapshot import MachineHead, ObjectHead, Piece, read_parts
+from liferaft.replicated.snapshot import MachineHead, ObjectHead, read_parts
+from liferaft.replicated.state.encoding import Piece
+from liferaft.replicated.state.splitting import join
 from liferaft.replicated.timers import StoredTimer
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import read_state, verify_snapshot
@@ -21,9 +23,9 @@ def dump_snapshot(path: str) -> dict[str, Any]:
     disk = SystemDisk(is_read_only=True)
     head = verify_snapshot(disk, path).head
     found: dict[str, Any] = {"cluster": head.cluster_name, "index": head.index, "term": head.term}
-    objects: dict[str, dict[str, list[bytes]]] = {}
+    objects: dict[str, dict[str, list[Piece]]] = {}
     timers: list[dict[str, Any]] = []
-    attributes: dict[str, list[bytes]] = {}
+    attributes: dict[str, list[Piece]] = {}
     sessions = 0
     for part in read_parts(read_state(disk, path)):
         match part:
@@ -38,7 +40,9 @@ def dump_snapshot(path: str) -> dict[str, Any]:
             case Piece():
                 # A large list or dict has several pieces with the same name.
                 value, _ = msgspec.msgpack.decode(part.body, type=tuple[msgspec.Raw, msgspec.Raw])
-                attributes.setdefault(part.name, []).append(bytes(value))
+                attributes.setdefault(part.name, []).append(
+                    Piece(part.name, bytes(value), part.depth)
+                )
     states = {
         name: {attribute: _decoded(pieces) for attribute, pieces in each.items()}
         for name, each in objects.items()
@@ -48,21 +52,19 @@ def dump_snapshot(path: str) -> dict[str, Any]:
 
 def _timer(timer: StoredTimer) -> dict[str, Any]:
     due, (name, method, arguments), _ = timer
-    call = {"object": name, "method": method, "arguments": _decoded([arguments])}
+    call = {"object": name, "method": method, "arguments": _decoded([Piece(method, arguments)])}
     return {"log_time": due / MICROSECONDS, **call}
 
 
-def _decoded(pieces: list[bytes]) -> Any:
+def _decoded(pieces: list[Piece]) -> Any:
     try:
-        value, *others = (_plain(msgspec.msgpack.decode(each)) for each in pieces)
+        value, *others = (_plain(msgspec.msgpack.decode(each.body)) for each in pieces)
     except (msgspec.DecodeError, TypeError):
         # Only the class can decode a dict whose keys are records. Keep it as MessagePack.
-        return {"msgpack": [base64.b64encode(each).decode() for each in pieces]}
-    for piece in others:
-        if isinstance(value, list):
-            value += piece
-        else:
-            value |= piece
+        return {"msgpack": [base64.b64encode(each.body).decode() for each in pieces]}
+    for piece, more in zip(pieces[1:], others, strict=True):
+        assert piece.depth is not None, "only the first piece of a name has no depth"
+        value = join(value, more, piece.depth)
     return value
 
 

@@ -57,13 +57,14 @@ def replicated_node(
     later changes. Tests override the feature `level`, and the simulator
     passes `make_machine` to compare the replicas at each command. With `checks_changed`, or with
     `CHECK_VARIABLE` in the environment, the node stops with an error if it finds that a command
-    forgot to call `liferaft.changed`. Slow queries are interrupted only if the caller passes a
-    `guard`, and checks it regularly.
+    forgot to call `liferaft.changed`. Only then does it check the recipes' values in snapshots.
+    Slow queries are interrupted only if the caller passes a `guard`, and checks it regularly.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
     for one whose state cannot be encoded.
     """
     guard = guard or QueryGuard()
+    checks_changed = checks_changed or os.environ.get(CHECK_VARIABLE) == "1"
     machine = make_machine(
         objects,
         node_id=config.node_id,
@@ -72,12 +73,12 @@ def replicated_node(
         skipped_entry=config.skipped_entry,
         wall_clock=wall_clock,
         supervision=Supervision(guard, work_clock, config.raft.election_timeout),
+        checks_recipes=checks_changed,
     )
     admission = Admission(
         wait_max=config.wait_max,
         queue_bytes_max=config.raft.uncommitted_bytes_max,
     )
-    checks_changed = checks_changed or os.environ.get(CHECK_VARIABLE) == "1"
 
     def make_dispatchers(
         driver: Driver, addresses: Mapping[NodeId, str], counts: QueryCounts

@@ -19,8 +19,8 @@ The kinds of sections, with bodies in MessagePack:
     SESSIONS   any number: some sessions with their replies, the longest idle first
     TIMERS     any number: some pending timers, in the order in which they run
     OBJECT     the name of an object, the names of the pieces that follow, and its defaults
-    PIECE      one piece of the object's state, in the order of the names; see `state.encoding`.
-               Pieces with the same name are the parts of one large dict or list
+    PIECE      one piece of the object's state, in the order of the names; see `state.encoding`
+    MORE       any number after a PIECE: a depth u8, and more of that piece; see `state.splitting`
     END        once, last; the body is empty
 
 Writing needs memory for the largest section only, and for its decoded copy, which is compared with
@@ -41,9 +41,10 @@ from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.sessions import ClientSession
-from liferaft.replicated.state.encoding import ObjectState, Pieces
+from liferaft.replicated.state.encoding import ObjectState, Piece, Pieces
 from liferaft.replicated.state.encoding_check import EncodingCheck
 from liferaft.replicated.state.field_check import default_digest
+from liferaft.replicated.state.splitting import join
 from liferaft.replicated.timers import StoredTimer, TimerQueue
 from liferaft.storage.checksum import checksum
 
@@ -63,6 +64,7 @@ class SectionKind(IntEnum):
     OBJECT = 3
     PIECE = 4
     TIMERS = 5
+    MORE = 6
 
 
 def write_sections(sections: Iterable[tuple[SectionKind, bytes]]) -> Iterator[bytes]:
@@ -204,13 +206,6 @@ class ObjectHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     defaults: tuple[bytes, ...] = ()
 
 
-class Piece(msgspec.Struct, frozen=True):
-    """A piece of the object whose head came last. Only the object's class can decode `body`."""
-
-    name: str
-    body: bytes
-
-
 Part: TypeAlias = MachineHead | dict[bytes, ClientSession] | list[StoredTimer] | ObjectHead | Piece
 """The contents of one section."""
 
@@ -268,7 +263,7 @@ def read_snapshot(
                 case ObjectHead():
                     builder.begin_object(part)
                 case Piece():
-                    builder.take_piece(part.name, part.body)
+                    builder.take_piece(part)
     finally:
         if was_collecting:
             gc.enable()
@@ -288,6 +283,7 @@ def read_parts(chunks: Iterable[bytes]) -> Iterator[Part]:
     yield _decoded(body, MachineHead)
     has_objects = False
     missing: deque[str] = deque()  # the names of the present object's remaining pieces
+    name: str | None = None  # of the present piece
     for kind, body in sections:
         if kind == SectionKind.SESSIONS and not has_objects:
             yield dict(_decoded(body, list[tuple[bytes, ClientSession]]))
@@ -295,10 +291,16 @@ def read_parts(chunks: Iterable[bytes]) -> Iterator[Part]:
             yield _decoded(body, list[StoredTimer])
         elif kind == SectionKind.OBJECT and not missing:
             head = _decoded(body, ObjectHead)
+            if len(set(head.pieces)) < len(head.pieces):
+                raise DamagedSnapshot(f"the object {head.name!r} has an attribute twice")
             has_objects, missing = True, deque(head.pieces)
+            name = None
             yield head
         elif kind == SectionKind.PIECE and missing:
-            yield Piece(missing.popleft(), body)
+            name = missing.popleft()
+            yield Piece(name, body)
+        elif kind == SectionKind.MORE and name is not None and body:
+            yield Piece(name, body[1:], depth=body[0])
         else:
             raise DamagedSnapshot(f"a section of the kind {kind.name} at a wrong position")
     if missing:
@@ -332,7 +334,10 @@ def _sections(
         head = ObjectHead(name, state.names(), state.absent(), state.defaults)
         yield SectionKind.OBJECT, _encode(head)
         for piece in state.pieces(encoding_check):
-            yield SectionKind.PIECE, piece
+            if piece.depth is None:
+                yield SectionKind.PIECE, piece.body
+            else:
+                yield SectionKind.MORE, bytes([piece.depth]) + piece.body
 
 
 def _batches(items: Iterable[object]) -> Iterator[bytes]:
@@ -384,20 +389,24 @@ class _ObjectBuilder:
                 f" --rename-object {name}=NEW, or delete its state with --remove-object {name}"
             )
 
-    def take_piece(self, name: str, body: bytes) -> None:
+    def take_piece(self, piece: Piece) -> None:
         """Decode a piece, and join it with earlier pieces of the same name."""
         if not self._name:
             return
         state = self._hosted[self._name]
-        if name not in state.shapes and default_digest(name, body) in self._defaults:
+        name = piece.name
+        is_unknown = name not in state.shapes and piece.depth is None
+        if is_unknown and default_digest(name, piece.body) in self._defaults:
             return  # The class lacks this attribute, which still had its initial value.
-        pieces, value = self._objects[self._name], state.decode(name, body, self._defaults)
-        if name not in pieces:
-            pieces[name] = value
-        elif isinstance(value, list | tuple):
-            pieces[name] += value
-        else:
-            pieces[name] |= value
+        pieces = self._objects[self._name]
+        value = state.decode(name, piece.body, self._defaults)
+        try:
+            pieces[name] = value if piece.depth is None else join(pieces[name], value, piece.depth)
+        except TypeError as error:
+            raise ConfigurationError(
+                f"the snapshot's {state.class_name}.{name} has a large collection where the class"
+                " has another type: start the node with the class that the snapshot was made with"
+            ) from error
 
     def _initial_pieces(self, name: str, known: Collection[str]) -> Pieces:
         """Return the pieces of the object's initial state, without the `known` ones."""

@@ -13,10 +13,10 @@ import pytest
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.sessions import ClientSession
 from liferaft.replicated.state.digest import (
-    PIECE_ITEMS,
     encoded_pieces,
     encoded_sessions,
     encoded_state,
+    encoded_timers,
     has_custom_state,
 )
 
@@ -134,12 +134,28 @@ class Pages:
         self.lines: list[str] = []
 
 
-def test_the_compared_state_has_small_pieces() -> None:
-    pages = Pages()
-    pages.pages = dict.fromkeys(range(20 * PIECE_ITEMS), "x" * 50)
-    pages.lines = ["x" * 50] * (20 * PIECE_ITEMS)
+@pytest.mark.parametrize(
+    "value",
+    [
+        [0] * 65_536,
+        dict.fromkeys(range(65_536)),
+        {(1, 2): [bytes(100_000)] * 15, "b": dict.fromkeys(range(16), "x" * 100_000)},
+        [Shelf({"a", "b"})] * 100 + [Shelf({"x" * 100_000})] * 20,
+        {str(number) * 50_000 for number in range(20)},
+    ],
+)
+def test_the_pieces_are_small_and_their_borders_do_not_change_the_digest(value: object) -> None:
+    pieces = [piece for _, piece in _pieces(Holder(value))]
 
-    assert max(len(piece) for _, piece in _pieces(pages)) < 60 * PIECE_ITEMS
+    assert len(pieces) > 2
+    assert max(map(len, pieces)) < 300_000
+    assert encoded_state("it", Holder(value)) == b"\x81\xa5value" + b"".join(pieces)
+
+
+def test_timers_with_large_arguments_have_small_pieces() -> None:
+    timers = [(due, ("Book", "ring", bytes(100_000))) for due in range(20)]
+
+    assert 100_000 < max(map(len, encoded_timers(timers, 20))) < 300_000
 
 
 @pytest.mark.parametrize(

@@ -47,7 +47,7 @@ class Careful:
 
 
 def pieces_of(state: ObjectState) -> dict[str, bytes]:
-    return dict(zip(state.names(), state.pieces(EncodingCheck()), strict=True))
+    return {piece.name: piece.body for piece in state.pieces(EncodingCheck())}
 
 
 def move(source: object, target: object) -> None:

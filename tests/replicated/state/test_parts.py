@@ -2,7 +2,7 @@
 
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state
-from liferaft.replicated.state.encoding import PIECE_ITEMS
+from liferaft.replicated.state.encoding_check import EncodingCheck
 from liferaft.replicated.state.parts import StatePart
 
 
@@ -44,9 +44,10 @@ def test_the_parts_of_a_restored_object_still_refer_to_each_other() -> None:
 def test_a_large_list_in_a_part_is_stored_in_pieces() -> None:
     shop = Shop()
     state = ReplicatedMachine({"Shop": shop}).objects["Shop"].state
-    shop.orders.prices += [1] * (PIECE_ITEMS + 1)
+    shop.orders.prices += [1] * 20_000
 
-    assert ("till.total", "orders.prices", "orders.prices", "last") == state.names()
+    continued = {each.name for each in state.pieces(EncodingCheck()) if each.depth is not None}
+    assert {"orders.prices"} == continued
 
 
 def test_a_difference_in_a_part_changes_the_digest() -> None:

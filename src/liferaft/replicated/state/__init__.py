@@ -5,6 +5,7 @@ The state is the attributes of the object, unless its class defines `snapshot` a
 Modules:
 
 - `encoding`: `PlainState` and `CustomState` encode and restore these two kinds of state
+- `splitting`: cuts large collections into pieces of a limited size
 - `parts`: lets a large class, such as the store of actors, keep its attributes in several objects
 - `history`: `History`, an attribute that only grows at its end
 - `attribute_types`: finds the declared type of each attribute, which decoding needs

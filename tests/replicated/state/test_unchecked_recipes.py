@@ -1,0 +1,78 @@
+"""A node stores the rows of the recipes without checks, and gets the same bytes as with them."""
+
+from typing import Any
+
+import pytest
+
+from liferaft import RECIPES
+from liferaft.actors.store import ActorStore
+from liferaft.actors.store.alarms import TimerAlarm
+from liferaft.errors import ConfigurationError, InvariantViolated
+from liferaft.recipes import KeyValue
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.state import encoding
+from liferaft.testing.clock import ManualClock
+
+
+def machines_of(instance: object) -> tuple[ReplicatedMachine, ReplicatedMachine]:
+    objects = {"it": instance}
+    return ReplicatedMachine(objects), ReplicatedMachine(objects, checks_recipes=False)
+
+
+def test_only_attributes_with_sets_keep_the_checks() -> None:
+    """A new field of another type would silently make the snapshots of its table slow."""
+    states = [encoding.state_of(cls()) for cls in RECIPES.values()]
+    checked = {
+        f"{state.class_name}.{name}"
+        for state in states
+        for name in state.codecs.keys() - state.direct
+    }
+
+    assert {"KeyValue._leases"} == checked
+
+
+def leased_keys(store: KeyValue) -> None:
+    stub = ManualClock(store).stub
+    for number in range(50):
+        stub.put(b"%d" % number, b"value", ttl=60.0)
+    store._leases[0][0].keys.update(b"%d" % number for number in range(50))
+
+
+def test_both_ways_give_the_same_bytes() -> None:
+    checked, unchecked = machines_of(store := KeyValue())
+    leased_keys(store)
+
+    assert list(checked.snapshot()) == list(unchecked.snapshot())
+    assert checked.digest() == unchecked.digest()
+
+
+def test_the_checks_notice_if_the_bytes_would_differ(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(encoding, "_encode_directly", lambda *_: b"")
+
+    with pytest.raises(InvariantViolated, match="other bytes without the checks"):
+        ReplicatedMachine({"it": KeyValue()})
+
+
+def test_an_int_in_the_place_of_a_float_is_restored_without_the_checks() -> None:
+    _, machine = machines_of(store := ActorStore())
+    _, other = machines_of(ActorStore())
+    store._alarms._table.append((TimerAlarm(5, "Room/a"),))
+    other.prepare(machine.snapshot()).install()
+
+    assert machine.digest() == other.digest()
+
+
+class OwnStore(KeyValue):
+    """A user's class."""
+
+
+def test_only_the_recipes_themselves_are_trusted() -> None:
+    wrong: Any = ()
+    checked, unchecked = machines_of(store := KeyValue())
+    _, derived = machines_of(own := OwnStore())
+    store._changes = own._changes = wrong
+
+    assert list(unchecked.snapshot())
+    for machine in (checked, derived):
+        with pytest.raises(ConfigurationError, match="Expected `list`, got `tuple`"):
+            list(machine.snapshot())
