@@ -10,6 +10,7 @@
 - `rpc` compares remote calls with other libraries. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - The package `actors` measures actors, beside Restate and PostgreSQL.
+- `snapshot_cost` measures the CPU time of snapshots and digests.
 - `simulation` measures the speed of the simulator.
 - `samples` defines the options and the results of a section, and `builds` finds the builds of
   liferaft that are compared: the working tree and an earlier commit.

@@ -65,8 +65,8 @@ def compare(
         Any of first-call, python-clients, connections, writes, reads, consistency, sizes, clients,
         slow-follower, long-run, memory, store-size, methods, locks, etcd-api, monitoring, failover,
         stability, lock-holders, upgrade, rpc, idle, actors, actor-messages, actor-workers,
-        actor-watches, actor-size, actor-methods and simulation, or a pattern such as `'actor*'`.
-        The default is all of them.
+        actor-watches, actor-size, actor-methods, snapshot-cost and simulation, or a pattern such as
+        `'actor*'`. The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds
@@ -79,7 +79,7 @@ def compare(
         Size of the values in the key-value stores.
     writes
         Number of writes in the section memory, of keys in store-size and methods, and of actors in
-        actor-size. It also limits the sizes in actor-watches and actor-methods.
+        actor-size. It also limits the sizes in actor-watches, actor-methods and snapshot-cost.
     profile
         Timeouts of liferaft in the section failover, as for liferaft node.
     baseline

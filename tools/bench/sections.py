@@ -16,6 +16,7 @@ from tools.bench import (
     replication,
     rpc,
     simulation,
+    snapshot_cost,
     stability,
     upgrade,
 )
@@ -186,6 +187,19 @@ SECTIONS: Final = {
             Table("restart", "Time from the start of the killed node to its first answer, s"),
         ),
         "One node holds keys of 16 bytes with random values of 256 bytes. There is one round.",
+    ),
+    "snapshot-cost": Section(
+        "CPU time of snapshots and digests",
+        snapshot_cost.measure,
+        (
+            Table("snapshot", "CPU time to encode a snapshot, s"),
+            Table("checked", "The same with the checks that a user's class gets, s"),
+            Table("digest", "CPU time of the digest with which replicas are compared, s"),
+        ),
+        """
+        The keys have 16 bytes, and the values and states 100. There is no node, so the times do not
+        include compressing and writing the file. There is one round.
+        """,
     ),
     "methods": Section(
         "Longest methods of the recipes",

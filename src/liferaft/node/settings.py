@@ -96,7 +96,7 @@ class NodeSettings:
 
     keep_entries: int = RaftConfig().keep_entries
     """Number of log entries to keep although a snapshot covers them, so that followers that are
-    slightly behind can catch up without the snapshot."""
+    slightly behind can catch up without the snapshot. At most 64 MiB of them are kept."""
 
     compare_interval: float = COMPARE_INTERVAL
     """Interval in seconds at which the nodes compare their states; a node that differs copies

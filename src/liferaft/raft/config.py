@@ -45,7 +45,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     - `inflight_messages_max`, `inflight_bytes_max`: limits for the AppendEntries messages that one
       follower has not acknowledged yet.
     - `tail_bytes_max`: the total size of the entries kept in memory after they were stored and
-      applied.
+      applied. The driver takes no further entries to apply while more than this are waiting.
     - `uncommitted_bytes_max`: the total size of accepted proposals that are not committed yet.
       Above this limit the leader is overloaded and rejects proposals.
     - `apply_bytes_max`: the total size of the entries in one `Apply`. A larger single entry is
@@ -53,6 +53,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     - `read_bytes_max`: the total size of the entries requested from the disk in one `ReadEntries`.
     - `keep_entries`: the number of entries before a snapshot that stay in the log, so that a
       follower that is only slightly behind does not need the snapshot.
+    - `keep_bytes_max`: the total size of these entries. Fewer stay if they are large.
     - `disk_stall_max`: a leader steps down when a write to its disk takes longer than this. A
       follower then redirects the queries that need new entries.
     - `lease_clock_error`: None disables leader leases. Otherwise the largest relative difference
@@ -72,6 +73,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     apply_bytes_max: int = 4 * 1024 * 1024
     read_bytes_max: int = 1024 * 1024
     keep_entries: int = 5_000
+    keep_bytes_max: int = 64 * 1024 * 1024
     disk_stall_max: float = 5.0
     lease_clock_error: float | None = None
     has_early_elections: bool = True

@@ -302,11 +302,12 @@ class RaftCore:
             return is_late_acknowledgement(state, leader, event.message)
         return False
 
-    def take_effects(self) -> list[Effect]:
+    def take_effects(self, *, may_apply: bool = True) -> list[Effect]:
         """Return the effects of all events since the last call.
 
         The order is: answers and role changes, in the order of their events; at most one `Persist`;
-        messages; entries to apply; at most one `ReadEntries`.
+        messages; entries to apply; at most one `ReadEntries`. Without `may_apply`, committed
+        entries stay in the log until a later call.
         """
         state, outbox = self.state, self._outbox
         missing: int | None = None
@@ -324,7 +325,8 @@ class RaftCore:
             forward_reads(state, role, outbox)
         self._report_configuration()
         effects = outbox.take(state.hard_state, state.log, state.now)
-        is_behind = state.last_applied < state.commit_index and not state.is_halted
+        may_apply = may_apply and not state.is_halted
+        is_behind = may_apply and state.last_applied < state.commit_index
         if is_behind and not self._apply(effects):
             missing = state.last_applied + 1
         if missing is not None and not self._is_reading:
@@ -334,9 +336,9 @@ class RaftCore:
             self._is_reading = True
             last = state.log.first_held - 1
             effects.append(ReadEntries(missing, last, state.config.read_bytes_max))
-        # While the state machine is halted, entries that it has not applied need not stay in
-        # memory: they can be read from disk later.
-        needed_from = state.commit_index if state.is_halted else state.last_applied
+        # While the state machine is halted or busy, entries that it has not applied need not stay
+        # in memory: they can be read from disk later.
+        needed_from = state.last_applied if may_apply else state.commit_index
         state.log.trim(needed_from, state.config.tail_bytes_max)
         return effects
 
@@ -594,7 +596,7 @@ class RaftCore:
         self.state.log.fill_window(event.entries)
 
     def _snapshot_stored(self, event: SnapshotStored) -> None:
-        snapshot_stored(self.state, event.snapshot, self._outbox)
+        snapshot_stored(self.state, event.snapshot, event.first_kept, self._outbox)
 
     def _snapshot_fetched(self, event: SnapshotFetched) -> None:
         snapshot_fetched(self.state, event.snapshot, self._outbox)

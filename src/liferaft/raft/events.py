@@ -117,9 +117,13 @@ class SnapshotStored(msgspec.Struct, frozen=True):
     Take no snapshot while `RaftCore.configuration_at` has no voters: the core ignores a snapshot
     without voters. A node that was added to a cluster may apply many entries before the first entry
     that contains the members.
+
+    The entries from `first_kept` to the snapshot fit into `keep_bytes_max`. The core cannot tell,
+    because it knows only the sizes of the entries in memory.
     """
 
     snapshot: Snapshot
+    first_kept: int = 1
 
 
 class SnapshotFetched(msgspec.Struct, frozen=True):

@@ -156,7 +156,7 @@ def _reply(
 # All roles: the node's own snapshots.
 
 
-def snapshot_stored(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> None:
+def snapshot_stored(state: RaftState, snapshot: Snapshot, first_kept: int, outbox: Outbox) -> None:
     """Record a snapshot that this node took, for offers to followers, and compact the log."""
     if snapshot.index > state.last_applied:
         raise InvariantViolated(
@@ -168,21 +168,22 @@ def snapshot_stored(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> Non
         return
     if state.snapshot is None or snapshot.index > state.snapshot.index:
         state.snapshot = snapshot
-        compact(state, outbox)
+        compact(state, first_kept, outbox)
 
 
-def compact(state: RaftState, outbox: Outbox) -> None:
+def compact(state: RaftState, first_kept: int, outbox: Outbox) -> None:
     """Discard log entries that the latest snapshot contains.
 
     The last `keep_entries` entries that the snapshot covers stay in the log, so that a follower
     that is only slightly behind needs no snapshot. Entries after a snapshot that a follower is
     fetching stay too: otherwise the follower would need the next snapshot as soon as it has
-    installed this one, and never catch up.
+    installed this one, and never catch up. For `first_kept`, see `SnapshotStored`.
     """
     if state.snapshot is None:
         return
     index = min(state.snapshot.index, state.last_applied, state.log.stable_index)
-    index -= state.config.keep_entries
+    fitting = max(index - first_kept + 1, 0)
+    index -= min(state.config.keep_entries, fitting)
     if isinstance(state.role, Leader):
         for progress in state.role.progress.values():
             if _is_fetching(state, progress) and progress.snapshot is not None:

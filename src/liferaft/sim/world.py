@@ -117,6 +117,7 @@ def _draw_raft_config(draw: Random) -> RaftConfig:
         uncommitted_bytes_max=draw.choice((1, 8)) * append_bytes_max,
         apply_bytes_max=draw.choice((1, 1024, 65536)),
         read_bytes_max=draw.choice((1, 1024, 65536)),
+        keep_bytes_max=8 * append_bytes_max,
     )
 
 

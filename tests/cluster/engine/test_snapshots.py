@@ -162,7 +162,7 @@ async def test_a_fetch_continues_after_a_restart(
     assert min(asked) > 0
 
 
-@pytest.mark.parametrize("policy", [SnapshotPolicy(entries=20), SnapshotPolicy(log_bytes=2000)])
+@pytest.mark.parametrize("policy", [SnapshotPolicy(entries=20), SnapshotPolicy(log_bytes=900)])
 async def test_a_full_disk_takes_no_snapshot_until_there_is_space(
     policy: SnapshotPolicy,
     caplog: pytest.LogCaptureFixture,

@@ -138,7 +138,7 @@ MUTANTS = (
     ),
     Mutant(
         "keep_no_entries_before_the_snapshot",
-        Edit("compact", "index -= state.config.keep_entries", "pass"),
+        Edit("compact", "index -= min(state.config.keep_entries, fitting)", "pass"),
         failure=33,
         test="test_a_follower_that_is_slightly_behind_needs_no_snapshot",
     ),

@@ -10,6 +10,7 @@ import msgspec
 
 from liferaft.cluster.engine.executor import EntryUnfinished
 from liferaft.errors import CannotApply
+from liferaft.raft.log import entry_bytes
 from liferaft.raft.types import Entry
 
 SLICE: Final = 0.005
@@ -47,6 +48,9 @@ class ApplyQueue:
         self._clock = clock
         self.waiting: Final[deque[Entry]] = deque()
         """The entries that are not applied yet, or only in part."""
+        self.waiting_bytes = 0
+        self.applied_bytes = 0
+        """The size of all entries that this queue has applied."""
         self._depth = RecursionDepth()
         self._unfinished: Entry | None = None
         self.slice_seconds = 0.0
@@ -59,7 +63,9 @@ class ApplyQueue:
 
     def take(self, entries: Iterable[Entry]) -> None:
         """Add entries to the queue."""
-        self.waiting.extend(entries)
+        for entry in entries:
+            self.waiting.append(entry)
+            self.waiting_bytes += entry_bytes(entry)
 
     def run_slice(self) -> Halt | None:
         """Apply waiting entries until `SLICE` seconds have passed, but at least one step.
@@ -84,6 +90,9 @@ class ApplyQueue:
                 entry = waiting.popleft()
                 try:
                     apply(entry, began + SLICE)
+                    size_bytes = entry_bytes(entry)
+                    self.waiting_bytes -= size_bytes
+                    self.applied_bytes += size_bytes
                     if entry is last:
                         break
                 except EntryUnfinished:
@@ -91,6 +100,7 @@ class ApplyQueue:
                     self._unfinished = entry
                 except CannotApply as error:
                     waiting.clear()
+                    self.waiting_bytes = 0
                     return Halt(entry.index, error)
                 finally:
                     self.slice_seconds = (now := clock()) - began
@@ -101,6 +111,7 @@ class ApplyQueue:
     def clear(self) -> None:
         """Discard the waiting entries, because a snapshot replaces the state."""
         self.waiting.clear()
+        self.waiting_bytes = 0
         self._unfinished = None
 
 

@@ -48,6 +48,7 @@ from liferaft.raft.events import (
     ChangeAsked,
     EntriesRead,
     Event,
+    SnapshotStored,
     Stored,
     TimePassed,
     TransferAsked,
@@ -134,7 +135,9 @@ class Driver:
         way, because log time omits the time after the last entry of a term."""
         self._propose_collected: Callable[[], None] | None = None
         self._changes = Changes()
-        self._snapshots = snapshots(self.post, self._position, self.wait_between_entries)
+        self._snapshots = snapshots(
+            self._post_snapshot_event, self._position, self.wait_between_entries
+        )
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -235,6 +238,13 @@ class Driver:
         self._check_running()
         self._check_state_complete()
         return await self._snapshots.take()
+
+    def _post_snapshot_event(self, event: Event) -> None:
+        if isinstance(event, SnapshotStored):
+            bytes_max = self.core.state.config.keep_bytes_max
+            first_kept = self._log.first_within(event.snapshot.index, bytes_max)
+            event = SnapshotStored(event.snapshot, first_kept)
+        self.post(event)
 
     def _position(self) -> Position:
         index, core = self.applied_index, self.core
@@ -386,7 +396,10 @@ class Driver:
             self._collect()  # While this turn counts as scheduled, proposing schedules no other.
         self._is_scheduled = False
         executor, applying = self._executor, self.applying
-        events, effects = executor.run_turn(self._loop.time())
+        # A follower may store entries faster than it applies them. They then wait on its disk.
+        waiting_bytes_max = self.core.state.config.tail_bytes_max
+        has_room = applying.waiting_bytes <= waiting_bytes_max
+        events, effects = executor.run_turn(self._loop.time(), may_apply=has_room)
         # Send the messages first, so that the followers can write their logs while this node
         # applies entries.
         executor.flush()
@@ -416,11 +429,11 @@ class Driver:
             self._wake_leader_waiters()
         if self._applied_waiters:
             self._wake_applied_waiters()
-        self._snapshots.after_turn(
-            applied_index, executor.applied_commands, self._log.written_bytes
-        )
+        self._snapshots.after_turn(applied_index, executor.applied_commands, applying.applied_bytes)
         if applying.waiting and self._may_apply():
             self._schedule()
+        if not has_room and applying.waiting_bytes <= waiting_bytes_max:
+            self._schedule()  # The core may have held entries back.
         self._arm_timer(self.core.deadline)
         self.event_log.turn_ended(self.core)
         counts = self._proposals.accepted_counts

@@ -94,7 +94,9 @@ class Executor:
             RoleChanged: self._role_changed,
         }
 
-    def run_turn(self, now: float) -> tuple[Sequence[Event], Sequence[Effect]]:
+    def run_turn(
+        self, now: float, *, may_apply: bool = True
+    ) -> tuple[Sequence[Event], Sequence[Effect]]:
         """Pass all queued work to the core and execute the effects; return events and effects."""
         if self.proposals.queued:
             self.queue_proposals()
@@ -106,7 +108,7 @@ class Executor:
         for event in events:
             core.step(event, now)
         # Taking the effects only once gives one write and one message per peer for all events.
-        effects = core.take_effects()
+        effects = core.take_effects(may_apply=may_apply)
         for effect in effects:
             handlers[type(effect)](effect)
         return events, effects

@@ -297,7 +297,7 @@ class Snapshots:
     def after_turn(self, applied_index: int, commands: int, log_bytes: int) -> None:
         """Start to take a snapshot if the policy requires one.
 
-        `commands` and `log_bytes` count the commands applied and the bytes written to the log so
+        `commands` and `log_bytes` count the commands and the bytes of the entries applied so
         far. This method also frees the decoded copy of a fetched snapshot, because the core has
         decided by now whether to restore that snapshot.
         """

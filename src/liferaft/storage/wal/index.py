@@ -176,6 +176,19 @@ class Places:
             position += 1
         return places
 
+    def first_within(self, last: int, bytes_max: int) -> int:
+        """Return the lowest index from which the records up to `last` fit into `bytes_max`."""
+        position = bisect_right(self._firsts, last)
+        # A segment has up to a million records, so use their offsets instead of adding lengths.
+        while position > 0:
+            start = bisect_left(self._segments, self._segments[position - 1])
+            end = self._offsets[position - 1] + self._lengths[position - 1]
+            position = bisect_left(self._offsets, end - bytes_max, start, position)
+            if position > start:
+                return min(self._place(position - 1).last, last) + 1
+            bytes_max -= end - self._offsets[start]
+        return 1
+
     def tail(self, bytes_min: int) -> list[Place]:
         """Return the locations of the newest records, just enough to total `bytes_min` bytes.
 

@@ -350,15 +350,14 @@ class WriteAheadLog:
         """
         return await self._stored.is_in_place()
 
+    def first_within(self, last: int, bytes_max: int) -> int:
+        """Return the lowest index from which the records up to `last` fit into `bytes_max`."""
+        return self._stored.places.first_within(last, bytes_max)
+
     @property
     def last_written(self) -> int:
         """The highest index on stable storage. Entries that are queued may replace it."""
         return self._stored.places.last
-
-    @property
-    def written_bytes(self) -> int:
-        """The number of bytes written since the log was opened."""
-        return self._stored.written_bytes
 
     async def close(self) -> None:
         """Write everything that is queued, seal the log and stop the writer. Idempotent.
@@ -566,7 +565,6 @@ class StoredLog:
         self.places = recovery.places
         self.position = recovery.position
         self.is_sealed = False
-        self.written_bytes = 0
         self._disk = disk
         self._directory = directory
         self._segment_bytes = segment_bytes
@@ -657,7 +655,6 @@ class StoredLog:
                 length=record_bytes,
             )
             self.places.append(place)
-        self.written_bytes += record_bytes
 
     def _is_full_with(self, body_bytes: int) -> bool:
         """Return whether the segment is too full for a record of this size.
@@ -692,7 +689,6 @@ class StoredLog:
             self.places = Places(first=header.first)
             self._last_term = header.prior_term
         self.position = Position(header.number, SEGMENT_HEADER_BYTES, position.crc)
-        self.written_bytes += SEGMENT_HEADER_BYTES
         if position.segment > 0:
             await self._retry(partial(finish_segment, self._disk, self._directory, position, old))
         await self._retry(partial(mark_newest_segment, self._disk, self._directory, header.number))
