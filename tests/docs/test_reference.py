@@ -158,9 +158,10 @@ def section_kinds_in(snapshot: io.BytesIO) -> set[int]:
     outer = read("File header", snapshot)
     head = json.loads(snapshot.read(outer["length"]))
     assert ["cluster_name", "index", "term", "configuration"] == list(head)
+    snapshot.read(32 * int.from_bytes(snapshot.read(4), "little"))
     state = io.BytesIO(zstd.decompress(snapshot.read()[:-4]))
     previous = read("State header", state)
-    assert [(b"LIFESNAP", 2), (b"LIFESNAP", 1)] == [
+    assert [(b"LIFESNAP", 3), (b"LIFESNAP", 1)] == [
         (e["magic"], e["version"]) for e in (outer, previous)
     ]
     kinds: set[int] = set()
@@ -186,8 +187,11 @@ def test_the_files_of_a_node_can_be_read_with_the_page_of_the_formats(
     identity = json.loads((directory / "identity").read_text().splitlines()[0])
     documented = "|".join(re.sub("[A-Z]+", "[0-9]+", name) for name in names("files"))
     call = io.BytesIO(commands_in(io.BytesIO(min(directory.glob("*.log")).read_bytes()))[-1])
-    kinds = section_kinds_in(io.BytesIO((tmp_path / "backup").read_bytes()))
+    backup = io.BytesIO((tmp_path / "backup").read_bytes())
+    header = read("Backup header", backup)
+    kinds = section_kinds_in(io.BytesIO(backup.read(header["length"])))
 
+    assert (b"LIFEBACK", 1, b"") == (header["magic"], header["version"], backup.read())
     assert [] == [name for name in (*files, *identity) if not re.fullmatch(documented, name)]
     assert ["`version`", str(identity["version"])] in rows("files")
     assert 2 == read("Command header", call, ">")["kind"]

@@ -4,6 +4,8 @@ import asyncio
 import json
 import re
 import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -12,14 +14,20 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import liferaft
 from liferaft.cli import main
+from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.status.tolerance import judge_members
-from liferaft.errors import ChangeRefused
+from liferaft.errors import ChangeRefused, DiskFull
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.metrics import exposition
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.world import Settings
+from liferaft.storage.blobs.values import id_of, pack
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots import backup_file
 from liferaft.testing.simulated import SimulatedCluster
+from tests.backups import VALUES
 from tests.client.reports import leader
+from tests.cluster.harness import NodeCluster
 from tests.docs.pages import wait_until
 from tests.stubs import stub_of
 
@@ -130,15 +138,67 @@ def test_only_a_node_with_a_current_state_writes_backups(
     assert is_due == Backups(node, "n1", BackupPolicy(str(tmp_path), 1, 1))._is_due()
 
 
-def test_a_damaged_copy_replaces_no_backup(tmp_path: Path) -> None:
-    aside, old = tmp_path / "aside", tmp_path / "n1-20200101T000000Z.backup"
-    aside.write_bytes(b"damaged")
-    old.touch()
-    backups = Backups(Mock(), "n1", BackupPolicy(str(tmp_path), 1, 1))
+@asynccontextmanager
+async def node_with_values(tmp_path: Path) -> AsyncIterator[ClusterNode]:
+    disk = SystemDisk()
+    cluster = NodeCluster(1, disks=lambda _: disk)
+    cluster.data["n1"] = str(tmp_path / "data")
+    await cluster.start()
+    try:
+        for value in VALUES:
+            await cluster.write(1, data=value)
+        yield cluster.nodes["n1"]
+    finally:
+        await cluster.stop()
+        await disk.close()
 
-    with pytest.raises(liferaft.DamagedSnapshot):
-        backups._publish(aside, tmp_path / "n1-20200102T000000Z.backup", "n1-")
-    assert [aside, old] == sorted(tmp_path.iterdir())
+
+async def test_incomplete_backups_never_displace_the_last_complete_one(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def files_after_backup(second: int) -> list[str]:
+        with patch("liferaft.node.backups.time", Mock(time=lambda: second)):
+            await backups._back_up()
+        return [name.partition("T00000")[2] for name in SystemDisk().names(str(tmp_path / "b"))]
+
+    async with node_with_values(tmp_path) as node:
+        backups = Backups(node, "n1", BackupPolicy(str(tmp_path / "b"), 60, 1))
+        assert ["1Z.backup"] == await files_after_backup(1)
+        node.store.blobs.delete([id_of(VALUES[0])])
+        assert ["1Z.backup", "2Z.backup.incomplete"] == await files_after_backup(2)
+        assert ["1Z.backup", "3Z.backup.incomplete"] == await files_after_backup(3)
+        node.store.blobs.put(pack({id_of(VALUES[0]): VALUES[0]}))
+        assert ["4Z.backup"] == await files_after_backup(4)
+    assert "2Z.backup.incomplete lacks 1 of its large values" in caplog.text
+
+
+async def test_a_large_backup_leaves_the_space_that_the_node_needs(tmp_path: Path) -> None:
+    async with node_with_values(tmp_path) as node:
+        backups = Backups(node, "n1", BackupPolicy(str(tmp_path / "b"), 60, 1))
+        with (
+            patch.object(backup_file, "SYNC_BYTES", 100),
+            patch.object(SystemDisk, "free_bytes", return_value=200_000_000) as free_bytes,
+        ):
+            with pytest.raises(DiskFull, match="lower --backup-keep"):
+                await backups._back_up()
+            assert [] == SystemDisk().names(str(tmp_path / "b"))
+            free_bytes.return_value = 300_000_000
+            await backups._back_up()
+
+
+@pytest.mark.looptime(noop_cycles=0)
+async def test_a_backup_that_failed_after_a_minute_is_repeated_after_ten() -> None:
+    began: list[float] = []
+
+    async def fail() -> None:
+        began.append(asyncio.get_running_loop().time())
+        await asyncio.sleep(60)
+        raise DiskFull("full")
+
+    backups = Backups(Mock(is_in_cluster=False), "n1", BackupPolicy("unused", 3600, 1))
+    with patch.multiple(backups, _back_up=fail, _is_due=lambda: True), pytest.raises(TimeoutError):
+        await asyncio.wait_for(backups.run(), 1000)
+    assert [0, 660] == [round(each - began[0]) for each in began]
 
 
 async def exported_time(directory: Path, *, is_initial: bool) -> float | None:

@@ -1,6 +1,8 @@
 """How commands print: as text for people, or with `--json` as one JSON value on each line."""
 
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -15,6 +17,26 @@ def report(is_json: bool, value: object, text: str) -> None:
     if is_json or text:
         # Output to a pipe is buffered, and a script must see the line while `watch` or `up` runs.
         print(msgspec.json.encode(value).decode() if is_json else text, flush=True)
+
+
+@contextmanager
+def progress_line() -> Iterator[Callable[[str], None]]:
+    """Yield a function that prints progress to stderr. A terminal has one line, until the end."""
+    if not sys.stderr.isatty():
+        yield lambda text: print(text, file=sys.stderr)
+        return
+    width = 0
+
+    def show(text: str) -> None:
+        nonlocal width
+        print(text.ljust(width), end="\r", file=sys.stderr, flush=True)
+        width = len(text)
+
+    try:
+        yield show
+    finally:
+        if width:
+            show("")
 
 
 def table(rows: Sequence[Sequence[object]]) -> str:

@@ -5,11 +5,14 @@ import sys
 from collections.abc import Coroutine
 from pathlib import Path
 
+from msgspec.structs import asdict
+
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, report
+from liferaft.cli.output import Json, progress_line, report
 from liferaft.cli.snapshot import RESTORE_WARNING
 from liferaft.cluster.members.force_new import Survivor, recover_alone, survey
 from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots.backup_file import count_missing_values
 
 
 def recover(data: Path, /, *, cluster: str, yes: bool = False, json: Json = False) -> int:
@@ -35,7 +38,10 @@ def recover(data: Path, /, *, cluster: str, yes: bool = False, json: Json = Fals
     disk, path = SystemDisk(), str(data)
     work = recover_alone(disk, path, cluster) if yes else survey(disk, path)
     survivor = asyncio.run(_run_and_close(disk, work))
-    report(json, survivor, _report(survivor, cluster, is_done=yes))
+    with progress_line() as show:
+        missing = count_missing_values(SystemDisk(is_read_only=True), path, show)
+    facts = asdict(survivor) | {"missing_values": missing}
+    report(json, facts, _report(survivor, cluster, missing, is_done=yes))
     if yes:
         print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK if yes else ExitStatus.NEGATIVE
@@ -48,7 +54,7 @@ async def _run_and_close(disk: SystemDisk, work: Coroutine[object, object, Survi
         await disk.close()
 
 
-def _report(survivor: Survivor, cluster: str, *, is_done: bool) -> str:
+def _report(survivor: Survivor, cluster: str, missing: int, *, is_done: bool) -> str:
     identity, last = survivor.identity, survivor.last
     others = ", ".join(survivor.others) or "none"
     found = (
@@ -60,6 +66,11 @@ def _report(survivor: Survivor, cluster: str, *, is_done: bool) -> str:
     if survivor.exclusion is not None:
         why = "is outdated" if survivor.exclusion == "outdated" else "belongs to a removed node"
         found += f"This directory {why}, so any other member probably has more of the log.\n"
+    if missing:
+        found += (
+            f"Its snapshot lacks {missing} of its large values, whose actors would fail in the new"
+            " cluster. Another node or a backup may have them, so keep those.\n"
+        )
     if is_done:
         return (
             f"{found}The node is now the only voter of cluster {cluster}. Start it with --cluster"

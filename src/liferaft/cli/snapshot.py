@@ -3,7 +3,6 @@
 import asyncio
 import sys
 from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -12,7 +11,7 @@ from cyclopts import App
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, report
+from liferaft.cli.output import Json, printable, progress_line, report
 from liferaft.client.admin import AsyncAdmin
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.founding import configured_name
@@ -21,16 +20,14 @@ from liferaft.errors import ConfigurationError
 from liferaft.node.settings import read_settings
 from liferaft.operating_system import is_root
 from liferaft.raft.types import Configuration
-from liferaft.replicated.dump import dump_snapshot
+from liferaft.replicated.dump import dump_backup, lost_keys
 from liferaft.settings import find_config, parse_peers
 from liferaft.storage.directory import Identity
-from liferaft.storage.disk import SystemDisk
+from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.backup import restore_backup
+from liferaft.storage.snapshots.backup_file import BackupSummary, open_backup
 from liferaft.storage.snapshots.file import (
-    SnapshotContent,
     SnapshotHead,
-    read_head,
-    verify_snapshot,
 )
 from liferaft.transport.address import parse_address
 
@@ -40,6 +37,8 @@ RESTORE_WARNING: Final = (
     " work of all lock holders of the old cluster. Connected clients get ClusterReplaced"
     " once."
 )
+
+LOST_SHOWN_MAX: Final = 20
 
 snapshot = App(name="snapshot", help="Save, verify, print and restore backups of a cluster.")
 
@@ -51,17 +50,19 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
     FILE is created or replaced when the backup is complete and verified. A large state may take
     minutes: --timeout limits only the time in which the leader does not answer.
 
+    If no reachable node has some large values, the backup is saved as FILE.incomplete, and the exit
+    status is 6.
+
     Parameters
     ----------
     file
         The path of the backup. An existing file is replaced.
     """
-    saved = asyncio.run(
-        AsyncAdmin(connection.client()).save_backup(file, partial(print, file=sys.stderr))
-    )
-    head = read_head(SystemDisk(is_read_only=True), str(file))
-    content = SnapshotContent(head, saved.size_bytes, saved.checksum)
-    report(json, content, f"{file}: {_description(content)}")
+    with progress_line() as show:
+        asyncio.run(AsyncAdmin(connection.client()).save_backup(file, show))
+    with open_backup(SystemDisk(is_read_only=True), str(file)) as backup:
+        summary = backup.summary()
+    report(json, summary, f"{file}: {_description(summary)}")
     return ExitStatus.OK
 
 
@@ -69,17 +70,27 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
 def status(file: Path, /, *, json: Json = False) -> int:
     """Verify a backup, or a snapshot in a node's data directory, and describe its content.
 
-    Exits with status 0 if it is intact, and 6 if it is damaged.
+    Exits with status 0 if it is intact, and 6 if it is damaged or lacks large values.
 
     Parameters
     ----------
     file
         The path of the backup.
     """
-    content = verify_snapshot(SystemDisk(is_read_only=True), str(file))
-    members = [f"  {node} at {address}" for node, address in content.head.configuration.addresses]
-    report(json, content, "\n".join([f"{file}: {_description(content)}", *members]))
-    return ExitStatus.OK
+    with open_backup(SystemDisk(is_read_only=True), str(file)) as backup, progress_line() as show:
+        backup.verify(show)
+        lost = lost_keys(backup)
+    summary = backup.summary()
+    lines = [f"{file}: {_description(summary)}"]
+    lines += [f"  {node} at {address}" for node, address in summary.head.configuration.addresses]
+    if summary.lost_values:
+        lines.append(f"It lacks {summary.lost_values} of its large values, which belong to:")
+        lines += [f"  {printable(key)}" for key in lost[:LOST_SHOWN_MAX]]
+        if len(lost) > LOST_SHOWN_MAX:
+            lines.append(f"  and {len(lost) - LOST_SHOWN_MAX} more, which --json lists")
+        lines.append("It can be restored. Only these actors then fail, until you delete them.")
+    report(json, msgspec.structs.asdict(summary) | {"lost_keys": lost}, "\n".join(lines))
+    return ExitStatus.DAMAGED if summary.lost_values else ExitStatus.OK
 
 
 @snapshot.command
@@ -94,7 +105,13 @@ def dump(file: Path, /) -> int:
     file
         The path of the backup.
     """
-    print(msgspec.json.format(msgspec.json.encode(dump_snapshot(str(file)))).decode())
+    with open_backup(SystemDisk(is_read_only=True), str(file)) as backup:
+        with progress_line() as show:
+            backup.verify(show)
+        with progress_line() as show:
+            sys.stdout.writelines(dump_backup(backup, None if sys.stdout.isatty() else show))
+    print()
+    _warn_of_lost_values(backup.summary())
     return ExitStatus.OK
 
 
@@ -144,18 +161,21 @@ def restore(
     identity = Identity(settings.get("cluster", CLUSTER_NAME_DEFAULT), settings["id"])
     directory, source = settings["data"], SystemDisk(is_read_only=True)
     _check_user(Path(directory))
-    head = verify_snapshot(source, str(file)).head
+    with open_backup(source, str(file)) as backup:
+        head = backup.content.head
     known = parse_peers(settings["peers"])
     configuration = _first_members(head, identity, known, is_given=bool(peers))
-    restored = restore_backup(
-        SystemDisk(),
-        str(file),
-        directory,
-        identity,
-        configuration,
-        may_replace=replace,
-        source=source,
-    )
+    with progress_line() as show:
+        restored = restore_backup(
+            SystemDisk(),
+            str(file),
+            directory,
+            identity,
+            configuration,
+            may_replace=replace,
+            source=source,
+            on_progress=show,
+        )
     summary = (
         f"{directory} is now the data directory of node {identity.node_id} of cluster"
         f" {identity.cluster_name}, with the state of cluster {head.cluster_name} up to entry"
@@ -178,6 +198,7 @@ def restore(
                 f" at {address}. If that is wrong, correct its peers before you start it.",
                 file=sys.stderr,
             )
+    _warn_of_lost_values(restored.backup)
     print(RESTORE_WARNING, file=sys.stderr)
     print(
         f"Warning: the backup locks out {', '.join(configuration.revoked) or 'no name'}. Later"
@@ -232,11 +253,22 @@ def _first_members(
     return with_revocations(first, old)
 
 
-def _description(content: SnapshotContent) -> str:
-    head = content.head
+def _warn_of_lost_values(summary: BackupSummary) -> None:
+    if summary.lost_values:
+        print(
+            f"Warning: the backup lacks {summary.lost_values} of its large values. `liferaft"
+            " snapshot status` names their actors, which fail until you delete them.",
+            file=sys.stderr,
+        )
+
+
+def _description(summary: BackupSummary) -> str:
+    head = summary.head
     voters = ", ".join(head.configuration.voters)
+    values = f", {summary.values} large values of {size_text(summary.value_bytes)} uncompressed"
     return (
-        f"intact: the state of cluster {head.cluster_name} up to entry {head.index} of term"
-        f" {head.term}, {content.size_bytes} bytes, checksum {content.checksum:08x}; its voters"
+        f"{'incomplete' if summary.lost_values else 'intact'}: the state of cluster"
+        f" {head.cluster_name} up to entry {head.index} of term {head.term}, {summary.size_bytes}"
+        f" bytes, checksum {summary.checksum:08x}{values if summary.values else ''}; its voters"
         f" were {voters}"
     )

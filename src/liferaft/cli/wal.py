@@ -11,8 +11,13 @@ import msgspec
 from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, report
-from liferaft.errors import ConfigurationError, DataDirectoryError, InvariantViolated
+from liferaft.cli.output import Json, progress_line, report
+from liferaft.errors import (
+    ConfigurationError,
+    DamagedSnapshot,
+    DataDirectoryError,
+    InvariantViolated,
+)
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState
 from liferaft.replicated.command import command_name, unpack
 from liferaft.storage.directory import (
@@ -34,6 +39,7 @@ from liferaft.storage.inspection import (
 from liferaft.storage.inspection import inspect as inspect_directory
 from liferaft.storage.repair import next_backup_directory
 from liferaft.storage.repair import repair as repair_directory
+from liferaft.storage.snapshots.backup_file import count_missing_values
 
 DATA_SHOWN_MAX: Final = 80
 """Number of bytes printed of an entry's data, and of the arguments of each command."""
@@ -77,18 +83,22 @@ def verify(directory: Path, /, *, json: Json = False) -> int:
 
     Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is not a data
     directory. A final write that a crash interrupted does not count as damage, because it was never
-    acknowledged.
+    acknowledged. The large values are read only if the node is stopped; a running node checks them
+    itself.
 
     Parameters
     ----------
     directory
         The directory that was given to `liferaft node --data`.
     """
-    inspection = _inspect(SystemDisk(is_read_only=True), directory)
-    report(json, _facts(inspection), "" if inspection.error else _intact_message(inspection))
+    disk = SystemDisk(is_read_only=True)
+    inspection = _inspect(disk, directory)
+    error = inspection.error or _damage_of_values(disk, str(directory))
+    facts = _facts(inspection) | {"damage": None if error is None else str(error)}
+    report(json, facts, "" if error else _intact_message(inspection))
     # Raise only after the report, so that --json also describes a damaged log.
-    if inspection.error is not None:
-        raise inspection.error
+    if error is not None:
+        raise error
     return ExitStatus.OK
 
 
@@ -140,6 +150,19 @@ def _inspect(disk: SystemDisk, directory: Path) -> Inspection:
         file=sys.stderr,
     )
     return inspect_running(disk, path)
+
+
+def _damage_of_values(disk: SystemDisk, path: str) -> DamagedSnapshot | None:
+    if is_locked(lock_path(path)):
+        return None  # The node could delete values during the check.
+    with progress_line() as show:
+        missing = count_missing_values(disk, path, show)
+    if not missing:
+        return None
+    return DamagedSnapshot(
+        f"the log in {path} is intact, but its snapshot lacks {missing} of its large values. Start"
+        " the node: it copies them from the other members"
+    )
 
 
 def _range(text: str) -> tuple[int, int]:

@@ -1,4 +1,4 @@
-"""Scheduled backups: a node copies a snapshot of its own state into a directory.
+"""Scheduled backups: a node copies a snapshot of its own state, with its blobs, into a directory.
 
 Each node with the setting writes its own files, so the backups do not depend on which node leads.
 The time in the name of the newest file determines the next backup, so a restart changes nothing.
@@ -10,27 +10,32 @@ import math
 import re
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
+from liferaft.cluster.admin.backup import copy_backup
+from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.engine.pending import Barrier, ReadKind
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.status.events import EventKind
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import BackupFigures, NodeStatus
-from liferaft.errors import ChangeRefused, LiferaftError
-from liferaft.operating_system import create_private, sync_all
-from liferaft.storage.disk import SystemDisk
-from liferaft.storage.snapshots.file import verify_snapshot
+from liferaft.errors import ChangeRefused, DiskFull, LiferaftError
+from liferaft.operating_system import create_private
+from liferaft.storage.disk import SystemDisk, size_text
+from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX
 
 RETRY_AFTER: Final = 30.0
 """Seconds after a failed backup, unless the interval is shorter."""
 
+RETRY_FACTOR: Final = 10
+"""The pause is at least this many times as long as the attempt, which may have copied gigabytes."""
+
 CHECK_INTERVAL: Final = 1.0
-PIECE_BYTES: Final = 512 * 1024
 
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 
@@ -80,6 +85,7 @@ class Backups:
         """Write a backup whenever one is due, until this is cancelled."""
         while True:
             pause = CHECK_INTERVAL
+            began = asyncio.get_running_loop().time()
             try:
                 # Look also if no backup can be written now: their age matters most then.
                 if not self._has_looked and self._node.is_in_cluster:
@@ -95,7 +101,9 @@ class Backups:
                 if time.time() > (self._newest_wall or math.inf) + 2 * self._policy.interval:
                     self._problem = str(error)
             except (LiferaftError, OSError) as error:
-                self._problem, pause = str(error), min(RETRY_AFTER, self._policy.interval)
+                self._problem = str(error)
+                seconds = asyncio.get_running_loop().time() - began
+                pause = min(max(RETRY_AFTER, RETRY_FACTOR * seconds), self._policy.interval)
                 self._node.event_log.note(EventKind.BACKUP_FAILED, reason=self._problem)
             await asyncio.sleep(pause)
 
@@ -115,22 +123,31 @@ class Backups:
         # After a crash, an incomplete file must not have the name of a backup.
         aside = self._directory / f".{self._prefix}new"
         await self._catch_up()
-        snapshot, provider = await self._node.driver.take_snapshot(), self._node.snapshot_provider
+        node = self._node
+        snapshot = await node.driver.take_snapshot()
         try:
-            with await asyncio.to_thread(self._create, aside) as file:
-                offset = 0
-                while piece := await provider.read_own(
-                    snapshot.index, snapshot.term, offset, PIECE_BYTES
-                ):
-                    # The directory may be on a slow disk, which must not delay heartbeats.
-                    offset += await asyncio.to_thread(file.write, piece)
-                await asyncio.to_thread(file.flush)
-                await asyncio.to_thread(sync_all, file.fileno())
+            # The directory may be on a slow disk, which must not delay heartbeats.
+            await asyncio.to_thread(self._create, aside)
+            lost = await copy_backup(
+                AdminService(node, reach=node.peers.reach_admin),
+                snapshot,
+                SystemDisk(),
+                str(aside),
+                bytes_per_second=node.config.snapshots.fetch_bytes_per_second,
+                is_remote=False,
+                # With less, the backups of all nodes together would cost the cluster its tolerance.
+                check_space=partial(self._check_space, 2 * node.needed_free_bytes()),
+            )
+            if lost:
+                path = path.with_name(path.name + INCOMPLETE_SUFFIX)
             await asyncio.to_thread(self._publish, aside, path, self._prefix)
         finally:
             await asyncio.to_thread(aside.unlink, missing_ok=True)
         self._newest_wall = now
-        self._node.event_log.note(EventKind.BACKUP_WRITTEN, path=str(path), index=snapshot.index)
+        if lost:
+            node.event_log.note(EventKind.BACKUP_INCOMPLETE, path=str(path), count=lost)
+        else:
+            node.event_log.note(EventKind.BACKUP_WRITTEN, path=str(path), index=snapshot.index)
 
     async def _catch_up(self) -> None:
         """Wait until this node has applied all that the cluster has committed by now.
@@ -145,20 +162,31 @@ class Backups:
         except TimeoutError:
             raise behind from None
 
-    def _create(self, path: Path) -> BinaryIO:
+    def _create(self, path: Path) -> None:
         self._directory.mkdir(parents=True, exist_ok=True)
-        return create_private(path)
+        create_private(path).close()
+
+    def _check_space(self, reserved_bytes: int) -> None:
+        """Raise `DiskFull` before a backup takes the space that the node needs for its data."""
+        data = Path(self._node.config.data)
+        is_shared = data.exists() and data.stat().st_dev == self._directory.stat().st_dev
+        if is_shared and SystemDisk().free_bytes(str(data)) < reserved_bytes:
+            raise DiskFull(
+                f"the backup would leave less than {size_text(reserved_bytes)} free for the node's"
+                f" data. Delete old backups in {self._directory} and lower --backup-keep, or put"
+                " --backup-directory on another volume"
+            )
 
     def _publish(self, aside: Path, path: Path, prefix: str) -> None:
         """Give a verified file its name. Delete old backups when the new one is durable."""
-        disk = SystemDisk(is_read_only=True)
-        # Verify first: a damaged copy must not count as a backup, and displace an intact one.
-        verify_snapshot(disk, str(aside))
         aside.replace(path)
-        disk.sync_directory(str(self._directory))
+        SystemDisk().sync_directory(str(self._directory))
         older = [each for _, each in sorted(self._existing(prefix).items()) if each != path]
+        complete = [each for each in (*older, path) if each.suffix != INCOMPLETE_SUFFIX]
         for each in older[: max(0, len(older) + 1 - self._policy.keep)]:
-            each.unlink()
+            # The newest complete backup may have the last copy of a lost value.
+            if each not in complete[-1:]:
+                each.unlink()
 
     def _existing(self, prefix: str) -> dict[float, Path]:
         """Return this node's backups by their time. Other files are never touched.
@@ -169,7 +197,7 @@ class Backups:
         pattern = re.compile(re.escape(prefix) + r"(\d{8}T\d{6}Z)\.backup")
         found = {}
         for path in self._directory.iterdir():
-            if match := pattern.fullmatch(path.name):
+            if match := pattern.fullmatch(path.name.removesuffix(INCOMPLETE_SUFFIX)):
                 with suppress(ValueError):  # The digits are no time.
                     found[dt.datetime.fromisoformat(match[1]).timestamp()] = path
         return {when: path for when, path in found.items() if when <= time.time()}

@@ -12,6 +12,7 @@ import msgspec
 from liferaft.cluster.admin.interface import ADMIN_ROLE
 from liferaft.cluster.engine.driver import Driver
 from liferaft.errors import InvalidArgument, NoSuchObject
+from liferaft.replicated.blob import Blob
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.parts import state_attributes
 from liferaft.rpc.schema.interface import idempotent, role
@@ -77,7 +78,7 @@ class StateTree:
 
 
 def _children(value: object) -> tuple[Iterable[tuple[object, object]], int]:
-    if isinstance(value, str | bytes | bytearray):
+    if isinstance(value, str | bytes | bytearray | Blob):
         return (), 0
     if isinstance(value, Mapping):
         return value.items(), len(value)
@@ -97,6 +98,8 @@ def _text(value: object) -> str:
     """Describe a value in a time that does not depend on its size."""
     if isinstance(value, str | bytes | bytearray):
         return repr(value[:TEXT_CHARACTERS_MAX]) + "..." * (len(value) > TEXT_CHARACTERS_MAX)
+    if isinstance(value, Blob):
+        return f"{len(value):,} bytes on disk"
     if isinstance(value, int) and value.bit_length() > 3 * TEXT_CHARACTERS_MAX:
         return f"int of {value.bit_length():,} bits"
     if type(value) is tuple and len(value) <= 4 and not any(map(_size, value)):

@@ -1,8 +1,12 @@
 """Takes a backup of a simulated cluster, and replaces the cluster with one restored from it."""
 
 import asyncio
+import math
 
+from liferaft.cluster.admin.backup import copy_backup
+from liferaft.cluster.admin.service import AdminService
 from liferaft.raft.types import Configuration
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.world import DATA, World
 from liferaft.storage.directory import Identity
 from liferaft.storage.snapshots.backup import restore_backup
@@ -19,13 +23,21 @@ def can_restore(world: World) -> bool:
 
 
 async def take_backup(world: World) -> bytes:
-    """Return a snapshot with all writes that were acknowledged so far. All nodes must run."""
+    """Return a backup with all writes that were acknowledged so far. All nodes must run."""
     node, index = world.nodes[world.node_ids[0]], world.safety.committed_index
     while node.driver.applied_index <= index:  # noqa: ASYNC110 - in virtual time
         await asyncio.sleep(0.05)
-    await node.driver.take_snapshot()
-    disk = world.disks[world.node_ids[0]]
-    return disk.content(max(path for path in disk.paths() if path.endswith(".snapshot")))
+    taken = await node.driver.take_snapshot()
+    disk = FaultyDisk(world.random("disk of the backup"))
+    disk.make_directory("/backup")
+    disk.open("/backup/file", create=True).close()
+    admin = AdminService(node, reach=node.peers.reach_admin)
+    copy = copy_backup(
+        admin, taken, disk, "/backup/file", bytes_per_second=math.inf, is_remote=True
+    )
+    # The node may ask other members for values, which only a task of its machine can do.
+    await asyncio.create_task(copy, context=world.machines[world.node_ids[0]].context)
+    return disk.content("/backup/file")
 
 
 async def restore(world: World, backup: bytes) -> None:

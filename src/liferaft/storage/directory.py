@@ -5,6 +5,7 @@
     000000000001.log      a segment of the log (wal/segment.py)
     newest-000000000001   an empty file whose name has the number of the newest segment
     snapshots/            snapshots (snapshots/store.py)
+    blobs/                the large values that the snapshots name (blobs/store.py)
     excluded-outdated     an empty file: the node must not start (cluster/members/exclusion.py)
     damaged-1/            files that `liferaft wal repair` has cut off (repair.py)
     replaced-1/           files that `liferaft snapshot restore` has replaced (snapshots/backup.py)

@@ -179,7 +179,7 @@ class Disk(Protocol):
         """Create a directory and its parents if they are missing, accessible to the owner only."""
 
     def rename(self, source: str, target: str) -> None:
-        """Replace `target` by `source` atomically.
+        """Replace `target` by `source` atomically. A directory can replace only an empty one.
 
         The rename is durable after `sync_directory` of the target's and of the source's directory.
         """

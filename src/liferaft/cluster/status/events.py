@@ -129,6 +129,13 @@ class EventKind(Enum):
         ),
     )
     BACKUP_WRITTEN = logging.INFO, "wrote the backup {path}, up to entry {index}"
+    BACKUP_INCOMPLETE = (
+        logging.ERROR,
+        (
+            "the backup {path} lacks {count} of its large values, which no reachable member has."
+            " `liferaft snapshot status` names their actors"
+        ),
+    )
     BACKUP_FAILED = logging.ERROR, "no backup could be written: {reason}"
 
     CONNECTION_REFUSED = logging.WARNING, "refused {client}: {reason}"

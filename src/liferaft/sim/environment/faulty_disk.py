@@ -482,8 +482,14 @@ class FaultyDisk(Disk):
 
     @override
     def rename(self, source: str, target: str) -> None:
-        inode = self.volume.inode(source)
-        self.volume.change(Naming(_parent(target), {source: None, target: inode}))
+        moved = [""]
+        if source in self._directories:
+            # The empty source stays, because a crash can bring its files back.
+            self.make_directory(target)
+            moved = [f"/{name}" for name in self.names(source)]
+        removed: dict[str, Inode | None] = {source + each: None for each in moved}
+        added = {target + each: self.volume.inode(source + each) for each in moved}
+        self.volume.change(Naming(_parent(target), removed | added))
 
     @override
     def remove(self, path: str) -> None:

@@ -1,20 +1,22 @@
 """Restoring a backup: the data directory of a node in a new cluster.
 
-A backup is the file of a snapshot (see `file`). The new cluster may have the name of the old one.
+`backup_file` has the format of a backup. The new cluster may have the name of the old one.
 Its id differs, because each restored directory gets a new disk id, so nodes of the two clusters
 never mistake each other for members.
 """
 
 import itertools
 import secrets
-from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration
+from liferaft.storage.blobs.store import BLOBS_DIRECTORY, open_blobs
+from liferaft.storage.blobs.values import packed_forms
 from liferaft.storage.directory import (
     NEW_SUFFIX,
     STAGED_BACKUP,
@@ -26,14 +28,14 @@ from liferaft.storage.directory import (
     write_identity,
 )
 from liferaft.storage.disk import Disk, sync_directory
+from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, OnProgress, open_backup
 from liferaft.storage.snapshots.file import (
-    SnapshotContent,
     SnapshotHead,
-    read_state,
-    verify_snapshot,
     write_snapshot,
 )
 from liferaft.storage.snapshots.store import snapshot_directory, snapshot_name
+
+_STAGED_BLOBS: Final = BLOBS_DIRECTORY + NEW_SUFFIX
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -43,7 +45,7 @@ class Restored(msgspec.Struct, frozen=True):
     files which the node had before, or is empty.
     """
 
-    backup: SnapshotContent
+    backup: BackupSummary
     voters: tuple[str, ...]
     replaced: str
 
@@ -58,6 +60,7 @@ def restore_backup(
     may_replace: bool = False,
     source: Disk | None = None,
     disk_id: str = "",
+    on_progress: OnProgress = None,
 ) -> Restored:
     """Create the data directory of one node of a new cluster that starts from a backup; blocking.
 
@@ -70,12 +73,11 @@ def restore_backup(
     Raises `DataDirectoryError` if the directory is in use, or has data that may not be replaced,
     `DamagedSnapshot`, and `DiskFailed`.
     """
-    source = source or disk
     try:
-        content = verify_snapshot(source, backup)
-        disk.make_directory(directory)
-        unlock = lock_directory(disk, directory)
-        try:
+        with open_backup(source or disk, backup) as opened, ExitStack() as stack:
+            content = opened.content
+            disk.make_directory(directory)
+            stack.callback(lock_directory(disk, directory))
             has_data = _has_data(disk, directory)
             if has_data and not may_replace:
                 raise DataDirectoryError(
@@ -87,38 +89,55 @@ def restore_backup(
             )
             # Copy the backup first: it may be one of the files that are moved, and the disk may
             # have no room for it.
-            _stage(disk, read_state(source, backup), directory, head)
+            _stage(disk, opened, directory, head, on_progress)
             replaced = _move_aside(disk, directory) if has_data else ""
             origin = f"{content.head.cluster_name} {content.head.index} {content.checksum:08x}"
             _publish(disk, directory, head, identity, origin=origin, disk_id=disk_id)
-        finally:
-            unlock()
     except StorageError:
         raise
     except OSError as error:
         raise DiskFailed(f"{backup} could not be restored to {directory}: {error}") from error
-    return Restored(content, configuration.voters, replaced)
+    return Restored(opened.summary(), configuration.voters, replaced)
 
 
 def _has_data(disk: Disk, directory: str) -> bool:
     has_snapshots = any(not name.endswith(NEW_SUFFIX) for name in _snapshots(disk, directory))
     has_log = bool(segment_numbers(disk.names(directory)))
-    return has_identity(disk, directory) or has_snapshots or has_log
+    has_blobs = bool(_names(disk, f"{directory}/{BLOBS_DIRECTORY}"))
+    return has_identity(disk, directory) or has_snapshots or has_log or has_blobs
 
 
 def _snapshots(disk: Disk, directory: str) -> list[str]:
-    place = snapshot_directory(directory)
+    return _names(disk, snapshot_directory(directory))
+
+
+def _names(disk: Disk, place: str) -> list[str]:
     return disk.names(place) if disk.exists(place) else []
 
 
-def _stage(disk: Disk, state: Iterable[bytes], directory: str, head: SnapshotHead) -> None:
+def _stage(
+    disk: Disk, backup: Backup, directory: str, head: SnapshotHead, on_progress: OnProgress
+) -> None:
     staged = f"{directory}/{STAGED_BACKUP}"
+    # An interrupted restore may have left some, which need space and may not be synced.
+    _remove_staged_blobs(disk, directory)
     try:
-        write_snapshot(disk, staged, head, state)
+        write_snapshot(disk, staged, head, backup.state(), backup.content.manifest)
+        with closing(open_blobs(disk, directory, _STAGED_BLOBS)) as store:
+            for found in backup.read_values("restoring large values", on_progress):
+                store.put(packed_forms(found))
     except OSError:
+        _remove_staged_blobs(disk, directory)
         with suppress(FileNotFoundError):
             disk.remove(staged)
         raise
+
+
+def _remove_staged_blobs(disk: Disk, directory: str) -> None:
+    place = f"{directory}/{_STAGED_BLOBS}"
+    for name in _names(disk, place):
+        disk.remove(f"{place}/{name}")
+        sync_directory(disk, place)
 
 
 def _move_aside(disk: Disk, directory: str) -> str:
@@ -136,6 +155,9 @@ def _move_aside(disk: Disk, directory: str) -> str:
     _move(disk, directory, target, small_files(names))
     if snapshots := _snapshots(disk, directory):
         _move(disk, snapshot_directory(directory), snapshot_directory(target), snapshots)
+    if _names(disk, f"{directory}/{BLOBS_DIRECTORY}"):
+        # One rename, because a file of SQLite loses commits without its write-ahead log.
+        _move(disk, directory, target, [BLOBS_DIRECTORY])
     _move(disk, directory, target, [name for name in names if segment_numbers([name])])
     return target
 
@@ -150,7 +172,10 @@ def _move(disk: Disk, source: str, target: str, names: list[str]) -> None:
 def _publish(
     disk: Disk, directory: str, head: SnapshotHead, identity: Identity, *, origin: str, disk_id: str
 ) -> None:
-    """Name the snapshot, then write the identity, which says that the directory is restored."""
+    """Name blobs and snapshot. Then write the identity, which says that the restore is complete."""
+    if _names(disk, f"{directory}/{_STAGED_BLOBS}"):
+        disk.rename(f"{directory}/{_STAGED_BLOBS}", f"{directory}/{BLOBS_DIRECTORY}")
+        sync_directory(disk, directory)
     place = snapshot_directory(directory)
     disk.make_directory(place)
     disk.rename(f"{directory}/{STAGED_BACKUP}", f"{place}/{snapshot_name(head)}")

@@ -6,14 +6,13 @@ r"""The format of snapshot files, and functions that write, verify and read them
     state     a zstd stream (RFC 8878) of the bytes that the state machine produced
     checksum  u32: CRC32C of everything before it
 
-All integers are little-endian. A backup has the same format, and nodes send each other the same
+All integers are little-endian. A backup contains such a file, and nodes send each other the same
 bytes, so the checksum protects a snapshot wherever it is stored. The format of the state itself is
 defined in `liferaft.replicated`.
 """
 
 import struct
 from collections.abc import Iterable, Iterator
-from contextlib import closing
 
 import msgspec
 
@@ -118,14 +117,14 @@ def _slices(chunks: Iterable[bytes]) -> Iterator[memoryview]:
             yield view[start : start + _SLICE_BYTES]
 
 
-def _read_head(file: File, path: str) -> tuple[SnapshotHead, int]:
+def _read_head(file: File, path: str, start: int) -> tuple[SnapshotHead, int]:
     """Return the head and the offset of the manifest, without checking the checksum; blocking.
 
     Raises `DamagedSnapshot`, `DataDirectoryError` for an unknown format version, and `OSError`.
     """
-    prelude = file.read(0, _PRELUDE.size)
+    prelude = file.read(start, _PRELUDE.size)
     if len(prelude) < _PRELUDE.size:
-        raise _damaged(path, "it is too short")
+        raise damaged(path, "it is too short")
     magic, version, length = _PRELUDE.unpack(prelude)
     if magic != MAGIC:
         raise DamagedSnapshot(f"{path} is not a snapshot of liferaft")
@@ -135,12 +134,12 @@ def _read_head(file: File, path: str) -> tuple[SnapshotHead, int]:
             f" {VERSION}: use the version that wrote it"
         )
     if length > _HEAD_BYTES_MAX:
-        raise _damaged(path, "its head is too long")
+        raise damaged(path, "its head is too long")
     try:
-        head = msgspec.json.decode(file.read(_PRELUDE.size, length), type=SnapshotHead)
+        head = msgspec.json.decode(file.read(start + _PRELUDE.size, length), type=SnapshotHead)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise _damaged(path, f"its head cannot be read ({error})") from error
-    return head, _PRELUDE.size + length
+        raise damaged(path, f"its head cannot be read ({error})") from error
+    return head, start + _PRELUDE.size + length
 
 
 def _read_manifest(file: File, path: str, offset: int) -> tuple[Manifest, int]:
@@ -148,63 +147,59 @@ def _read_manifest(file: File, path: str, offset: int) -> tuple[Manifest, int]:
     size_bytes = ID_BYTES * int.from_bytes(file.read(offset, _COUNT.size), "little")
     start = offset + _COUNT.size
     if start + size_bytes > file.size():
-        raise _damaged(path, "its manifest is incomplete")
+        raise damaged(path, "its manifest is incomplete")
     return Manifest(file.read(start, size_bytes)), start + size_bytes
 
 
-def read_head(disk: Disk, path: str) -> SnapshotHead:
-    """Return the head of a file that was verified before; blocking.
-
-    Raises `DamagedSnapshot` and `OSError`.
-    """
-    with closing(disk.open(path)) as file:
-        head, _ = _read_head(file, path)
-        return head
-
-
-def verify_snapshot(disk: Disk, path: str) -> SnapshotContent:
+def verify_snapshot(disk: Disk, path: str, extent: range | None = None) -> SnapshotContent:
     """Check the checksum of a snapshot file and return its content; blocking.
+
+    `extent` has the offsets of a snapshot that is only a part of the file.
 
     Raises `DamagedSnapshot`, `DataDirectoryError` for an unknown format version, and `OSError`.
     """
     file = disk.open(path)
     try:
-        head, after_head = _read_head(file, path)
-        size = file.size()
-        end = size - _CHECKSUM.size
+        extent = range(file.size()) if extent is None else extent
+        if extent.stop > file.size():
+            raise damaged(path, "it is too short")
+        head, after_head = _read_head(file, path, extent.start)
+        end = extent.stop - _CHECKSUM.size
         found = 0
-        for offset in range(0, end, _SLICE_BYTES):
+        for offset in range(extent.start, end, _SLICE_BYTES):
             found = checksum(file.read(offset, min(_SLICE_BYTES, end - offset)), seed=found)
         if file.read(end, _CHECKSUM.size) != _CHECKSUM.pack(found):
-            raise _damaged(path, "its checksum is wrong")
+            raise damaged(path, "its checksum is wrong")
         manifest, _ = _read_manifest(file, path, after_head)
-        return SnapshotContent(head, size, found, manifest)
+        return SnapshotContent(head, len(extent), found, manifest)
     finally:
         file.close()
 
 
-def read_state(disk: Disk, path: str) -> Iterator[bytes]:
+def read_state(disk: Disk, path: str, extent: range | None = None) -> Iterator[bytes]:
     """Yield the state from a file that was verified before, in pieces; blocking.
 
     Raises `DamagedSnapshot` and `OSError`.
     """
     file = disk.open(path)
     try:
-        _, after_head = _read_head(file, path)
+        extent = range(file.size()) if extent is None else extent
+        _, after_head = _read_head(file, path, extent.start)
         _, start = _read_manifest(file, path, after_head)
-        end = file.size() - _CHECKSUM.size
+        end = extent.stop - _CHECKSUM.size
         decompressor = zstd.ZstdDecompressor()
         for offset in range(start, end, _SLICE_BYTES):
             piece = decompressor.decompress(file.read(offset, min(_SLICE_BYTES, end - offset)))
             if piece:
                 yield piece
         if not decompressor.eof:
-            raise _damaged(path, "its state is incomplete")
+            raise damaged(path, "its state is incomplete")
     except zstd.ZstdError as error:
-        raise _damaged(path, f"its state cannot be decompressed ({error})") from error
+        raise damaged(path, f"its state cannot be decompressed ({error})") from error
     finally:
         file.close()
 
 
-def _damaged(path: str, what: str) -> DamagedSnapshot:
+def damaged(path: str, what: str) -> DamagedSnapshot:
+    """Return the error for a damaged snapshot or backup."""
     return DamagedSnapshot(f"{path} is damaged: {what}. Use another copy of it")
