@@ -17,6 +17,8 @@ from liferaft.actors.mail import (
     MailRequest,
     NoResultYet,
     NoState,
+    Page,
+    PageDrop,
     Result,
     SentMail,
     Stored,
@@ -61,6 +63,14 @@ def sent_mails(ids: str) -> st.SearchStrategy[tuple[SentMail, ...]]:
     return st.lists(one, max_size=2).map(tuple)
 
 
+histories = st.sampled_from([(1, 0)] * 4 + [(1, 1), (-1, 0), (2**63, 0)])
+pages = st.builds(Page, histories, st.integers(-1, 3), small, st.sampled_from([b"x", bytes(2000)]))
+page_effects = st.builds(
+    MailEffects,
+    is_deleted=st.sampled_from([False, False, True]),
+    pages=st.lists(pages, max_size=2).map(tuple),
+    drops=st.lists(st.builds(PageDrop, histories, small), max_size=1).map(tuple),
+)
 effects = st.builds(
     MailEffects,
     sent_mails("m1 m1 m2 t1"),
@@ -91,7 +101,7 @@ def test_no_sequence_of_raw_requests_and_reports_breaks_the_store(data: st.DataO
                     turn = data.draw(st.sampled_from(turns[-2:]))
                     place = data.draw(small) % len(turn.mails)
                     state = data.draw(st.sampled_from([b"state", b"state", None, b""]))
-                    changes = data.draw(st.none() | effects)
+                    changes = data.draw(st.none() | effects | page_effects)
                     worker.commit(
                         report(turn, data.draw(outcomes), place, state=state, effects=changes)
                     )
@@ -149,6 +159,10 @@ def test_two_messages_with_one_call_id_are_both_kept(bench: Bench) -> None:
     assert 2 == len(worker.turn().mails)
 
 
+def with_pages(*added: Page) -> dict[str, Any]:
+    return {"state": b"state", "effects": MailEffects(pages=added)}
+
+
 @pytest.mark.parametrize(
     "fields",
     [
@@ -162,6 +176,14 @@ def test_two_messages_with_one_call_id_are_both_kept(bench: Bench) -> None:
         {"effects": MailEffects(timers=(sent(),))},
         {"effects": MailEffects((sent(""),))},
         {"effects": MailEffects((sent(),) * 501)},
+        with_pages(Page((1, 0), 0, 0, b"x")) | {"state": None},
+        with_pages(Page((2**63, 0), 0, 0, b"x")),
+        with_pages(Page((-1, 0), 0, 0, b"x")),
+        with_pages(Page((1, 0), 1, 0, b"x")),
+        with_pages(Page((1, 0), 0, 1, b"x"), Page((1, 0), 1, 2, b"x")),
+        with_pages(Page((1, 0), 0, 0, bytes(2**20 + 1))),
+        with_pages(*(Page((1, 0), each, each, bytes(2**20)) for each in range(4))),
+        with_pages(*(Page((1, 0), each, each, b"x") for each in range(501))),
     ],
 )
 def test_a_bad_report_fails_only_its_mail(bench: Bench, fields: dict[str, Any]) -> None:

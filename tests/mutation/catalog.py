@@ -10,6 +10,7 @@ from tests.mutation.mutants import (
     disk,
     elections,
     etcd,
+    histories,
     membership,
     queries,
     recipes,
@@ -36,6 +37,7 @@ ALL = [
         actor_simulation,
         status,
         actors,
+        histories,
         etcd,
         timing,
     )

@@ -23,6 +23,7 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
             for error in ("NotStarted", "Unreachable", "CommandTimedOut")
         ),
         *(f"{kind} worker" for kind in ("killed", "paused", "stopped", "cut-off", "poisoned")),
+        "actor calls: history",
         "actor calls that were undone",
         "actors that expired",
         "cancelled timers",
@@ -31,6 +32,7 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
         "failed messages and timers",
         "methods that ran again",
         "migrations",
+        "queries whose page was dropped",
         "restore from a backup",
         "timers",
         "watched states",

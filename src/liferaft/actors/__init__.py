@@ -12,5 +12,5 @@ clients, and `mail` has the values that they exchange with it. A call takes this
 `context` has the functions that a method calls, such as `key`, and collects its timers and
 messages. `classes` checks a class, and encodes its arguments and its state. `threads` decides where
 code runs; the simulator replaces it. `status` has the figures that operators see, and `tracing`
-passes traces on.
+passes traces on. `histories` moves the older items of a `History` out of the state, into pages.
 """

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
+from liferaft.actors.histories import PAGE_BYTES, Histories, HistoryHead, HistoryType, PageReader
 from liferaft.actors.mail import ClassOutline, MailKind, WorkerClass
 from liferaft.actors.status import ActorCode
 from liferaft.errors import (
@@ -28,6 +29,7 @@ from liferaft.replicated.state.digest import CUSTOM_STATE_METHODS
 from liferaft.replicated.state.encoding import CUSTOM_STATE, encode_checked, state_of
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
 from liferaft.replicated.state.field_check import FieldCheck, field_defaults
+from liferaft.replicated.state.parts import FIRST_INDEX
 from liferaft.replicated.versions.declared import declared_version
 from liferaft.rpc.schema.interface import Interface, MethodSignature, describe
 from liferaft.rpc.schema.members import method_of
@@ -52,10 +54,14 @@ class _Arguments(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _State(msgspec.Struct, frozen=True, array_like=True):
-    """Encoded attributes, of which a deleted one is empty; and the digests of `FieldCheck`."""
+    """Encoded attributes, of which a deleted one is empty; and the digests of `FieldCheck`.
+
+    The attribute of a history has its tail, and `heads` the rest.
+    """
 
     attributes: dict[str, bytes] = {}
     defaults: tuple[bytes, ...] = ()
+    heads: dict[str, HistoryHead] = {}
 
 
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
@@ -140,8 +146,21 @@ def plain_arguments(data: bytes) -> dict[str, Any]:
 
 def plain_attributes(state: bytes | None) -> dict[str, Any]:
     """Decode a state without its class, for people to read."""
-    attributes = _decode_state(state).attributes if state else {}
-    return {name: _plain(_decode_array(body)[0]) for name, body in attributes.items() if body}
+    stored = _decode_state(state) if state else _State()
+    found = {}
+    for name, body in stored.attributes.items():
+        if head := stored.heads.get(name):
+            tail = list(map(_plain, _decode_array(_decode_array(body)[0])))
+            length = head.tail_index + len(tail)
+            found[name] = {"length": length, "first_index": head.first_index, "tail": tail}
+        elif body:
+            found[name] = _plain(_decode_array(body)[0])
+    return found
+
+
+def history_heads(state: bytes | None) -> dict[str, HistoryHead]:
+    """Return the histories of a state by the names of their attributes, without its class."""
+    return _decode_state(state).heads if state else {}
 
 
 def _plain(data: Raw) -> Any:
@@ -157,6 +176,7 @@ class Loaded(msgspec.Struct, frozen=True):
     instance: Any
     initial_names: tuple[str, ...]
     unknown: _State
+    histories: Histories | None
 
 
 class ActorClass:
@@ -186,6 +206,12 @@ class ActorClass:
         }
         defaults = {digest for each in codecs.values() for digest in field_defaults(each.hint)}
         self._defaults = tuple(sorted(defaults))
+        page_bytes = getattr(cls, "_LIFERAFT_PAGE_BYTES", PAGE_BYTES)  # The simulator sets it.
+        self.history_types: Final = {
+            name: HistoryType(f"{self.name}.{name}", codecs[name], self._checks[name], page_bytes)
+            for name in sorted(codecs)
+            if name + FIRST_INDEX in codecs
+        }
         self._timer_methods = _private_methods(cls) | self._interface.methods
         self._method_names = {id(inspect.getattr_static(cls, n, None)): n for n in dir(cls)}
         methods = sorted(each.text for each in self._timer_methods.values())
@@ -220,8 +246,8 @@ class ActorClass:
             )
         return self._timer_methods[name]
 
-    def load(self, instance: Any, state: bytes | None) -> Loaded:
-        """Put a stored state into a new instance; raises `InvalidState`."""
+    def load(self, instance: Any, state: bytes | None, pages: PageReader | None = None) -> Loaded:
+        """Put a stored state into a new instance; raises `InvalidState`. Histories need `pages`."""
         stored = _decode_state(state) if state else _State()
         attributes = {} if self._is_custom else vars(instance)
         initial_names = tuple(attributes)
@@ -233,6 +259,8 @@ class ActorClass:
                 unknown[name] = body
             elif not body:
                 attributes.pop(name, None)
+            elif name in stored.heads and name not in self.history_types:
+                raise InvalidState(f"{name} is stored as a History")
             else:
                 try:
                     self._checks[name].check(body, stored.defaults)
@@ -241,7 +269,14 @@ class ActorClass:
                     raise InvalidState(f"{name}: {text_of(error)}") from error
         if self._is_custom and state:
             instance.restore(attributes[CUSTOM_STATE])
-        return Loaded(instance, initial_names, _State(unknown, stored.defaults if unknown else ()))
+        histories = None
+        if pages is not None:
+            histories = Histories(self.history_types, pages)
+            histories.load(attributes, stored.heads)
+        if not unknown:
+            return Loaded(instance, initial_names, _State(), histories)
+        heads = {name: head for name, head in stored.heads.items() if name in unknown}
+        return Loaded(instance, initial_names, _State(unknown, stored.defaults, heads), histories)
 
     def dump(self, actor: Loaded) -> bytes:
         """Encode the state; raises `InvalidState` unless it would be equal after `load`."""
@@ -250,7 +285,16 @@ class ActorClass:
         values = {CUSTOM_STATE: instance.snapshot()} if self._is_custom else vars(instance)
         # `__init__` runs at each load, and would bring a deleted attribute back.
         attributes = dict.fromkeys(actor.initial_names, b"") | actor.unknown.attributes
+        heads = actor.unknown.heads
+        if actor.histories is not None:
+            try:
+                attributes |= actor.histories.dump(values, check)
+            except ConfigurationError as error:
+                raise InvalidState(str(error)) from error
+            heads = heads | actor.histories.heads
         for name, value in values.items():
+            if name in self.history_types:
+                continue
             where = f"{self.name}.{name}"
             codec = self._state.codecs.get(name)
             if codec is None:
@@ -264,7 +308,7 @@ class ActorClass:
         defaults = self._defaults
         if actor.unknown.defaults:
             defaults = tuple(sorted({*defaults, *actor.unknown.defaults}))
-        return encode(_State(attributes, defaults))
+        return encode(_State(attributes, defaults, heads))
 
 
 def _private_methods(cls: type) -> dict[str, MethodSignature]:

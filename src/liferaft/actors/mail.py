@@ -19,7 +19,7 @@ from liferaft.recipes.errors import (
     check_name,
     check_range,
 )
-from liferaft.recipes.quota import MIB
+from liferaft.recipes.quota import MIB, text_bytes
 
 WORKER_ROLE: Final = "worker"
 
@@ -32,6 +32,10 @@ TIMERS_MAX: Final = 1000
 """The pending timers of one actor."""
 MESSAGES_MAX: Final = 500
 """The messages and new timers of one command. The store adds them in one step."""
+PAGES_MAX: Final = 500
+PAGES_BYTES_MAX: Final = 3 * MIB
+"""The limits for the pages that one command adds to histories. They leave room for the migration of
+a whole state together with an item of the greatest size."""
 BATCH_ITEMS_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 2 * MIB
 """A turn, a `submit`, a `commit` and a page end at these limits, give or take one item."""
@@ -40,6 +44,8 @@ MAIL_BYTES: Final = 900
 """The memory of a stored mail besides its texts, with a mailbox of its own."""
 BLOB_BYTES: Final = 200
 """The memory of a value on disk: its id in the state, and in the manifests of the snapshots."""
+PAGE_ROW_BYTES: Final = 300
+"""The memory of a stored page besides its body and the name of its actor."""
 
 MESSAGE_PREFIX: Final = "m"
 TIMER_PREFIX: Final = "t"
@@ -309,6 +315,37 @@ class SentMail(Struct, frozen=True, gc=False, array_like=True):
     trace: str | None = None
 
 
+HistoryId: TypeAlias = tuple[int, int]
+"""The number of the turn that has written the first page of a history, and a number within that
+turn. So a history that replaces another one, or belongs to a new actor, has a greater id."""
+
+
+class Page(Struct, frozen=True, gc=False, array_like=True):
+    """The encoded items of a history, from the index `first` to `last` inclusive."""
+
+    history: HistoryId
+    first: int
+    last: int
+    body: bytes
+
+    @property
+    def key(self) -> tuple[HistoryId, int]:
+        """The key in a worker's tables."""
+        return self.history, self.last
+
+
+class PageDrop(Struct, frozen=True, gc=False, array_like=True):
+    """Deletes the pages of a history whose items are all before an index."""
+
+    history: HistoryId
+    before: int
+
+
+def page_row_bytes(actor: str) -> int:
+    """Return the memory that a page counts for the quota, besides its body."""
+    return PAGE_ROW_BYTES + text_bytes(actor)
+
+
 class MailEffects(Struct, frozen=True, gc=False, array_like=True):
     """What a command has done besides changing attributes. `cancelled` has call ids of timers."""
 
@@ -316,6 +353,8 @@ class MailEffects(Struct, frozen=True, gc=False, array_like=True):
     timers: tuple[SentMail, ...] = ()
     cancelled: tuple[str, ...] = ()
     is_deleted: bool = False
+    pages: tuple[Page, ...] = ()
+    drops: tuple[PageDrop, ...] = ()
 
 
 class Done(Struct, frozen=True, gc=False, array_like=True, tag=1):
@@ -349,7 +388,9 @@ class Failed(Undone, frozen=True, tag=2):
 
 
 class Unfit(Undone, frozen=True, tag=3):
-    """This worker cannot decode the mail or the state. The turn ends."""
+    """This worker cannot decode the mail, the state or a page. The turn ends."""
+
+    has_begun: bool = False
 
 
 class Stuck(Undone, frozen=True, tag=4):

@@ -11,7 +11,9 @@ from typing_extensions import override
 
 from liferaft.actors.context import call_id, delete_actor, key
 from liferaft.actors.stubs import Actors, send
+from liferaft.actors.worker.pages import PageDropped
 from liferaft.replicated.object_api import after, cancel_timer, query
+from liferaft.replicated.state.history import History
 from liferaft.rpc.schema.interface import raises
 from liferaft.sim.environment.loop import running_loop
 
@@ -160,6 +162,51 @@ class Journal:
     def read(self, path: list[str]) -> str:
         """Return the text at the end of a chain of journals, each of which asks the next."""
         return Actors(Journal)[path[0]].read(path[1:]) if path else self.text
+
+
+class Chronicle:
+    """Keeps its tokens in a history with small pages, and in a list. Reads return both."""
+
+    _LIFERAFT_PAGE_BYTES: ClassVar[int] = 20
+
+    def __init__(self) -> None:
+        self.history: History[list[str]] = History()
+        self.expected: list[list[str]] = []
+
+    def write(self, token: str, count: int, kept: int, fails: bool) -> None:
+        """Append some items, and keep only the last ones."""
+        item = [token]
+        self.history.extend([item] * count)
+        item.clear()
+        self.history.drop_before(len(self.history) - kept)
+        self.expected = [*self.expected, *([token] for _ in range(count))][-kept:]
+        if fails:
+            raise Planned
+
+    def rewrite(self) -> None:
+        """Replace the history by one with other items at the same indexes."""
+        self.history = History(reversed(self.history))
+        self.expected.reverse()
+
+    def discard(self) -> None:
+        """Delete the actor."""
+        delete_actor()
+
+    def read(self) -> tuple[list[list[str]], list[list[str]]]:
+        """Read in a command, which may need pages that are not committed yet."""
+        for item in self.history:
+            item.clear()
+        return self.history[:], self.expected
+
+    @query
+    async def read_later(self, seconds: float) -> tuple[list[list[str]], list[list[str]]]:
+        """Read after a while, in which commands may drop the pages."""
+        await asyncio.sleep(seconds)
+        try:
+            return await self.history.aread(), self.expected
+        except PageDropped:
+            witness.get().outcomes["queries whose page was dropped"] += 1
+            raise
 
 
 class Recipient:

@@ -16,6 +16,7 @@ from contextlib import AsyncExitStack, suppress
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from typing import Any, Final, Literal
 
 from typing_extensions import override
@@ -34,12 +35,13 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.recipes.helpers.base import TEMPORARY, persist
+from liferaft.replicated.state.parts import state_attributes
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim import actor_classes as classes
-from liferaft.sim.actor_classes import AccountInCents, Journal, Recipient, Visit
+from liferaft.sim.actor_classes import AccountInCents, Chronicle, Journal, Recipient, Visit
 from liferaft.sim.checks.actors import unfinished_work
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient, hosts_of, update_addresses
@@ -160,7 +162,9 @@ class ActorCalls(Scenario):
         account = self._random.choice(releases[-3:]) if place else releases[-1]
         client = SimulatedClient(self._world, f"worker-{len(self._workers) + 1}", 3.0)
         limits = self._random.choice((1, 2, 64)), self._random.choice((None, None, 0.7))
-        self._workers.append(SimulatedWorker(client, [account, Journal, Recipient, Visit], *limits))
+        self._workers.append(
+            SimulatedWorker(client, [account, Journal, Chronicle, Recipient, Visit], *limits)
+        )
         return self._workers[-1]
 
     def _poison_worker(self) -> None:
@@ -210,6 +214,7 @@ class ActorCalls(Scenario):
             self._use_account,
             self._use_journal,
             self._use_journal,
+            self._use_chronicle,
             self._send,
             self._use_timer,
             self._visit,
@@ -270,6 +275,35 @@ class ActorCalls(Scenario):
         if draw.random() < 0.5:
             return await journals.adelete(key)
         return await acall(journals[key].discard, call.token)
+
+    async def _use_chronicle(self, client: SimulatedClient, call: _Call) -> None:
+        chronicles = Actors(Chronicle, cluster=client)
+        actor = chronicles["only"]
+        draw = self._random
+
+        def write() -> Awaitable[None]:
+            kept = draw.choice((1, 6, 30))
+            return acall(actor.write, call.token, draw.randint(1, 9), kept, self._should_fail())
+
+        actions: list[Callable[[], Awaitable[object]]] = [
+            write,
+            lambda: acall(actor.read),
+            lambda: actor.read_later(draw.choice((0, 0.1, 0.3))),
+            lambda: acall(actor.rewrite),
+            lambda: acall(actor.discard),
+            lambda: chronicles.adelete("only"),
+        ]
+        call.kind = "history"
+        # Calls that are sent together share a turn, or overtake a query.
+        calls = [action() for action in draw.choices(actions, (10, 4, 6, 2, 1, 1), k=3)]
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        for result in results:
+            is_absent = isinstance(result, InvalidState) and "damaged" not in str(result)
+            differs = isinstance(result, tuple) and result[0] != result[1]
+            self._require(not is_absent and not differs, "history", f"a call has got {result!r}")
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
 
     async def _send(self, client: SimulatedClient, call: _Call) -> bool:
         receive = Actors(Recipient, cluster=client)["first"].receive
@@ -334,6 +368,7 @@ class ActorCalls(Scenario):
         await self._call_calm_nodes()
         await self._drain(judge)
         await self._check_journals(judge)
+        await self._check_pages(judge)
         dead = await self._check_dead_letters(judge)
         stored = await self._check_accounts(judge) + await self._check_messages(judge)
         self._check_tokens(stored + dead)
@@ -404,10 +439,26 @@ class ActorCalls(Scenario):
             )
         check_history(self._world, history, "journals")
 
+    async def _check_pages(self, judge: SimulatedClient) -> None:
+        """Check that the tail is short, and that the store has exactly the pages before it."""
+        empty = {"length": 0, "first_index": 0, "tail": []}
+        history = (await _attributes(judge, Chronicle, "only")).get("history", empty)
+        self._require(len(history["tail"]) <= 3, "history", f"the tail is too long: {history}")
+        if (leader := self._world.leader()) is None:
+            return
+        rows = chain(
+            *state_attributes(self._world.instances[leader]["ActorStore"])["_pages._table"]
+        )
+        first = history["first_index"]
+        pages = [range(max(first, each.first), each.last + 1) for each in rows]
+        needed = range(first, history["length"] - len(history["tail"]))
+        is_right = all(pages) and list(chain(*pages)) == list(needed)
+        self._require(is_right, "history", f"the pages are {pages} for {history}")
+
     async def _check_dead_letters(self, judge: SimulatedClient) -> list[str]:
         """Check that only the poison is dead, and return the tokens of other dead messages."""
         dead, crashes = [], 0
-        for cls in (AccountInCents, Journal, Recipient, Visit):
+        for cls in (AccountInCents, Journal, Chronicle, Recipient, Visit):
             actors = Actors(cls, cluster=judge)
             crashes += (await persist(actors.astatus)).classes[0].crashes
             dead += [letter async for letter in actors.adead_letters()]

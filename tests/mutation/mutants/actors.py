@@ -188,7 +188,7 @@ MUTANTS = (
         13,
         "fail_at_the_first_unfit_worker",
         "Reports._end_attempt",
-        "self._pass_on(mailbox, report.call_id, code.fingerprint)",
+        "self._pass_on(mailbox, report, code.fingerprint)",
         "False",
         "test_a_mail_finds_the_worker_that_can_decode_it",
     ),

@@ -68,3 +68,12 @@ async def awaiting() -> None:
 
 def with_the_fixture(local_actors: LocalActorsFactory) -> None:
     assert_type(local_actors(Cart), LocalActors)
+
+
+async def with_a_history() -> None:
+    history = liferaft.History(["tea"])
+    assert_type(history[-1], str)
+    assert_type(history[-50:], list[str])
+    assert_type(list(history), list[str])
+    assert_type(next(reversed(history)), str)
+    assert_type(await history.aread(-50), list[str])

@@ -17,6 +17,7 @@ changes only its own data and the totals in the ledger, and calls only parts bel
     placement     the workers and their turns; chooses the worker for a mailbox
     failed        counts the attempts of a mail; the messages in their back-off; the dead letters
     mailboxes     the mail that waits or runs, and the lines in which mailboxes wait for a worker
+    pages         the older items of histories
     rows          the state and the timers of each actor
     clients       the clients, with their unread answers and their waits for a change
     alarms        the times at which timers and repetitions are due

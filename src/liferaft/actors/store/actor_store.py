@@ -16,6 +16,8 @@ from liferaft.actors.mail import (
     WORKER_ROLE,
     ColdState,
     DeadMail,
+    HistoryId,
+    Page,
     Receipt,
     Report,
     Request,
@@ -38,6 +40,7 @@ from liferaft.actors.store.leases import new_holder_id
 from liferaft.actors.store.ledger import CLASSES_MAX, Ledger
 from liferaft.actors.store.mailboxes import Mailboxes
 from liferaft.actors.store.overview import Overview
+from liferaft.actors.store.pages import Pages
 from liferaft.actors.store.placement import WORKERS_MAX, Placement
 from liferaft.actors.store.reports import Reports
 from liferaft.actors.store.rows import Rows
@@ -79,14 +82,17 @@ class ActorStore:
         alarms = self._alarms = Alarms(sweep)
         clients = self._clients = Clients(sweep)
         rows = self._rows = Rows(ledger, alarms, clients)
+        pages = self._pages = Pages(ledger, sweep)
         mailboxes = self._mailboxes = Mailboxes(ledger, alarms, rows)
         failed = self._failed = FailedMail(ledger, sweep, alarms, clients, mailboxes)
         placement = self._placement = Placement(ledger, sweep, alarms, rows, mailboxes, failed)
-        reports = self._reports = Reports(ledger, clients, rows, mailboxes, failed, placement)
+        reports = self._reports = Reports(
+            ledger, clients, rows, pages, mailboxes, failed, placement
+        )
         keys = self._keys = IdempotencyKeys(ledger, sweep)
         self._admission = MailAdmission(ledger, keys, clients, rows, mailboxes, placement, reports)
         overview = self._overview = Overview(ledger, rows, mailboxes, failed, placement)
-        self._deletions = Deletions(clients, rows, mailboxes, failed, placement, overview)
+        self._deletions = Deletions(clients, rows, pages, mailboxes, failed, placement, overview)
 
     @raises(LimitReached)
     def add_client(self) -> int:
@@ -267,6 +273,21 @@ class ActorStore:
         return self._overview.of_actor(actor)
 
     @query
+    @raises(InvalidState)
+    def pages(
+        self, actor: str, history: HistoryId, start: int, stop: int, turn: int | None = None
+    ) -> list[Page]:
+        """Return the page of a history with the index `start`, and some further ones before `stop`.
+
+        The result is empty if that page was dropped. A worker names the `turn` of its state.
+        """
+        pages = self._pages.read(actor, history, start, stop)
+        if not pages and turn is not None and self._placement.has_present_state(turn):
+            # Only an invalid report causes this. A query would run again without end.
+            raise InvalidState(f"the item {start} of a history is not stored: drop it")
+        return pages
+
+    @query
     def description(self, class_name: str) -> bytes | None:
         """Return the encoded `Description` from the newest worker of a class; None without one."""
         figures = self._ledger.classes.get(class_name)
@@ -337,6 +358,7 @@ class ActorStore:
                     self._mailboxes.note_due_timer(alarm.actor)
         self._keys.sweep()
         self._failed.sweep()
+        self._pages.sweep()
         self._clients.sweep()
         self._end_command()
 

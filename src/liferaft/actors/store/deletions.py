@@ -9,6 +9,7 @@ from liferaft.actors.store.clients import Clients
 from liferaft.actors.store.failed import FailedMail
 from liferaft.actors.store.mailboxes import Mailbox, Mailboxes
 from liferaft.actors.store.overview import Overview
+from liferaft.actors.store.pages import Pages
 from liferaft.actors.store.placement import Placement
 from liferaft.actors.store.rows import Row, Rows
 from liferaft.actors.store.sweep import SLICE
@@ -25,6 +26,7 @@ class Deletions(StatePart):
         self,
         clients: Clients,
         rows: Rows,
+        pages: Pages,
         mailboxes: Mailboxes,
         failed: FailedMail,
         placement: Placement,
@@ -32,6 +34,7 @@ class Deletions(StatePart):
     ) -> None:
         self._clients = clients
         self._rows = rows
+        self._pages = pages
         self._mailboxes = mailboxes
         self._failed = failed
         self._placement = placement
@@ -49,6 +52,7 @@ class Deletions(StatePart):
         )
         if row.exists:
             self._mailboxes.write_row(Row(actor))
+            self._pages.drop_all(actor)
         if mailbox is not None:
             self._drop_all(mailbox)
         return deleted

@@ -239,6 +239,13 @@ class Placement(StatePart):
         """Return the turn that holds a mailbox, if there is one."""
         return None if mailbox.turn is None else self.assignments[mailbox.turn]
 
+    def has_present_state(self, number: int) -> bool:
+        """Return whether a turn exists, and nothing else has changed its actor since it began."""
+        turn = self.assignments.get(number)
+        if turn is None or turn.is_void:
+            return False
+        return not turn.is_query or turn.revision == self._rows.read(turn.mailbox.actor).revision
+
     def contents(self, numbers: Iterable[int]) -> Iterator[Turn]:
         """Yield turns as their worker gets them, and let the node read their cold states."""
         room = self._ledger.room()

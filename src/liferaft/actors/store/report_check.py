@@ -9,6 +9,8 @@ from collections.abc import Collection
 from liferaft.actors.mail import (
     MESSAGE_PREFIX,
     MESSAGES_MAX,
+    PAGES_BYTES_MAX,
+    PAGES_MAX,
     TIMER_PREFIX,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
@@ -48,6 +50,21 @@ def check_effects(effects: MailEffects, mail: Mail, timer_ids: Collection[str]) 
         raise BadInput("two timers have the same call id")
     kept = set(timer_ids) - {mail.call_id, *effects.cancelled}
     check_range("the number of timers", len(kept) + len(new), 0, TIMERS_MAX)
+
+
+def check_pages(report: Done, effects: MailEffects) -> None:
+    """Raise `BadInput` unless a report can add and drop these pages."""
+    check_range("the number of pages", len(effects.pages) + len(effects.drops), 0, PAGES_MAX)
+    size_bytes = sum(len(each.body) for each in effects.pages)
+    check_range("the size of the pages", size_bytes, 0, PAGES_BYTES_MAX)
+    for page in effects.pages:
+        check_range("the size of a page", len(page.body), 1, VALUE_BYTES_MAX)
+        check_range("the first index of a page", page.first, 0, page.last)
+        # In both cases, the deletion of the actor would miss the page.
+        if not (0, 0) <= page.history < (report.turn + 1, 0):
+            raise BadInput("no turn so far can have begun the history of a page")
+        if report.state is None:
+            raise BadInput("a page has no state")
 
 
 def _check_sent(mails: Collection[SentMail], prefix: str) -> None:

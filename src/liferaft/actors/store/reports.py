@@ -36,8 +36,9 @@ from liferaft.actors.store.clients import Clients
 from liferaft.actors.store.failed import MAY_HAVE_RUN, FailedMail
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Mailbox, Mailboxes, MailboxKey
+from liferaft.actors.store.pages import Pages
 from liferaft.actors.store.placement import Assignment, Placement, StoredWorker
-from liferaft.actors.store.report_check import check_done, check_effects
+from liferaft.actors.store.report_check import check_done, check_effects, check_pages
 from liferaft.actors.store.rows import Row, Rows, in_order
 from liferaft.actors.store.sweep import SLICE, due_after
 from liferaft.errors import BadInput
@@ -52,7 +53,7 @@ class Reports(StatePart):
     """Ends mails and turns. It keeps the progress of a turn in its `Assignment`.
 
     Invariant: a mail leaves its mailbox in the same command that stores its state, its timers, its
-    messages and its answer. So each of them is committed exactly once.
+    pages, its messages and its answer. So each of them is committed exactly once.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class Reports(StatePart):
         ledger: Ledger,
         clients: Clients,
         rows: Rows,
+        pages: Pages,
         mailboxes: Mailboxes,
         failed: FailedMail,
         placement: Placement,
@@ -67,6 +69,7 @@ class Reports(StatePart):
         self._ledger = ledger
         self._clients = clients
         self._rows = rows
+        self._pages = pages
         self._mailboxes = mailboxes
         self._failed = failed
         self._placement = placement
@@ -152,7 +155,7 @@ class Reports(StatePart):
                 self._fail(worker, mailbox, report)
                 return True
             case Unfit():
-                if not self._pass_on(mailbox, report.call_id, code.fingerprint):
+                if not self._pass_on(mailbox, report, code.fingerprint):
                     self._failed.count_failure(mailbox, report, worker.number)
                 return False
             case NoState():
@@ -172,6 +175,8 @@ class Reports(StatePart):
                 dead = [each.mail for each in self._failed.dead_timers(mail.actor)]
                 timers = [*self._rows.read(mail.actor).timers, *dead]
                 check_effects(report.effects, mail, [each.call_id for each in timers])
+                check_pages(report, report.effects)
+                self._pages.check_new(mail.actor, report.effects.pages)
         elif isinstance(report, Late) and mail.deadline is None:
             raise BadInput("a mail without a deadline is late")
 
@@ -207,6 +212,7 @@ class Reports(StatePart):
             self._mailboxes.write_row(new, mailbox)
         if effects is None:
             return
+        self._pages.commit(mail.actor, effects)
         # Otherwise an operator could retry a timer that its actor has cancelled.
         cancelled = set(effects.cancelled)
         for letter in self._failed.dead_timers(mail.actor):
@@ -223,13 +229,15 @@ class Reports(StatePart):
         new = [self._new_mail(each, "timer", each.delay) for each in effects.timers]
         return in_order(kept + new)
 
-    def _pass_on(self, mailbox: Mailbox, call_id: str, fingerprint: str) -> bool:
+    def _pass_on(self, mailbox: Mailbox, report: Unfit, fingerprint: str) -> bool:
         """Keep a mail for a worker with other code, and return whether there is such a worker."""
-        mail = self._mailboxes.read(mailbox, call_id)
+        mail = self._mailboxes.read(mailbox, report.call_id)
         unfit = tuple(sorted({*mail.unfit, fingerprint}))
         version = self._rows.read(mail.actor).version
         if not self._placement.able_workers(mailbox.class_name, version, unfit):
             return False
+        if report.has_begun:
+            mail = replace(mail, interruptions=mail.interruptions + 1)
         self._mailboxes.rewrite(mailbox, replace(mail, unfit=unfit))
         return True
 

@@ -10,6 +10,7 @@
     runner       runs the methods of a turn on a thread or on the application's event loop
     hang_watch   notices that the application's event loop is blocked
     turn         loads the actor, calls each method, and undoes those that fail
+    pages        reads and caches the pages of histories
     outbox       the reports that wait for a commit
     room         the bytes that commands may still add to the store
 

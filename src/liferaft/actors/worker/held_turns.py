@@ -7,6 +7,8 @@ back to the store. These events end a turn before its last mail:
     the turn has lasted for 0.25 s                     has ended          `RunningTurn.next_mail`
     a mail has deleted the actor                       has ended          `RunningTurn._keep`
     a mail does not fit the class                      has not begun      `RunningTurn._report_of`
+    a page does not fit the class                      is undone          `RunningTurn._report_of`
+    the page that a query needs was dropped            runs again         `TurnPages._accept`
     the application's event loop hangs                 has not begun      `HangWatch`
     the worker stops                                   is committed       `finish`
     the method reaches the time limit                  fails              `TurnRunner._run_turn`
@@ -26,8 +28,11 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from liferaft.actors.mail import GivenBack, Receipt, Report, Slots, Turn, class_of
 from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.pages import PageCache
 from liferaft.actors.worker.room import Room
 from liferaft.actors.worker.runner import TurnRunner, WorkerSetup
 from liferaft.actors.worker.turn import Host, RunningTurn, log
@@ -59,8 +64,10 @@ class HeldTurns:
         self._room = Room()
         self._host = Host(
             setup.client,
-            setup.threads.generator,
+            setup.threads,
+            setup.background,
             self._room,
+            PageCache(),
             partial(setup.background.post, self._note_report),
             partial(setup.background.post, self._note_waiting),
         )
@@ -164,6 +171,8 @@ class HeldTurns:
         self._late_calls.plan(math.inf)
         self._outbox.clear()
         self._room.clear()
+        # A method that still runs may add to the old cache.
+        self._host = replace(self._host, cache=PageCache())
 
     def _abandon_query(self, turn: RunningTurn) -> None:
         """End a query whose caller has left. A thread may continue, but without its slot."""

@@ -59,10 +59,12 @@ class Outbox:
             if isinstance(report, Done) and report.state is not None:
                 # A commit is atomic, so it needs only the last state of each actor.
                 if report.turn in last_states:
-                    place, earlier = last_states[report.turn]
+                    place, earlier = last_states.pop(report.turn)
                     size_bytes -= len(earlier.state or b"")
                     reports[place] = replace(earlier, state=None)
-                last_states[report.turn] = len(reports), report
+                # The store accepts pages only together with a state.
+                if report.effects is None or not report.effects.pages:
+                    last_states[report.turn] = len(reports), report
             reports.append(report)
         return reports
 
@@ -72,6 +74,7 @@ def _work_of(turn: RunningTurn, report: Report) -> int:
     work = 1 + len(turn.timers) // 8
     if isinstance(report, Done) and report.effects is not None:
         work += len(report.effects.messages) + len(report.effects.timers)
+        work += len(report.effects.pages) + len(report.effects.drops)
     if turn.timers or (isinstance(report, Undone) and report.error):
         work += 2  # It moves an alarm.
     return work
@@ -82,6 +85,7 @@ def _report_bytes(report: Report) -> int:
         size_bytes = answer_bytes(report.answer) + len(report.state or b"")
         if effects := report.effects:
             size_bytes += sum(len(each.arguments) for each in effects.messages + effects.timers)
+            size_bytes += sum(len(each.body) for each in effects.pages)
         return size_bytes
     if isinstance(report, Undone):
         return answer_bytes(report.answer) + len(report.traceback)

@@ -7,14 +7,17 @@ One thread or task at a time runs the methods. The worker's loop may meanwhile c
 `interrupt`, and set `takes_no_more_mail`.
 """
 
+import asyncio
 import inspect
 import logging
 import math
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
-from random import Random
+from contextvars import copy_context
+from functools import partial
 from traceback import format_stack
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -23,16 +26,20 @@ from msgspec.structs import replace
 
 from liferaft.actors.classes import ActorClass, Loaded, decode_arguments
 from liferaft.actors.context import Attempt
+from liferaft.actors.histories import Histories, UnfitPage, UnreadablePage
 from liferaft.actors.mail import (
     LARGE_ACTOR_BYTES,
     MAIL_BYTES,
     MESSAGES_MAX,
+    PAGES_BYTES_MAX,
+    PAGES_MAX,
     STATE_IS_MISSING,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
     Done,
     ErrorKind,
     Failed,
+    GivenBack,
     Interrupted,
     Late,
     MailEffects,
@@ -49,10 +56,13 @@ from liferaft.actors.mail import (
     TurnMail,
     Unfit,
     answer_bytes,
+    page_row_bytes,
     space_of,
     subject_of,
 )
+from liferaft.actors.threads import Inbox, Threads
 from liferaft.actors.tracing import begin_span, end_span
+from liferaft.actors.worker.pages import PageCache, PageDropped, TurnPages
 from liferaft.actors.worker.room import Room
 from liferaft.client.client import Client
 from liferaft.errors import (
@@ -68,6 +78,7 @@ from liferaft.recipes.helpers.outcome import as_failure
 from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.replicated.object_api import actor_context
 from liferaft.rpc.context import cancellation, deadline
+from liferaft.rpc.runtime.threads import complete
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import encode, encode_failure, encode_raised
@@ -83,6 +94,9 @@ log.addFilter(make_printable)
 TURN_SECONDS: Final = 0.25
 """A turn begins no further mail after this time. So a backlog cannot keep its slot from other
 actors, and a worker that is cut off repeats few outside effects."""
+
+_INDEXES_BYTES: Final = 16
+"""The indexes in a state can grow by this much when a history drops items."""
 
 _UNDONE: Final = "The method has run, but the actor is unchanged, and no message was sent"
 
@@ -105,8 +119,10 @@ class Host(Struct, frozen=True):
     """The worker of a turn. `on_report` and `on_waiting` are called from the methods' threads."""
 
     client: Client
-    generator: Random
+    threads: Threads
+    background: Inbox
     room: Room
+    cache: PageCache
     on_report: Callable[["RunningTurn", Report], None]
     on_waiting: Callable[["RunningTurn", int], None]
 
@@ -119,7 +135,7 @@ class RunningTurn:
         self.actor = turn.actor
         self.code = code
         self.client = host.client
-        self.generator = host.generator
+        self.generator = host.threads.generator
         self.is_query: Final = bool(turn.mails) and turn.mails[0].kind == "query"
         self.takes_no_more_mail = False
         """Whether no further mail may begin."""
@@ -146,6 +162,8 @@ class RunningTurn:
         self._version = turn.version
         self._thread_id: int | None = None
         self._room = host.room
+        self._host = host
+        self._pages = TurnPages(self, host.cache, host.threads) if code.history_types else None
         self._loaded: Loaded | None = None
         self._span: Span | None = None
 
@@ -232,6 +250,9 @@ class RunningTurn:
         """Do the same as `run` for an `async def` method."""
         if attempt := self._begin(mail):
             try:
+                if self._pages is not None:
+                    self._pages.loop_thread = threading.current_thread()
+                    await self._migrate_on_thread(attempt)
                 method, call = self._prepare(mail, attempt)
                 try:
                     result = await call()
@@ -281,6 +302,20 @@ class RunningTurn:
         attempt.phase = "a query" if method.is_query else "a command"
         return method, method.prepare(method.implementation_in(instance), arguments)
 
+    async def _migrate_on_thread(self, attempt: Attempt) -> None:
+        """Load an actor of an older version, whose migration cannot await its reads of pages."""
+        if self._loaded is None and self._state and self._version < self.code.version:
+            inbox = Inbox(asyncio.get_running_loop())
+            has_ended = asyncio.Event()
+            loaded = Future[Loaded]()
+            loaded.add_done_callback(lambda _: inbox.post(has_ended.set))
+            method = self.code.name, UPGRADE_METHOD
+            load = partial(complete, partial(self._load, attempt), loaded)
+            # Only the background loop may start threads.
+            self._host.background.post(copy_context().run, self._host.threads.start, method, load)
+            await has_ended.wait()
+            self._loaded = loaded.result()
+
     def _load(self, attempt: Attempt) -> Loaded:
         code = self.code
         if self._is_state_missing:
@@ -289,7 +324,7 @@ class RunningTurn:
             raise _unreadable(f"version {self._version} has written it")
         instance = code.cls()
         try:
-            loaded = code.load(instance, self._state)
+            loaded = code.load(instance, self._state, self._pages)
         except InvalidState as error:
             raise _unreadable(str(error)) from error
         # The migration and its effects are committed with the first command that succeeds.
@@ -335,13 +370,14 @@ class RunningTurn:
         if method.is_query:
             self._loaded = None  # The next command must not store what a query has changed.
         else:
-            effects = attempt.effects
-            state = self._keep(mail, effects)
+            state, effects = self._keep(mail, attempt.effects)
         self._end_span(None)
         self._on_report(self, Done(self.number, mail.call_id, answer, state, effects))
 
-    def _keep(self, mail: TurnMail, effects: MailEffects | None) -> bytes | None:
-        """Accept the changes of a command. Return the new state, or None if it is unchanged."""
+    def _keep(
+        self, mail: TurnMail, effects: MailEffects | None
+    ) -> tuple[bytes | None, MailEffects | None]:
+        """Accept the changes of a command. Return the state if it is new, and all effects."""
         timers = self.timers
         if effects is not None:
             count = len(effects.messages) + len(effects.timers)
@@ -351,7 +387,7 @@ class RunningTurn:
             if effects.is_deleted:
                 self._claim_room(mail, b"", MailEffects(effects.messages, (), tuple(timers)))
                 self.takes_no_more_mail = True
-                return None
+                return None, effects
             timers = timers | {each.call_id: each for each in effects.timers}
             for call_id in effects.cancelled:
                 del timers[call_id]
@@ -364,7 +400,11 @@ class RunningTurn:
             raise _Rejected(Failed, "state", text) from error
         size_bytes = _actor_bytes(state, timers)
         _check_limit("the bytes of the state", size_bytes, VALUE_BYTES_MAX)
+        if self._loaded.histories is not None:
+            effects = _with_pages(effects, self._loaded.histories)
         self._claim_room(mail, state, effects)
+        if effects is not None and self._pages is not None:
+            self._pages.note_written(effects.pages)
         if size_bytes >= LARGE_ACTOR_BYTES > _actor_bytes(self._state or b"", self.timers):
             log.warning(
                 "%s has brought its actor near the size limit: %d of %d bytes. A command that"
@@ -377,7 +417,7 @@ class RunningTurn:
         self._state = state
         self._version = self.code.version
         self.timers = timers
-        return state if is_changed else None
+        return state if is_changed else None, effects
 
     def _claim_room(self, mail: TurnMail, state: bytes, effects: MailEffects | None) -> None:
         """Let a command fail if it adds more bytes than it frees, and the store has no room."""
@@ -391,6 +431,12 @@ class RunningTurn:
         if effects is not None:
             memory_bytes += sum(map(_stored_bytes, effects.messages + effects.timers))
             memory_bytes -= sum(_stored_bytes(self.timers[each]) for each in effects.cancelled)
+            for page in effects.pages:
+                in_memory, on_disk = space_of(len(page.body), inline_bytes_max)
+                memory_bytes += in_memory + page_row_bytes(self.actor)
+                disk_bytes += on_disk
+            # Only the store knows the size of dropped pages. A full quota must not prevent a drop.
+            disk_bytes -= _INDEXES_BYTES * len(effects.drops)
         if memory_bytes <= 0 and disk_bytes <= 0:
             return
         if full := self._room.claim(mail.call_id, memory_bytes, disk_bytes):
@@ -429,10 +475,19 @@ class RunningTurn:
             if error is not self.interruption:
                 self.interruption.__cause__ = error  # It shows where the method was waiting.
             return self.failure(mail, self.interruption, Failed)
+        if isinstance(self.interruption, PageDropped):
+            return GivenBack(self.number)
         if self.interruption is not None:
             return Interrupted(self.number, mail.call_id)
+        if isinstance(error, UnreadablePage):
+            outcome = Unfit if isinstance(error, UnfitPage) else Failed
+            report = self._rejection(mail, _Rejected(outcome, "state", f"{error}. {_UNDONE}"))
+            return replace(report, has_begun=True) if isinstance(report, Unfit) else report
         if not isinstance(error, _Rejected):
             return self.failure(mail, as_failure(error), Failed)
+        return self._rejection(mail, error)
+
+    def _rejection(self, mail: TurnMail, error: _Rejected) -> Report:
         text = str(error)[:TRACEBACK_CHARACTERS_MAX].encode(errors="replace").decode()
         if error.outcome is Unfit:
             self.takes_no_more_mail = True
@@ -483,6 +538,19 @@ def _free_frames(error: BaseException) -> None:
             ]
             if isinstance(each, BaseExceptionGroup):
                 waiting += each.exceptions
+
+
+def _with_pages(effects: MailEffects | None, histories: Histories) -> MailEffects | None:
+    """Add the changes of an actor's pages to the effects of its command."""
+    pages = tuple(histories.pages)
+    drops = tuple(histories.drops)
+    if not pages and not drops:
+        return effects
+    sizes = [len(each.body) for each in pages]
+    _check_limit("the bytes of an item of a history", max(sizes, default=0), VALUE_BYTES_MAX)
+    _check_limit("the bytes that the command adds to histories", sum(sizes), PAGES_BYTES_MAX)
+    _check_limit("the pages that the command changes", len(pages) + len(drops), PAGES_MAX)
+    return replace(effects or MailEffects(), pages=pages, drops=drops)
 
 
 def _actor_bytes(state: bytes, timers: dict[str, TurnMail | SentMail]) -> int:

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Any
 
 from liferaft.actors.mail import DeadMail, class_of, space_of
@@ -35,6 +35,7 @@ def unfinished_work(store: object) -> dict[str, object]:
         "_alarms._table",
         "_failed._deleted",
         "_clients._revised",
+        "_pages._dropped",
     )
     return {name: state[name] for name in names if state[name]}
 
@@ -52,6 +53,8 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     classes = state["_ledger.classes"]
     counts = {(name, each): getattr(classes[name], each) for name in classes for each in _COUNTERS}
     yield "the counts", Counter(counts), _recount(state)
+
+    yield from _page_comparisons(state)
 
     mailboxes = state["_mailboxes.by_key"]
     turns = state["_placement.assignments"].values()
@@ -97,6 +100,24 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
                 if each.call_id in turn.call_ids and not turn.is_void
             ]
             yield "the mails before a due timer", [e for e in given if e.order > timer.order], []
+
+
+def _page_comparisons(state: Mapping[str, Any]) -> Iterator[tuple[str, object, object]]:
+    pages = list(chain(*state["_pages._table"]))
+    overlapping = [
+        page.key
+        for earlier, page in pairwise(pages)
+        if earlier.key >= (page.actor, page.history, page.first)
+    ]
+    yield "the overlapping pages", overlapping, []
+    actors = {row.key for row in chain(*state["_rows._table"]) if row.state is not None}
+    orphans = [
+        page.key
+        for page in pages
+        if page.actor not in actors
+        if not any(start <= page.key < end for start, end in state["_pages._dropped"].items())
+    ]
+    yield "the pages without an actor", orphans, []
 
 
 def _recount(state: Mapping[str, Any]) -> Counter[tuple[str, str]]:

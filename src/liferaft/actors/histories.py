@@ -1,0 +1,224 @@
+"""The histories of an actor: divides each into the tail in the state, and pages outside of it.
+
+The tail is stored like a list, and a `HistoryHead` beside it. So an attribute can change from
+`list[T]` to `History[T]`. A history gets an id with its first page. Its pages are stored under that
+id, and so follow it into another attribute.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, Protocol
+
+import msgspec
+from msgspec import Raw, Struct
+
+from liferaft.actors.mail import HistoryId, Page, PageDrop
+from liferaft.errors import InvalidState
+from liferaft.replicated.state.encoding import encode_checked
+from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
+from liferaft.replicated.state.field_check import FieldCheck, field_defaults
+from liferaft.replicated.state.history import History, HistoryContents, contents_of, history_with
+from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.exceptions import text_of
+from liferaft.rpc.wire.values import ValueCodec
+
+PAGE_BYTES: Final = 16 * 1024
+"""The limit for a tail, and for the items of a page unless it has only one."""
+
+
+class HistoryHead(Struct, frozen=True, array_like=True):
+    """The pages of `id` have the items from `first_index` to `tail_index`."""
+
+    id: HistoryId | None = None
+    first_index: int = 0
+    tail_index: int = 0
+
+
+class PageBody(Struct, frozen=True, array_like=True):
+    """A list that is encoded like an attribute, and the digests for `FieldCheck`."""
+
+    items: bytes
+    defaults: tuple[bytes, ...]
+
+
+_decode_page: Final = msgspec.msgpack.Decoder(PageBody).decode
+_decode_items: Final = msgspec.msgpack.Decoder(tuple[list[Raw], Raw]).decode
+
+
+class UnreadablePage(InvalidState):
+    """The store cannot deliver a page."""
+
+
+class UnfitPage(UnreadablePage):
+    """This worker cannot decode a page without a loss. Another one may."""
+
+
+class PageReader(Protocol):
+    """The access of a turn to its actor's pages; see `worker.pages.TurnPages`."""
+
+    def new_id(self) -> HistoryId:
+        """Return an id that no history has ever had."""
+
+    def check_may_block(self, where: str) -> None:
+        """Raise `UsageError` in an `async def` method."""
+
+    def read(self, history: HistoryId, index: int, stop: int) -> Page:
+        """Return the page with an index, and prepare for those up to `stop`."""
+
+    async def aread(self, history: HistoryId, index: int, stop: int) -> Page:
+        """See `read`."""
+
+
+class HistoryType:
+    """The encoding of one history attribute, which messages call `where`."""
+
+    def __init__(self, where: str, codec: ValueCodec, check: FieldCheck, page_bytes: int) -> None:
+        self.where: Final = where
+        self.codec: Final = codec
+        self._check = check
+        self._page_bytes = page_bytes
+        self._defaults = tuple(sorted(field_defaults(codec.hint)))
+
+    def cut(self, items: list[Any]) -> tuple[list[tuple[int, bytes]], bytes]:
+        """Return the number of items and the body of each full page, and the remaining tail."""
+        whole = self._encode(items)
+        if len(whole) <= self._page_bytes:
+            return [], whole
+        parts = [(len(items[each]), self._encode(items[each])) for each in self._slices(whole)]
+        is_last_full = len(parts[-1][1]) > self._page_bytes
+        tail = self._encode([]) if is_last_full else parts.pop()[1]
+        return [(count, encode(PageBody(body, self._defaults))) for count, body in parts], tail
+
+    def decode(self, page: Page) -> dict[int, Any]:
+        """Return the items of a page by their indexes; raises `UnfitPage`."""
+        try:
+            body = _decode_page(page.body)
+            self._check.check(body.items, body.defaults)
+            items: Any = restore_ints(*self.codec.decode(body.items))
+            return dict(zip(range(page.first, page.last + 1), items, strict=True))
+        except Exception as error:  # the constructor of a user's class may raise anything
+            raise UnfitPage(
+                f"the items {page.first} to {page.last} of {self.where} do not fit the worker's"
+                f" class ({text_of(error)}). Start a worker whose class can read them, or drop them"
+            ) from error
+
+    def _encode(self, items: list[Any]) -> bytes:
+        return encode_checked(items, self.codec, self.where, EncodingCheck(is_actor=True))
+
+    def _slices(self, encoded: bytes) -> Iterator[slice]:
+        start = 0
+        size_bytes = 0
+        for place, item in enumerate(_decode_items(encoded)[0]):
+            if size_bytes and size_bytes + len(item) > self._page_bytes:
+                yield slice(start, place)
+                start = place
+                size_bytes = 0
+            size_bytes += len(item)
+        yield slice(start, None)
+
+
+class _Source(Struct):
+    """The `PageSource` of one history."""
+
+    reader: PageReader
+    type: HistoryType
+    id: HistoryId | None
+
+    def check_may_block(self) -> None:
+        self.reader.check_may_block(self.type.where)
+
+    def read(self, index: int, stop: int) -> dict[int, Any]:
+        assert self.id is not None
+        return self.type.decode(self.reader.read(self.id, index, stop))
+
+    async def aread(self, index: int, stop: int) -> dict[int, Any]:
+        assert self.id is not None
+        return self.type.decode(await self.reader.aread(self.id, index, stop))
+
+
+class Histories:
+    """The histories of one loaded actor. After an error, that instance must be dropped.
+
+    Invariant: with the `pages` and `drops` of each `dump`, the store has exactly the pages that
+    `heads` needs, besides those of attributes that the class does not know.
+    """
+
+    def __init__(self, types: Mapping[str, HistoryType], reader: PageReader) -> None:
+        self._types = types
+        self._reader = reader
+        self._owned: list[HistoryContents] = []
+        self.heads: dict[str, HistoryHead] = {}
+        self.pages: list[Page] = []
+        self.drops: list[PageDrop] = []
+
+    def load(self, attributes: dict[str, Any], heads: Mapping[str, HistoryHead]) -> None:
+        """Replace the decoded tails and the initial histories by histories that can have pages."""
+        for name, kind in self._types.items():
+            value = attributes.get(name)
+            if isinstance(value, History):
+                head = HistoryHead(None, value.first_index, value.first_index)
+                tail = value[:]
+            elif isinstance(value, list):
+                head = heads.get(name, HistoryHead())
+                tail = value
+            else:
+                continue
+            source = _Source(self._reader, kind, head.id)
+            contents = HistoryContents(head.first_index, head.tail_index, tail, source)
+            attributes[name] = history_with(contents)
+            self._owned.append(contents)
+            self.heads[name] = head
+
+    def dump(self, attributes: Mapping[str, Any], check: EncodingCheck) -> dict[str, bytes]:
+        """Return the encoded tails, and replace `heads`, `pages` and `drops`.
+
+        Raises `InvalidState` or `ConfigurationError` if a history cannot be stored.
+        """
+        old_heads = self.heads
+        self.heads = {}
+        self.pages = []
+        tails = {}
+        for name, kind in self._types.items():
+            if name in attributes:
+                check.note(attributes[name], kind.where)
+                self.heads[name], tails[name] = self._dump_one(kind, attributes[name])
+        self._owned = [contents_of(attributes[name]) for name in tails]
+        kept = {head.id: head.first_index for head in self.heads.values()}
+        self.drops = []
+        for old in old_heads.values():
+            before = kept.get(old.id, old.tail_index)
+            if old.id is not None and old.first_index < min(before, old.tail_index):
+                self.drops.append(PageDrop(old.id, before))
+        return tails
+
+    def _dump_one(self, kind: HistoryType, value: object) -> tuple[HistoryHead, bytes]:
+        if not isinstance(value, History):
+            raise InvalidState(
+                f"{kind.where} is a {type(value).__qualname__}: assign liferaft.History(items)"
+            )
+        contents = contents_of(value)
+        source = _Source(self._reader, kind, self._id_of(kind, contents))
+        bodies, tail = kind.cut(contents.tail)
+        first = contents.tail_index
+        for count, body in bodies:
+            source.id = source.id or self._reader.new_id()
+            self.pages.append(Page(source.id, first, first + count - 1, body))
+            first += count
+        del contents.tail[: first - contents.tail_index]
+        contents.tail_index = first
+        contents.pages = source
+        return HistoryHead(source.id, contents.first_index, contents.tail_index), tail
+
+    def _id_of(self, kind: HistoryType, contents: HistoryContents) -> HistoryId | None:
+        """Return the id that a history keeps in an attribute; raises `InvalidState`."""
+        source = contents.pages
+        if not isinstance(source, _Source):
+            return None
+        if not any(each is contents for each in self._owned):
+            origin = "another actor or an earlier command"
+        elif source.type.codec.hint != kind.codec.hint:
+            origin = f"{source.type.where}, whose items have another type"
+        else:
+            return source.id
+        raise InvalidState(
+            f"{kind.where} has the history of {origin}: assign liferaft.History(items)"
+        )

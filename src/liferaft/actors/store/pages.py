@@ -1,0 +1,143 @@
+"""`Pages`: the older items of the actors' histories."""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+
+from liferaft.actors.mail import BATCH_ITEMS_MAX, HistoryId, MailEffects, Page, page_row_bytes
+from liferaft.actors.store.ledger import Ledger
+from liferaft.actors.store.sweep import SLICE, Sweep
+from liferaft.errors import BadInput, InvalidState, NotYet
+from liferaft.recipes import table
+from liferaft.replicated.blob import Blob, BlobMissing, load_blob
+from liferaft.replicated.state.parts import StatePart
+
+READ_BYTES: Final = 256 * 1024
+"""A read ends at this size, give or take one page."""
+
+_Key: TypeAlias = tuple[str, HistoryId, int]
+"""The actor, the history, and the last index of a page. So an index is in the first page whose key
+is not lower, and the pages before an index are a range of keys."""
+
+
+class PageRow(Struct, frozen=True, gc=False, array_like=True):
+    """A `Page`, whose body comes from `Ledger.keep`."""
+
+    actor: str
+    history: HistoryId
+    first: int
+    last: int
+    body: bytes | Blob
+
+    @property
+    def key(self) -> _Key:
+        """The key in the table."""
+        return self.actor, self.history, self.last
+
+
+class Pages(StatePart):
+    """The pages of all histories, and the ranges of them that the sweep has to delete.
+
+    Invariant: the pages of a history do not overlap. The actor of each page has a state, unless the
+    page is in a range of `_dropped`.
+    """
+
+    def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
+        self._ledger = ledger
+        self._sweep = sweep
+        self._table: table.Table[PageRow] = []
+        # The end of each range, by its start.
+        self._dropped: dict[_Key, _Key] = {}
+
+    def check_new(self, actor: str, pages: Iterable[Page]) -> None:
+        """Raise `BadInput` unless each page follows all earlier ones of its history."""
+        ends: dict[HistoryId, int] = {}
+        for page in pages:
+            is_taken = any(self._rows_from(actor, page.history, page.first))
+            if is_taken or page.first < ends.get(page.history, 0):
+                raise BadInput("a page is not at the end of its history")
+            ends[page.history] = page.last + 1
+
+    def commit(self, actor: str, effects: MailEffects) -> None:
+        """Add and drop the pages of a command."""
+        if effects.is_deleted:
+            self.drop_all(actor)
+            return
+        for page in effects.pages:
+            body = self._ledger.keep(page.body)
+            table.store(self._table, PageRow(actor, page.history, page.first, page.last, body))
+            self._ledger.quota.used_bytes += page_row_bytes(actor)
+        for drop in effects.drops:
+            self._drop((actor, drop.history, 0), (actor, drop.history, drop.before))
+
+    def drop_all(self, actor: str) -> None:
+        """Drop the pages of a deleted actor."""
+        # A new actor with this key runs in later turns, so its histories have greater ids.
+        self._drop((actor, (0, 0), 0), (actor, (self._ledger.last_id + 1, 0), 0))
+
+    def sweep(self) -> None:
+        """Delete a slice of the dropped pages."""
+        work = 0
+        while self._dropped and work < SLICE:
+            start, end = self._dropped.popitem()
+            rows = list(islice(table.rows(self._table, start, end), SLICE - work))
+            for row in rows:
+                table.remove(self._table, row.key)
+                self._ledger.release(row.body)
+                self._ledger.quota.used_bytes -= page_row_bytes(row.actor)
+            self._drop(start, end)
+            work += 1 + len(rows)
+        if self._dropped:
+            self._sweep.plan_now()
+
+    def read(self, actor: str, history: HistoryId, start: int, stop: int) -> list[Page]:
+        """Return the page with the index `start` and some that follow, or none without the first.
+
+        Raises `NotYet` while the node reads them, and `InvalidState` if the first one is damaged.
+        """
+        pages = []
+        is_cold = False
+        for place, row in enumerate(self._batch(actor, history, start, stop)):
+            try:
+                pages.append(Page(history, row.first, row.last, load_blob(row.body)))
+            except NotYet:
+                is_cold = True  # Continue, so that the node reads all of them together.
+            except BlobMissing as error:
+                if place:
+                    break  # The method may never need this page.
+                raise InvalidState(
+                    f"the items {row.first} to {row.last} of a history are damaged or missing on"
+                    " each node that can be reached. Start the nodes that are down, restore a"
+                    f" backup, or let the actor call drop_before({row.last + 1})"
+                ) from error
+        if is_cold:
+            raise NotYet
+        return pages
+
+    def item_sizes(self) -> Iterator[int]:
+        """Yield the sizes that this part counts for the quota, besides its `kept_values`."""
+        return (page_row_bytes(row.actor) for row in table.rows(self._table, ()))
+
+    def kept_values(self) -> Iterator[bytes | Blob]:
+        """Yield the values that this part has from `Ledger.keep`."""
+        return (row.body for row in table.rows(self._table, ()))
+
+    def _batch(self, actor: str, history: HistoryId, start: int, stop: int) -> Iterator[PageRow]:
+        size_bytes = 0
+        for row in islice(self._rows_from(actor, history, start), BATCH_ITEMS_MAX):
+            if not row.first <= start < stop or size_bytes >= READ_BYTES:
+                return
+            yield row
+            start = row.last + 1
+            size_bytes += len(row.body)
+
+    def _rows_from(self, actor: str, history: HistoryId, index: int) -> Iterator[PageRow]:
+        turn, number = history
+        return table.rows(self._table, (actor, history, index), (actor, (turn, number + 1)))
+
+    def _drop(self, start: _Key, end: _Key) -> None:
+        if any(table.rows(self._table, start, end)):
+            self._dropped[start] = max(end, self._dropped.get(start, end))
+            self._sweep.plan_now()

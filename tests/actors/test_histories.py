@@ -1,0 +1,434 @@
+"""Histories in actors: their pages commit with the state, and live as long as it names them."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import chain
+from typing import Any
+from unittest import mock
+
+import pytest
+from msgspec import Struct
+
+import liferaft
+from liferaft import History, InvalidState, LimitReached, acall
+from liferaft.actors.mail import Done, MailEffects, Page, PageDrop, Result
+from liferaft.actors.session import default_clients
+from liferaft.actors.store import ActorStore, report_check
+from liferaft.actors.store import pages as store_pages
+from liferaft.actors.worker.outbox import Outbox
+from liferaft.actors.worker.pages import PageCache
+from liferaft.replicated.blob import BlobMissing
+from liferaft.sim.checks.actors import check_store
+from liferaft.sim.restore import restore, take_backup
+from liferaft.testing import LocalActors, SimulatedCluster
+from tests.actors.harness import effects, script, scripted, simulated
+from tests.actors.store_bench import Bench, Hand, mail, report
+
+
+class Scripted:
+    """A release of `Room` without attributes."""
+
+    liferaft_name = "Room"
+
+    def do(self, number: int) -> Any:
+        return script[number](self)
+
+    async def ado(self, number: int) -> Any:
+        work: Any = script[number](self)
+        return await work
+
+    @liferaft.query
+    async def peek(self, number: int) -> Any:
+        return await self.ado(number)
+
+
+class Room(Scripted):
+    def __init__(self) -> None:
+        self.lines: History[str] = History()
+        self.archive: History[str] = History()
+        self.numbers: History[float] = History()
+
+
+class RoomWithList(Scripted):
+    liferaft_name = "Room"
+
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+
+
+rooms = liferaft.Actors(Room)
+
+
+async def do(function: Callable[[Any], object], key: str = "a") -> Any:
+    return await acall(rooms[key].do, scripted(function))
+
+
+def long(letters: str) -> list[str]:
+    """Return items of which two fit into a page."""
+    return [each * 6000 for each in letters]
+
+
+def short(items: Any) -> str:
+    return "".join(each[0] for each in items)
+
+
+async def add(letters: str) -> None:
+    await do(lambda room: room.lines.extend(long(letters)))
+
+
+async def read(name: str = "lines") -> Any:
+    return await do(lambda room: short(getattr(room, name)))
+
+
+async def aread(room: Room) -> str:
+    return short(await room.lines.aread())
+
+
+async def stored(cluster: SimulatedCluster) -> list[tuple[int, int]]:
+    """Return the first and the last index of each page."""
+    await asyncio.sleep(0.5)
+    (objects,) = cluster.world.instances.values()
+    store: Any = objects["ActorStore"]
+    return [(each.first, each.last) for each in chain(*store._pages._table)]
+
+
+async def replace_worker(cluster: SimulatedCluster, worker: Any, cls: type) -> Any:
+    worker.stop()
+    await asyncio.sleep(1)
+    return cluster.worker([cls])
+
+
+@simulated
+async def test_the_state_has_only_the_tail_of_a_history(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    await add("abc")
+    await add("defg")
+    await do(lambda room: room.lines.drop_before(3))
+    state = await rooms.astate("a")
+
+    assert state is not None
+    assert {"length": 7, "first_index": 3, "tail": long("g")} == state.attributes["lines"]
+    assert [(2, 3), (4, 5)] == await stored(cluster)
+    assert "gfed" == await do(lambda room: short(reversed(room.lines)))
+    assert "defg" == await read() == await rooms["a"].peek(scripted(aread))
+
+
+@simulated
+async def test_pages_commit_and_are_undone_with_their_command(cluster: SimulatedCluster) -> None:
+    def fail(room: Room) -> None:
+        room.lines.drop_before(2)
+        room.lines.extend(["x" * 12_000, "y" * 2**20])
+
+    cluster.worker([Room])
+    calls = add("abc"), do(fail), add("defg"), read()
+    _, error, _, found = await asyncio.gather(*calls, return_exceptions=True)
+
+    assert isinstance(error, LimitReached)
+    assert "abcdefg" == found == await read()
+
+
+@simulated
+async def test_the_pages_of_a_refused_report_are_never_read(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    await add("abc")
+    with mock.patch.object(report_check, "PAGES_MAX", 0), pytest.raises(InvalidState):
+        await add("xyz")
+    await do(lambda room: room.lines.extend([*"def", *long("gh")]))
+
+    assert "abcdefgh" == await read()
+
+
+@simulated
+async def test_a_restore_empties_the_cache_of_pages(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    await add("abc")
+    backup = await take_backup(cluster.world)
+    await add("def")
+    await read()
+    await restore(cluster.world, backup)
+    await asyncio.sleep(40)
+    with suppress(liferaft.ClusterReplaced):
+        await do(lambda _: None)
+    await add("xyz")
+
+    assert "abcxyz" == await read()
+
+
+def test_a_history_outgrows_the_limit_of_a_state() -> None:
+    large = "x" * 1_048_000
+    with LocalActors(Room):
+        rooms["a"].do(scripted(lambda room: room.lines.extend(["a", large, large, "b"])))
+        with pytest.raises(LimitReached, match="adds to histories"):
+            rooms["a"].do(scripted(lambda room: room.lines.extend([large] * 4)))
+        rooms["a"].do(scripted(lambda room: room.numbers.extend([1, 1.0] * 2000)))
+
+        assert "axxb" == asyncio.run(rooms["a"].ado(scripted(aread)))
+        assert large == rooms["a"].do(scripted(lambda room: room.lines[2]))
+        assert "[1, 1.0]" == rooms["a"].do(scripted(lambda room: repr(room.numbers[:2])))
+
+
+@simulated
+async def test_an_async_method_cannot_block_on_an_empty_history(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    with pytest.raises(liferaft.RemoteError, match=r"Room\.lines .* history\.aread"):
+        await rooms["a"].ado(scripted(lambda room: room.lines[-5:]))
+
+    assert ["", ""] == list(await asyncio.gather(rooms["a"].ado(scripted(aread)), read()))
+
+
+@simulated
+async def test_pages_follow_their_history_and_end_with_it(cluster: SimulatedCluster) -> None:
+    def swap(room: Room) -> None:
+        room.lines, room.archive = room.archive, room.lines
+
+    cluster.worker([Room])
+    await add("abc")
+    await do(swap)
+    await add("vwxyz")
+    assert ("vwxyz", "abc") == (await read(), await read("archive"))
+
+    await do(lambda room: setattr(room, "lines", History(room.lines[2:])))
+    assert ("xyz", [(0, 1), (0, 1)]) == (await read(), await stored(cluster))
+
+    await do(lambda room: delattr(room, "archive"))
+    assert [(0, 1)] == await stored(cluster)
+
+    await do(lambda _: liferaft.delete_actor())
+    assert [] == await stored(cluster)
+
+
+@simulated
+async def test_a_history_has_one_owner_and_one_type(cluster: SimulatedCluster) -> None:
+    leaked: list[object] = []
+    cluster.worker([Room])
+    await add("abc")
+    await do(lambda room: leaked.append(room.lines))
+
+    with pytest.raises(InvalidState, match="also in another part"):
+        await do(lambda room: setattr(room, "archive", room.lines))
+    with pytest.raises(InvalidState, match="another actor"):
+        await do(lambda room: setattr(room, "lines", leaked[0]), "b")
+    with pytest.raises(InvalidState, match="another type"):
+        await do(lambda room: setattr(room, "numbers", vars(room).pop("lines")))
+    with pytest.raises(InvalidState, match="is a list"):
+        await do(lambda room: setattr(room, "lines", room.lines[-1:]))
+    with pytest.raises(InvalidState, match="Expected `str`"):
+        await do(lambda room: room.lines.append(5))
+    assert "abc" == await read()
+
+
+@simulated
+async def test_a_query_whose_page_was_dropped_runs_again(cluster: SimulatedCluster) -> None:
+    async def read_later(room: Room) -> str:
+        await asyncio.sleep(1)
+        with suppress(BaseException):
+            return await aread(room)
+        return "caught"
+
+    cluster.worker([Room])
+    await add("abc")
+    query = asyncio.ensure_future(rooms["a"].peek(scripted(read_later)))
+    await asyncio.sleep(0.3)
+    await rooms.adelete("a")
+    await add("xyz")
+
+    assert "xyz" == await query
+    (figures,) = (await rooms.astatus()).classes
+    assert (0, 0) == (figures.crashes, figures.failures)
+
+
+@simulated
+async def test_a_watch_reads_each_page_once(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    with mock.patch.object(PageCache, "add", autospec=True, side_effect=PageCache.add) as added:
+        async for text in liferaft.watch(rooms["a"].peek, scripted(aread)):
+            if text == "abcabcabc":
+                break
+            await add("abc")
+
+    assert 4 == added.call_count
+
+
+@simulated
+async def test_a_read_waits_through_an_outage_until_the_time_limit(
+    cluster: SimulatedCluster,
+) -> None:
+    worker = cluster.worker([Room], time_limit=30)
+    await add("abc")
+    with mock.patch.object(store_pages, "load_blob", side_effect=liferaft.NotYet):
+        with liferaft.deadline(60), pytest.raises(liferaft.RemoteError, match="TimeLimitExceeded"):
+            await read()
+        await asyncio.sleep(10)
+
+    assert worker.is_running
+
+
+@simulated
+async def test_a_missing_page_fails_only_its_reads(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    await add("abc")
+    with mock.patch.object(store_pages, "load_blob", side_effect=BlobMissing("lost")):
+        await add("d")
+        with pytest.raises(InvalidState, match=r"items 0 to 1 .* drop_before\(2\)"):
+            await read()
+
+    assert "abcd" == await read()
+
+
+@simulated
+async def test_a_full_disk_quota_refuses_pages_but_no_drop(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    await do(lambda room: room.lines.extend(["x" * 100] * 400))
+    store = await default_clients[-1].aconnect(ActorStore)
+    await acall(store.set_disk_quota, 1)
+
+    with pytest.raises(LimitReached, match="disk quota"):
+        await do(lambda room: room.lines.append("x" * 20_000))
+    await do(lambda room: room.lines.drop_before(300))
+    assert 1 == len(await stored(cluster))
+
+
+@simulated
+async def test_a_list_becomes_a_history_that_older_code_keeps(cluster: SimulatedCluster) -> None:
+    worker = cluster.worker([RoomWithList])
+    await add("abc")
+    worker = await replace_worker(cluster, worker, Room)
+    await add("d")
+    worker = await replace_worker(cluster, worker, RoomWithList)
+    with pytest.raises(InvalidState, match="lines is stored as a History"):
+        await add("e")
+    worker = await replace_worker(cluster, worker, Scripted)
+    await do(lambda _: None)
+    await replace_worker(cluster, worker, Room)
+
+    assert ("abcd", [(0, 1)]) == (await read(), await stored(cluster))
+
+
+@simulated
+async def test_a_migration_reads_pages_before_an_async_method(cluster: SimulatedCluster) -> None:
+    class Louder(Room):
+        liferaft_name = "Room"
+        liferaft_version = 2
+
+        def liferaft_upgrade(self, _version: int) -> None:
+            self.lines = History(each.upper() for each in self.lines)
+
+    worker = cluster.worker([Room])
+    await add("abc")
+    await replace_worker(cluster, worker, Louder)
+
+    assert "ABC" == await rooms["a"].peek(scripted(aread)) == await rooms["a"].ado(scripted(aread))
+    assert [(0, 1)] == await stored(cluster)
+
+
+class Old(Scripted):
+    liferaft_name = "Room"
+
+    class Line(Struct):
+        text: str
+
+    def __init__(self) -> None:
+        self.lines: History[Old.Line] = History()
+
+
+class New(Scripted):
+    liferaft_name = "Room"
+
+    class Line(Struct):
+        text: str
+        stars: int = 3
+
+    def __init__(self) -> None:
+        self.lines: History[New.Line] = History()
+
+
+@simulated
+async def test_a_page_loses_no_field_unless_it_has_its_default(cluster: SimulatedCluster) -> None:
+    def stars(room: Any) -> Any:
+        effects.append(f"{type(room).__name__} {liferaft.attempt()}")
+        return room.lines[1].stars
+
+    worker = cluster.worker([New])
+    await do(lambda room: room.lines.extend([New.Line("a" * 20_000), New.Line("b" * 20_000, 5)]))
+    await replace_worker(cluster, worker, Old)
+    assert "a" == await do(lambda room: room.lines[0].text[0])
+    with pytest.raises(InvalidState, match=r"items 1 to 1 of Room\.lines .*Line\.stars has data"):
+        await do(stars)
+
+    cluster.worker([New])
+    await asyncio.sleep(1)
+    assert [5, 5] == [await do(stars), await do(stars)]
+    assert "New 2" in effects
+
+
+def test_the_cache_keeps_the_pages_that_were_used_last() -> None:
+    cache = PageCache()
+    body = bytes(10 * 2**20)
+    for index in (0, 1, 1, 2, 3):
+        cache.add(Page((1, 0), index, index, body))
+        cache.find((1, 0), 0)
+
+    assert [0, 2, 3] == [index for index in range(5) if cache.find((1, 0), index)]
+    assert cache.find((0, 0), 0) is None
+
+
+def pages(turn: int, count: int, size_bytes: int = 2000) -> MailEffects:
+    body = bytes(size_bytes)
+    return MailEffects(pages=tuple(Page((turn, 0), each, each, body) for each in range(count)))
+
+
+@pytest.mark.parametrize(("count", "size_bytes"), [(100, 1), (1, 2**20)])
+def test_pages_count_for_the_size_of_a_commit(count: int, size_bytes: int) -> None:
+    outbox = Outbox()
+    for turn in range(5):
+        done = Done(turn, "", Result(b""), b"state", pages(turn, count, size_bytes))
+        outbox.add(mock.Mock(timers={}), done)
+
+    assert 2 == len(outbox.take_batch())
+
+
+def test_a_deletion_takes_slices_and_spares_the_pages_of_a_new_actor(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=pages(1, 500))
+    worker.run(effects=pages(2, 500))
+    bench.store.delete("A/a")
+    bench.submit(mail())
+    turn = worker.turn()
+    worker.commit(report(turn, state=b"new", effects=pages(turn.number, 3)))
+    assert bench.store.disk_quota().used_bytes > 1_000_000
+
+    for _ in range(10):
+        check_store("n1", bench.instance)
+        bench.clock.advance(0.01)
+    assert 6000 == bench.store.disk_quota().used_bytes
+
+    worker.die()
+    while bench.store.delete_class("A") is not None:
+        bench.clock.advance(0.01)
+    assert 0 == bench.store.disk_quota().used_bytes == bench.store.quota().used_bytes
+
+
+def test_the_store_never_replaces_a_page(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=pages(1, 1, 5))
+    worker.run(effects=pages(1, 1, 7))
+
+    assert [Page((1, 0), 0, 0, bytes(5))] == bench.store.pages("A/a", (1, 0), 0, 9)
+
+
+def test_a_read_is_limited_and_begins_with_the_wanted_page(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=pages(1, 9, 100_000))
+    worker.run(effects=MailEffects(drops=(PageDrop((1, 0), 1),)))
+    bench.advance(1)
+    bench.submit(mail(kind="query"))
+
+    def firsts(start: int, stop: int, turn: int | None = None) -> list[int]:
+        return [each.first for each in bench.store.pages("A/a", (1, 0), start, stop, turn)]
+
+    assert ([], [1, 2, 3], [4, 5]) == (firsts(0, 9), firsts(1, 9), firsts(4, 6))
+    with mock.patch.object(store_pages, "load_blob", side_effect=[b"", BlobMissing("lost")]):
+        assert [1] == firsts(1, 9)
+    with pytest.raises(InvalidState, match="not stored"):
+        firsts(0, 9, worker.turn().number)
