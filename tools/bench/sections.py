@@ -192,13 +192,13 @@ SECTIONS: Final = {
         "CPU time of snapshots and digests",
         snapshot_cost.measure,
         (
-            Table("snapshot", "CPU time to encode a snapshot, s"),
+            Table("snapshot", "CPU time to encode, compress and write a snapshot, s"),
             Table("checked", "The same with the checks that a user's class gets, s"),
             Table("digest", "CPU time of the digest with which replicas are compared, s"),
         ),
         """
-        The keys have 16 bytes, and the values and states 100. There is no node, so the times do not
-        include compressing and writing the file. There is one round.
+        The keys have 16 bytes, and the random values and states 100. There is no node, and one
+        round.
         """,
     ),
     "methods": Section(

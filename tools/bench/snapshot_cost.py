@@ -2,16 +2,20 @@
 
 import asyncio
 import os
+import tempfile
 import time
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 
 from liferaft.actors.store import ActorStore
 from liferaft.actors.store.rows import Row
+from liferaft.raft.types import Configuration
 from liferaft.recipes import table
 from liferaft.recipes.kv import Entry, KeyValue
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.parts import state_attributes
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
 from tools.bench.samples import Options, Sample
 
 VALUE_BYTES: Final = 100
@@ -44,10 +48,16 @@ def _figures(
     for number in range(count):
         table.store(rows, make_row(number), near=len(rows) - 1)
     return {
-        "snapshot": _cpu_seconds(lambda: sum(map(len, machine.snapshot()))),
-        "checked": _cpu_seconds(lambda: sum(map(len, checked.snapshot()))),
+        "snapshot": _cpu_seconds(lambda: _write(machine)),
+        "checked": _cpu_seconds(lambda: _write(checked)),
         "digest": _cpu_seconds(machine.digest),
     }
+
+
+def _write(machine: ReplicatedMachine) -> None:
+    head = SnapshotHead("bench", 1, 1, Configuration(voters=("n1",)))
+    with tempfile.NamedTemporaryFile(prefix="liferaft-bench-") as file:
+        write_snapshot(SystemDisk(), file.name, head, machine.snapshot(), machine.live_blobs())
 
 
 def _cpu_seconds(work: Callable[[], object]) -> float:

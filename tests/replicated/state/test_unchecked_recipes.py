@@ -7,8 +7,10 @@ import pytest
 from liferaft import RECIPES
 from liferaft.actors.store import ActorStore
 from liferaft.actors.store.alarms import TimerAlarm
+from liferaft.actors.store.rows import Row
 from liferaft.errors import ConfigurationError, InvariantViolated
-from liferaft.recipes import KeyValue
+from liferaft.recipes import KeyValue, table
+from liferaft.replicated.blob import Blob
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state import encoding
 from liferaft.testing.clock import ManualClock
@@ -60,6 +62,21 @@ def test_an_int_in_the_place_of_a_float_is_restored_without_the_checks() -> None
     other.prepare(machine.snapshot()).install()
 
     assert machine.digest() == other.digest()
+
+
+def test_the_manifest_is_complete_without_the_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    checked, machine = machines_of(store := ActorStore())
+    _, restored = machines_of(ActorStore())
+    blobs = [machine.blobs.add(b"state %d" % number) for number in range(2000)]
+    for number, blob in enumerate(blobs):
+        table.store(store._rows._table, Row(f"Room/{number}", Blob(blob), 1))
+        table.store(store._rows._table, Row(f"Room/{number}-small", b"small", 1))
+    expected = list(checked.snapshot())
+    monkeypatch.delattr(encoding, "encode_checked")
+    restored.prepare(chunks := list(machine.snapshot())).install()
+
+    assert expected == chunks
+    assert sorted(blobs) == list(machine.live_blobs()) == list(restored.live_blobs())
 
 
 class OwnStore(KeyValue):

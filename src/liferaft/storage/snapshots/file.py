@@ -30,7 +30,8 @@ _PRELUDE = struct.Struct("<8sII")
 _CHECKSUM = struct.Struct("<I")
 _COUNT = struct.Struct("<I")
 _HEAD_BYTES_MAX = 1024 * 1024
-_ZSTD_LEVEL = 3
+_ZSTD_LEVEL = 1
+"""For small rows, level 3 took three to five times as long, and saved at most 7 % of the bytes."""
 _SLICE_BYTES = 1024 * 1024
 SYNC_BYTES = 16 * 1024 * 1024
 """A snapshot file is synced each time this many more bytes have been written to it.
