@@ -10,6 +10,7 @@ import pytest
 import liferaft
 from liferaft import InvalidState, LimitReached, NotYet, acall, asend
 from liferaft.actors.mail import Failed, NoState
+from liferaft.actors.session import POLL_SECONDS
 from liferaft.actors.store import ActorStore, ledger, overview, placement
 from liferaft.replicated.blob import LOADED, Blob, BlobMissing
 from liferaft.sim.checks.actors import check_store
@@ -125,7 +126,7 @@ async def test_a_cold_state_delays_no_other_turn_and_each_turn_runs_once(
         await asend(probes["b"].slow, "warm", 200)
         await asyncio.sleep(1)
         assert ["warm"] == effects
-    await asyncio.sleep(4)
+    await asyncio.sleep(POLL_SECONDS + 3)
 
     assert ["warm", "cold"] == effects
     assert [LARGE, "cold"] == await notes()

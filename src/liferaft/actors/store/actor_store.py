@@ -48,12 +48,10 @@ from liferaft.actors.store.sweep import SLICE, Sweep
 from liferaft.errors import BadInput, ConfigurationError, InvalidState, LimitReached, NotYet
 from liferaft.recipes.errors import Lost, check_name, check_range, check_room
 from liferaft.recipes.quota import Quota
-from liferaft.replicated.blob import LOADED
 from liferaft.replicated.object_api import (
     Gauge,
     after,
     cancel_timer,
-    changed,
     depends_on,
     now,
     query,
@@ -365,7 +363,6 @@ class ActorStore:
     def _end_command(self) -> None:
         """Give out the mailboxes that can run now, and set the timer for the remaining work."""
         self._placement.assign()
-        changed(LOADED)  # A query may wait for a cold value that this command has replaced.
         if (delay := self._sweep.new_delay()) is not None:
             after(delay, self._run_sweep)
 
