@@ -131,6 +131,14 @@ groups:
           summary: "The disk of {{ $labels.node_id }} will be full within four hours."
           runbook: docs/guides/operations/troubleshooting.md#a-disk-is-full-or-slow
 
+      - alert: LiferaftValuesMissing
+        expr: liferaft_missing_values > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node_id }} lacks large values of actors, and has not repaired them."
+          runbook: docs/guides/operations/troubleshooting.md#large-values-are-missing
+
       - alert: LiferaftSnapshotFails
         expr: liferaft_snapshot_failed == 1
         for: 5m

@@ -131,6 +131,7 @@ class _StatusCollector(Collector):
         yield gauge("disk_free_bytes", "Free space for the data.", status.disk_free_bytes)
         yield gauge("log_bytes", "Size of the log's files.", status.log_bytes)
         yield gauge("snapshot_bytes", "Size of the newest snapshot.", status.snapshot_bytes)
+        yield gauge("missing_values", "Large values that the disk lacks.", status.missing_values)
         has_failed = self._has(ProblemKind.SNAPSHOT_FAILED)
         yield gauge("snapshot_failed", "Whether the last snapshot has failed.", has_failed)
         expiry = status.certificate_expiry_wall

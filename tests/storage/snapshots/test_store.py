@@ -294,6 +294,7 @@ async def test_a_fetched_file_is_removed_when_its_sync_fails(seed: int) -> None:
     store, source = await open_store(disk), await open_store(disk, "source")
     taken = await take(source, 7)
     await copy(source, store, taken, taken.size_bytes)
+    await store.verify_fetched(taken)
     disk.fail("sync", errno.EIO)
     with pytest.raises(DiskFailed):
         await store.keep_fetched(taken)
@@ -352,6 +353,7 @@ async def test_keep_fetched_never_removes_the_snapshot_that_it_keeps(
         await take(store, index)
     offered = await take(source, 20)
     await copy(source, store, offered, offered.size_bytes)
+    await store.verify_fetched(offered)
     await store.keep_fetched(offered)
 
     assert b"".join(STATE) == b"".join(store.state(offered))

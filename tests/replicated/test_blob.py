@@ -1,0 +1,102 @@
+"""Commands make blobs, queries wait for them, and nothing else may have one."""
+
+import dataclasses
+from collections.abc import Iterator
+
+import pytest
+
+import liferaft
+from liferaft.replicated.blob import Blob, blobs_in, load_blob, store_blob
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.sim.world import Settings
+from liferaft.storage.blobs.values import id_of
+from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
+
+
+class Files:
+    def __init__(self) -> None:
+        self.files: dict[str, bytes | Blob] = {}
+
+    def put(self, name: str, data: bytes) -> int:
+        self.files[name] = store_blob(data)
+        return len(self.files[name])
+
+    def take(self, name: str) -> bytes:
+        return load_blob(self.files[name])
+
+    def delay(self, name: str) -> None:
+        liferaft.after(1, self._later, self.files[name])
+
+    def _later(self, value: bytes | Blob) -> None:
+        self.files["later"] = value
+
+    @liferaft.query
+    def get(self, name: str) -> bytes:
+        return load_blob(self.files[name])
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    """Return a cluster that has the file "a" only on its disks."""
+    with SimulatedCluster(Files, settings=Settings()) as running:
+        assert 5 == running.run(stub_of(running, Files).put("a", b"first"))
+        running.run(running.wait_equal)
+        for node in running.world.nodes.values():
+            running.run(node.driver.take_snapshot)
+        yield running
+
+
+def test_a_query_waits_for_a_slow_disk_without_an_election(cluster: SimulatedCluster) -> None:
+    files = stub_of(cluster, Files)
+    leader = str(cluster.leader)
+    cluster.world.disks[leader].latency = lambda: 1.5
+    began = cluster.now
+    assert b"first" == cluster.run(files.get("a"))
+    assert cluster.now > began + 1.5
+    assert leader == cluster.leader
+    began = cluster.now
+    assert b"first" == cluster.run(files.get("a"))
+    assert cluster.now < began + 1
+
+
+def test_a_command_cannot_read_a_blob_or_give_it_to_a_timer(cluster: SimulatedCluster) -> None:
+    files = stub_of(cluster, Files)
+    cluster.run(files.put("b", b"in memory"))
+    with pytest.raises(liferaft.LiferaftError, match="only a query"):
+        cluster.run(files.take("b"))
+    with pytest.raises(liferaft.LiferaftError, match="cannot take or return a Blob"):
+        cluster.run(files.delay("b"))
+
+
+def test_without_a_node_the_bytes_stay_in_the_state() -> None:
+    files = Files()
+    files.put("a", b"first")
+    assert b"first" == files.get("a") == files.files["a"]
+
+
+@dataclasses.dataclass
+class Wrapped:
+    blob: Blob | None
+
+
+class Taking:
+    def put(self, values: list[Wrapped]) -> None:
+        pass
+
+
+class Returning:
+    def get(self) -> Wrapped:
+        return Wrapped(None)
+
+
+@pytest.mark.parametrize("cls", [Taking, Returning])
+def test_a_blob_is_refused_in_arguments_and_results(cls: type) -> None:
+    with pytest.raises(liferaft.InterfaceError, match="cannot take or return a Blob"):
+        ReplicatedMachine({"object": cls()})
+
+
+def test_blobs_are_found_at_any_depth() -> None:
+    a, b, c = (Blob(id_of(each)) for each in (b"a", b"b", b"c"))
+    state = [{a: (1, Wrapped(b))}, frozenset([c]), Wrapped(None), id_of(b"only bytes")]
+    assert {a.id, b.id, c.id} == set(blobs_in(state))

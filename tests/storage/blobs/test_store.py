@@ -1,0 +1,174 @@
+"""The contract of `BlobStore`, and the damage that a file of SQLite can have."""
+
+import errno
+import shutil
+import sqlite3
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from liferaft.errors import DiskFailed
+from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.blobs import sqlite
+from liferaft.storage.blobs.store import BlobStore, open_blobs
+from liferaft.storage.blobs.values import id_of, pack
+from liferaft.storage.disk import SystemDisk
+
+
+def make_values(count: int, size_bytes: int) -> dict[bytes, bytes]:
+    random = Random(size_bytes)
+    return {id_of(data): data for data in (random.randbytes(size_bytes) for _ in range(count))}
+
+
+VALUES = make_values(60, 3000)
+IDS = list(VALUES)
+
+
+def read(store: BlobStore, ids: list[bytes] = IDS) -> dict[bytes, bytes]:
+    return {blob: value.data for blob, value in store.get(ids).items()}
+
+
+def opened(directory: Path, *, is_read_only: bool = False) -> closing[BlobStore]:
+    return closing(open_blobs(SystemDisk(is_read_only=is_read_only), str(directory)))
+
+
+@pytest.fixture(params=["sqlite", "files"])
+def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BlobStore]:
+    disk = SystemDisk() if request.param == "sqlite" else FaultyDisk(Random(1))
+    with closing(open_blobs(disk, str(tmp_path / "a ?#%20"))) as blobs:
+        yield blobs
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    """Return a closed file with `VALUES`."""
+    with opened(tmp_path) as store:
+        store.put(pack(VALUES))
+    return tmp_path / "blobs" / "1.sqlite"
+
+
+def test_values_are_stored_listed_and_deleted(store: BlobStore) -> None:
+    values = make_values(1100, 10)  # more than one statement takes
+    ids = sorted(values)
+    store.put(pack(values))
+    store.put(pack({ids[0]: values[ids[0]]}))
+    assert values == read(store, ids + IDS)
+    assert ids[1:] == store.ids_after(ids[0])
+    assert [] == store.ids_after(ids[-1])
+    store.delete(ids[2:] + IDS)
+    assert ids[:2] == list(store.positions(ids)) == list(store.get(ids)) == store.ids_after(b"")
+
+
+def test_a_wrong_value_is_absent_until_its_repair(store: BlobStore) -> None:
+    store.put(pack(dict.fromkeys(IDS, b"wrong")))
+    assert {} == read(store)
+    store.repair(pack(VALUES))
+    assert VALUES == read(store)
+    assert 1 == store.generation()
+
+
+def test_reading_creates_no_file(store: BlobStore, tmp_path: Path) -> None:
+    assert ({}, {}, []) == (store.get(IDS), store.positions(IDS), store.ids_after(b""))
+    assert [] == list(tmp_path.iterdir())
+
+
+def test_positions_have_the_order_of_the_writes(tmp_path: Path, file: Path) -> None:
+    with opened(tmp_path) as store:
+        positions = store.positions(sorted(IDS))
+    assert IDS == sorted(positions, key=positions.__getitem__)
+
+
+def test_the_files_are_private_and_a_tool_can_read_them(tmp_path: Path) -> None:
+    with opened(tmp_path) as store, opened(tmp_path, is_read_only=True) as tool:
+        store.put(pack(VALUES))
+        assert VALUES == read(tool)
+        assert 3 * [0o600] == [stat.S_IMODE(e.stat().st_mode) for e in tmp_path.glob("blobs/*")]
+
+
+def test_deleting_returns_the_space(tmp_path: Path, file: Path) -> None:
+    with opened(tmp_path) as store:
+        store.delete(IDS[1:])
+    assert file.stat().st_size < 40_000
+
+
+def test_a_malformed_file_stays_a_source_until_it_is_discarded(tmp_path: Path, file: Path) -> None:
+    with file.open("r+b") as raw:
+        raw.seek(30 * 4096)
+        raw.write(bytes(4096))
+    with opened(tmp_path) as store:
+        assert 59 == len(read(store))
+        assert (2, {}) == (store.generation(), store.positions(IDS))
+        store.put(pack(make_values(1, 10)))
+    with opened(tmp_path) as store:
+        assert 59 == len(read(store))
+        store.discard_before(store.generation())
+        assert {} == read(store)
+    assert ["2.sqlite"] == [each.name for each in file.parent.iterdir()]
+
+
+@pytest.mark.parametrize(
+    "delete",
+    [Path.unlink, lambda file: Path(f"{file}-wal").unlink(), lambda f: shutil.rmtree(f.parent)],
+    ids=["file", "log", "directory"],
+)
+def test_no_write_goes_to_a_deleted_file(
+    tmp_path: Path, file: Path, delete: Callable[[Path], None]
+) -> None:
+    new = make_values(3, 10)
+    with opened(tmp_path) as store:
+        assert 1 == store.generation()
+        delete(file)
+        store.put(pack(new))
+        assert 2 == store.generation()
+        assert VALUES == read(store)
+        store.discard_before(2)
+        with opened(tmp_path, is_read_only=True) as tool:
+            assert new == read(tool, list(new))
+
+
+def test_any_damage_gives_no_wrong_value_and_can_be_repaired(
+    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Damage the header, the schema, the table's root and the index, which come first."""
+    monkeypatch.setattr(sqlite, "_WRITER", sqlite._WRITER + "PRAGMA synchronous = OFF;")
+    whole = file.read_bytes()
+    random = Random(1)
+    used = [offset for offset in range(4 * 4096) if whole[offset]]
+    for offset in [*range(16, 24), *random.sample(used, 100)]:
+        shutil.rmtree(file.parent)
+        file.parent.mkdir()
+        damaged = bytearray(whole)
+        damaged[offset] ^= 1 << random.randrange(8)
+        file.write_bytes(damaged)
+        with opened(tmp_path) as store:
+            store.delete(sorted(set(store.ids_after(b"")) - set(IDS)))
+            for _ in range(3):
+                found = read(store)
+                assert found.items() <= VALUES.items()
+                right = found.keys() & store.positions(IDS)
+                store.repair(pack({each: VALUES[each] for each in IDS if each not in right}))
+            store.discard_before(store.generation())
+            assert VALUES == read(store), offset
+
+
+def test_a_full_file_is_no_damage(
+    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sqlite, "_WRITER", sqlite._WRITER + "PRAGMA max_page_count = 80;")
+    with opened(tmp_path) as store:
+        with pytest.raises(OSError, match="no space") as raised:
+            store.put(pack(make_values(10, 50_000)))
+        assert errno.ENOSPC == raised.value.errno
+        store.put(pack(make_values(1, 10)))
+        assert (1, VALUES) == (store.generation(), read(store))
+
+
+def test_a_failed_sync_is_reported_as_such() -> None:
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorname = "SQLITE_IOERR_FSYNC"
+    with pytest.raises(DiskFailed), sqlite._translated_errors("1.sqlite"):
+        raise error
