@@ -59,7 +59,7 @@ def load_blob(value: bytes | Blob) -> bytes:
     data = context.blobs.find(value.id)
     if data is not None:
         return data
-    if value.id in context.blobs.unavailable:
+    if value.id in context.blobs.not_found:
         raise BlobMissing("it is damaged or missing on the disks of all reachable nodes")
     context.blobs.request(value.id)
     depends_on(LOADED)

@@ -17,6 +17,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
+from random import Random
 from typing import Any, Final, Literal
 
 from typing_extensions import override
@@ -46,6 +47,7 @@ from liferaft.sim.checks.actors import unfinished_work
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient, hosts_of, update_addresses
 from liferaft.sim.environment.loop import current_machine, running_loop
+from liferaft.sim.faults.blobs import damage_calm_leader, put_back_lost_blobs
 from liferaft.sim.restore import can_restore, restore, take_backup
 from liferaft.sim.scenario import Scenario, pause_client
 from liferaft.sim.worker import SimulatedWorker
@@ -124,6 +126,16 @@ class ActorCalls(Scenario):
         self._is_poison_unsent = self._has_poison
         self._backup_at = self._restored_at = math.inf
         self._start(self._keep_workers())
+        self._start(put_back_lost_blobs(world))
+
+    @classmethod
+    @override
+    def make_hosted(cls, seed: int) -> object:
+        hosted = ActorStore()
+        # With the higher limits, states move to the disk as they grow.
+        limits = 0, ActorStore.INLINE_BYTES_MAX, ActorStore.INLINE_BYTES_MAX, 64
+        vars(hosted)["_ledger"].inline_bytes_max = Random(f"{seed} inline").choice(limits)
+        return hosted
 
     def _start(self, work: Coroutine[Any, Any, None], context: Context | None = None) -> None:
         """Run a coroutine until the checks at the end are over."""
@@ -199,8 +211,8 @@ class ActorCalls(Scenario):
     async def run(self, client: SimulatedClient) -> None:
         self._clients.append(client)
         key = self._random.choice(JOURNALS)
-        after_restore = RetryPolicy(errors=(ClusterReplaced,))
-        self._start(after_restore.arepeat(lambda: self._watch(client, key)))
+        after_loss = RetryPolicy(errors=(ClusterReplaced, InvalidState))
+        self._start(after_loss.arepeat(lambda: self._watch(client, key)))
         if self._has_poison and client is self._clients[0]:
             self._start(self._send_poison(client))
         async with asyncio.TaskGroup() as tasks:
@@ -381,6 +393,8 @@ class ActorCalls(Scenario):
                 for each in self._clients
             ]
             await asyncio.sleep(0.7)
+            if self._random.random() < 0.3:
+                damage_calm_leader(self._world, self._random)
             # The checks of the other recipes do not expect a restore.
             is_alone = all(len(each) == 1 for each in self._world.instances.values())
             if is_alone and not self._has_poison and self._random.random() < 0.5:

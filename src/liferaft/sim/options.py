@@ -52,6 +52,11 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     workload: str = ""
     invariants: tuple[str, ...] = ()
 
+    @property
+    def has_blobs(self) -> bool:
+        """Whether the nodes keep values on disk, as they do for actors."""
+        return self.recipe in ("actors", "all")
+
     def kept(self, schedule: Sequence[FaultStep]) -> tuple[FaultStep, ...]:
         """Return the steps of the fault schedule that `keep` selects."""
         if self.keep is None:

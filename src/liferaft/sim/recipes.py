@@ -538,7 +538,8 @@ SCENARIOS: Final[Mapping[Recipe, type[Scenario]]] = {
 class RecipeWorkload:
     """Implements `Workload` for one recipe, or for "all". Its steps only inject client faults."""
 
-    def __init__(self, recipe: Recipe) -> None:
+    def __init__(self, recipe: Recipe, seed: int) -> None:
+        self._seed = seed
         self._kinds = list(SCENARIOS.values()) if recipe == "all" else [SCENARIOS[recipe]]
         self._scenarios: list[Scenario] = []
         self._machines: list[SimulatedClient] = []
@@ -548,7 +549,7 @@ class RecipeWorkload:
 
     def objects(self) -> Mapping[str, object]:
         """Return the objects that a node serves."""
-        return {kind.hosted.__name__: kind.hosted() for kind in self._kinds}
+        return {kind.hosted.__name__: kind.make_hosted(self._seed) for kind in self._kinds}
 
     async def step(self, client: WorkloadClient) -> None:
         """Start the machines at the first step. Then sometimes pause one, or set its clock."""

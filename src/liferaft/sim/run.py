@@ -21,6 +21,7 @@ from liferaft.cluster.status.observer import DriverTurn
 from liferaft.errors import InvariantViolated, LiferaftError, Removed
 from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
+from liferaft.sim.checks.blobs import BLOB_MARKS
 from liferaft.sim.checks.coverage import MARKS, Coverage
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
 from liferaft.sim.checks.releases import TALLY
@@ -29,6 +30,7 @@ from liferaft.sim.checks.violation import PropertyViolated, violated_property
 from liferaft.sim.costly import COSTLY, Costly
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
+from liferaft.sim.faults.blobs import draw_damage
 from liferaft.sim.faults.conditions import draw_conditions, draw_timing
 from liferaft.sim.faults.deployments import draw_deployments, finish_deployment
 from liferaft.sim.faults.membership import draw_changes
@@ -224,6 +226,7 @@ class Simulation:
         schedule += queries
         conditions = draw_conditions(seed, options, len(schedule), becomes_calm=becomes_calm)
         schedule += conditions
+        schedule += draw_damage(seed, options, len(schedule))
         self._has_costly = bool(queries or conditions)
         self.schedule = options.kept(sorted(schedule, key=lambda step: step.at))
 
@@ -253,6 +256,7 @@ class Simulation:
             timing=draw_timing(self._seed),
             compares_each_command=bool(options.target),
             has_releases=self._has_releases,
+            has_blobs=options.has_blobs,
         )
         self._marks.watch(world.cores)
         world.marks = self._marks
@@ -326,6 +330,8 @@ class Simulation:
         _raise_first(world)
         await self._settle(world)
         await self._check_replicas(world)
+        if world.blobs is not None:
+            await world.blobs.check_end(PROGRESS_SECONDS)
         self._digest.add(dict(self._workload.outcomes()))
 
     async def _settle(self, world: World) -> None:
@@ -480,10 +486,11 @@ def run_seed(
             return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
         finally:
             random_module.setstate(state)
-    make = partial(RecipeWorkload, options.recipe) if options.recipe else BuiltinWorkload
+    make = partial(RecipeWorkload, options.recipe, seed) if options.recipe else BuiltinWorkload
     return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
 
 
 def known_marks(options: SimulationOptions) -> tuple[str, ...]:
     """Return the names of all marks that runs with the options can hit."""
-    return MARKS if options.changes == "no" else (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
+    marks = (*MARKS, *BLOB_MARKS) if options.has_blobs else MARKS
+    return marks if options.changes == "no" else (*marks, *MEMBER_MARKS, *UPGRADE_MARKS)

@@ -29,6 +29,12 @@ class Scenario(ABC):
         self._outcomes = outcomes
         self._random: random_module.Random = world.random(type(self).__name__)
 
+    @classmethod
+    def make_hosted(cls, seed: int) -> object:
+        """Return the initial object of a node. A subclass can vary it by the seed of the run."""
+        del seed
+        return cls.hosted()
+
     @abstractmethod
     async def run(self, client: SimulatedClient) -> None:
         """Use the recipe from one machine, until this is cancelled."""

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from liferaft.cluster.blobs.memory import BlobLimits
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.engine.driver import Driver
@@ -48,6 +49,7 @@ from liferaft.replicated.node_factory import replicated_node
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context import replica
 from liferaft.rpc.schema.interface import Interface
+from liferaft.sim.checks.blobs import BlobChecker
 from liferaft.sim.checks.coverage import Coverage
 from liferaft.sim.checks.membership import MembershipTracker, Programs
 from liferaft.sim.checks.releases import TALLY, ReleasedMachine, Releases
@@ -72,6 +74,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     raft: RaftConfig = msgspec.field(default_factory=RaftConfig)
     snapshots: SnapshotPolicy = msgspec.field(default_factory=SnapshotPolicy)
+    blobs: BlobLimits = msgspec.field(default_factory=BlobLimits)
     segment_bytes: int = SEGMENT_BYTES
     compare_interval: float = COMPARE_INTERVAL
 
@@ -100,6 +103,7 @@ def draw_settings(source: Callable[[str], Random]) -> Settings:
     return Settings(
         raft=raft,
         snapshots=_draw_snapshot_policy(draw),
+        blobs=_draw_blob_limits(source("blobs")),
         compare_interval=source("comparisons").choice((*(COMPARE_INTERVAL,) * 3, 1.0)),
     )
 
@@ -133,6 +137,19 @@ def _draw_snapshot_policy(draw: Random) -> SnapshotPolicy:
     )
 
 
+def _draw_blob_limits(draw: Random) -> BlobLimits:
+    """Return limits that values of some hundred bytes mostly exceed."""
+    default = BlobLimits()
+    unwritten_bytes = draw.choice((0, 300, 300, 2_000, default.unwritten_bytes))
+    return BlobLimits(
+        cache_bytes=draw.choice((0, 500, default.cache_bytes)),
+        unwritten_bytes=unwritten_bytes,
+        unwritten_bytes_max=unwritten_bytes + draw.choice((100, 1_000, default.unwritten_bytes)),
+        scrub_bytes_per_second=draw.choice((20_000, default.scrub_bytes_per_second)),
+        scrub_pause=draw.choice((1.0, 4.0)),
+    )
+
+
 DISK_LATENCY_MIN: Final = 0.0005
 DISK_LATENCY_MAX: Final = 0.002
 """Maximum duration of a write or a sync on a disk without faults, in seconds."""
@@ -148,7 +165,7 @@ class World:
     `node_ids` are the existing nodes, including non-members and stopped nodes. The tuple is
     replaced whenever a machine is added or a node is retired. `objects` creates the objects that
     one node serves, in their initial state. With `has_releases`, the nodes also serve a `Tally`,
-    whose class and environment change during the run.
+    whose class and environment change during the run. With `has_blobs`, those are checked.
     """
 
     def __init__(
@@ -164,6 +181,7 @@ class World:
         lease_clock_error: float | None = None,
         compares_each_command: bool = False,
         has_releases: bool = False,
+        has_blobs: bool = False,
     ) -> None:
         self.seed: Final = seed
         self.network: Final = SimulatedNetwork(self.random("network"))
@@ -198,6 +216,10 @@ class World:
         self.marks = Coverage()
         self.observers: Final = list(observers)
         """They see each start and each turn of a node."""
+        self.blobs: BlobChecker | None = None
+        if has_blobs:
+            self.blobs = BlobChecker(self.nodes, self.disks, DATA, self.violate, self._hit)
+            self.observers.append(self.blobs)
         self.programs: Final = Programs(self._hit)
         self._start_counts: Counter[NodeId] = Counter()
         self._supervisors: dict[NodeId, asyncio.Task[None]] = {}
@@ -372,6 +394,7 @@ class World:
             guard=self.machines[node_id].query_guard,
             make_machine=partial(machine, environment=self.environments.get(node_id, {})),
         )
+        node.machine.blobs.limits = self.settings.blobs
         node.observers.append(partial(self._observe, loop, node_id, life))
         self.nodes[node_id] = node
         self.instances[node_id] = objects

@@ -30,6 +30,10 @@ from liferaft.storage.snapshots.store import SnapshotStore
 LOAD_BYTES: Final = 2 * 1024 * 1024
 """The values that are read before the waiting queries are evaluated again."""
 
+SEARCH_AGAIN_AFTER: Final = 1.0
+"""Seconds for which queries fail at once for a blob that no member had. Then they ask again: after
+a member has come back, the repair can take minutes until it reaches that blob."""
+
 SCRUB_SPEED_UP: Final = 32
 """Damage seldom comes alone, so the node reads this much faster once it has found some."""
 
@@ -188,7 +192,11 @@ class BlobKeeper:
         found = await self._search(ids)
         self._from_members.remove(ids)
         # The repair may have stored some meanwhile. It removes only the marks of missing blobs.
-        self.memory.unavailable.update(self.repair.missing.keys() & (ids - found.keys()))
+        if lost := self.repair.missing.keys() & (ids - found.keys()):
+            self.memory.unavailable.update(lost)
+            self.memory.not_found.update(lost)
+            loop = asyncio.get_running_loop()
+            loop.call_later(SEARCH_AGAIN_AFTER, self.memory.not_found.difference_update, lost)
         self.memory.loaded(found)
 
     async def _keep_scrubbing(self) -> None:

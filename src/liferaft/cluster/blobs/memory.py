@@ -57,6 +57,8 @@ class BlobMemory:
         self.unwritten_bytes = 0
         self.unavailable: Final[set[BlobId]] = set()
         """The blobs that no reachable member had at the last attempt."""
+        self.not_found: Final[set[BlobId]] = set()
+        """Those that a query has just asked all members for. Only they let queries fail."""
         self.is_used: Final = asyncio.Event()
         """Set at the first blob. A node without blobs does no work for them."""
         self.request: Callable[[BlobId], None] = lambda _: None
@@ -75,6 +77,7 @@ class BlobMemory:
         # It counts as new even if the disk has it: the writer may be deleting that copy.
         self.periods[-1].made[blob] = None
         self.unavailable.discard(blob)
+        self.not_found.discard(blob)
         if blob not in self.unwritten:
             self.unwritten[blob] = data
             self.unwritten_bytes += len(data)

@@ -216,6 +216,7 @@ class BlobRepair:
         for blob in ids:
             self.missing.pop(blob, None)
             self._memory.unavailable.discard(blob)
+            self._memory.not_found.discard(blob)
 
     async def _salvage(self, ids: list[BlobId]) -> AsyncGenerator[Found, None]:
         for batch in batches(ids):

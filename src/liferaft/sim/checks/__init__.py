@@ -7,6 +7,7 @@
 - `membership`: tracks the committed configuration and the program version of each member.
 - `quotas`: recounts the memory of the recipes.
 - `actors`: recounts the figures of `ActorStore`, and finds mail that has not finished.
+- `blobs`: compares the blobs on stable storage with the snapshots and the state.
 - `violation`: the exception of a failed check, with the name of the property.
 - `coverage`: counts the rare situations that a run reached.
 

@@ -46,6 +46,7 @@ from liferaft.raft.messages import (
 )
 from liferaft.raft.state import Leader
 from liferaft.raft.types import NodeId
+from liferaft.sim.checks.blobs import BLOB_MARKS
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
 
 SNAPSHOT_MARKS: Final = (
@@ -173,7 +174,7 @@ MARKS: Final = (
     "a stopping leader transfers leadership",
     "running replicas compare as equal",
 )
-"""The coverage marks other than those for membership and upgrades, in the order of the summary."""
+"""The coverage marks other than those of blobs, membership and upgrades, in the summary's order."""
 
 _MANY: Final = 10
 _FAR: Final = 50
@@ -484,7 +485,7 @@ def _observe(core: RaftCore, writes: _Writes) -> _Before:
     )
 
 
-_KNOWN: Final = (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
+_KNOWN: Final = (*MARKS, *BLOB_MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
 
 
 def _hits(look: MarkDetector) -> Callable[..., None]:

@@ -199,20 +199,30 @@ class Volume:
         """Return the files that are on stable storage, as a mapping from path to content."""
         return {path: bytes(inode.durable) for path, inode in self._durable_names.items()}
 
+    def certain_content(self, path: str) -> bytes | None:
+        """Return the durable content of a file; None if its name is not durable, or is removed."""
+        inode = self._durable_names.get(path)
+        return None if inode is None or path not in self.names else bytes(inode.durable)
+
     def restore(self, image: dict[str, bytes]) -> None:
         """Replace all files by a copy that the method `image` returned earlier."""
         self.names.clear()
+        self._durable_names.clear()
         for path, content in image.items():
-            inode = self.names[path] = Inode()
-            inode.content[:] = inode.durable[:] = content
-        self._durable_names = dict(self.names)
+            self.put(path, content)
+
+    def put(self, path: str, content: bytes) -> None:
+        """Add or replace a file."""
+        inode = Inode()
+        inode.content[:] = inode.durable[:] = content
+        self._name(path, inode)
 
     def forget(self, path: str) -> Callable[[], None]:
         """Remove a file from its directory, and return a function that restores it."""
         inode = self.inode(path)
         del self.names[path]
         self._durable_names.pop(path, None)
-        return partial(self._put, path, inode)
+        return partial(self._name, path, inode)
 
     def move(self, source: str, target: str) -> None:
         """Rename a file."""
@@ -221,7 +231,7 @@ class Volume:
             names.pop(source, None)
             names[target] = inode
 
-    def _put(self, path: str, inode: Inode) -> None:
+    def _name(self, path: str, inode: Inode) -> None:
         self.names[path] = self._durable_names[path] = inode
 
     # The journal.
@@ -392,6 +402,8 @@ class FaultyDisk(Disk):
         self.failures = 0
         self.life = 0
         self.volume: Final = Volume(random)
+        self.before_naming: Callable[[str, str | None], None] = lambda _source, _target: None
+        """Called before each rename, and with None as the target before each removal."""
         self._random = random
         self._directories = {""}
         self._locked: list[str] = []
@@ -482,6 +494,7 @@ class FaultyDisk(Disk):
 
     @override
     def rename(self, source: str, target: str) -> None:
+        self.before_naming(source, target)
         moved = [""]
         if source in self._directories:
             # The empty source stays, because a crash can bring its files back.
@@ -494,6 +507,7 @@ class FaultyDisk(Disk):
     @override
     def remove(self, path: str) -> None:
         self.volume.inode(path)
+        self.before_naming(path, None)
         self.volume.change(Naming(_parent(path), {path: None}))
 
     @override
@@ -634,6 +648,11 @@ class FaultyDisk(Disk):
     def content(self, path: str) -> bytes:
         """Return a file's current content, including unsynced changes."""
         return bytes(self.volume.inode(path).content)
+
+    def put(self, path: str, content: bytes) -> None:
+        """Add or replace a file durably."""
+        self.make_directory(_parent(path))
+        self.volume.put(path, content)
 
     def move(self, source: str, target: str) -> None:
         """Rename a file durably."""

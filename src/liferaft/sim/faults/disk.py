@@ -295,6 +295,10 @@ def _flip_snapshot(
     if not paths:
         return None
     path, content = paths[-1], disk.content(paths[-1])
+    if world.blobs is not None:
+        # The node may delete them, and `undo` brings back only the snapshot.
+        for blob in world.blobs.manifest(node_id, path):
+            world.blobs.excuse(node_id, blob)
     offset = draw.randrange(len(content))
     back = disk.overwrite(path, offset, bytes([content[offset] ^ (1 << draw.randrange(8))]))
     world.safety.snapshot_damaged(node_id, int(path.rpartition("/")[2].partition("-")[0]))

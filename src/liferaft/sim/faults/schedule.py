@@ -17,6 +17,7 @@ from typing import Final
 from liferaft.errors import ConfigurationError
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.faults import (
+    blobs,
     clock,
     conditions,
     deployments,
@@ -48,6 +49,7 @@ _CALM_KINDS: Final[Mapping[str, Fault]] = {**queries.CALM_KINDS, **conditions.CA
 
 _ALL_KINDS: Final[Mapping[str, Fault]] = {
     **KINDS,
+    **blobs.KINDS,
     **membership.KINDS,
     **upgrades.KINDS,
     **deployments.KINDS,
