@@ -5,7 +5,8 @@ A run starts a local cluster of `liferaft node` processes and client processes t
 
 - Kinds of run: `run` injects random `faults` in rounds, as set by `options`; `sweep` kills a
   `single_node` at each of its system calls; `power` cuts the power of disks; `soak` runs all three.
-  `actors` moves money between `accounts` during faults or deployments.
+  `actors` moves money between `accounts` during faults or deployments, and counts the `blobs` that
+  survive a power cut.
 - Clients: `client_pool` starts the `client` processes. Each writes a `history`, which `checks`
   verifies.
 - System tools: `strace` makes system calls fail, `loop_disk` is a file system that can lose power,

@@ -108,8 +108,9 @@ def chaos(
     soak
         Run rounds, sweeps and power cuts within --seconds.
     actors
-        Transfer money between actors, while workers and leaders are killed and paused (faults), or
-        while workers are replaced by new versions (deployment). The clients share one process.
+        Transfer money between actors, while workers and leaders are killed and paused (faults),
+        while all nodes lose their power (power), or while workers are replaced by new versions
+        (deployment). The clients share one process.
     directory
         Directory for data, logs and histories. By default a temporary directory, which is deleted
         unless there was a violation.
@@ -174,7 +175,8 @@ def _check(arguments: _Arguments) -> None:
             f"this machine can inject none of these faults: {'; '.join(reasons.values())}"
         )
     needs = [Requirement.STRACE] if arguments.sweep else []
-    needs += [Requirement.LOOP] if arguments.cuts or arguments.has_power_cuts else []
+    if arguments.cuts or arguments.has_power_cuts or arguments.actors == "power":
+        needs.append(Requirement.LOOP)
     if reason := missing_requirements(needs):
         raise ConfigurationError(f"{given[0]} does not work on this machine: {reason}")
 

@@ -1,6 +1,7 @@
 """The actors of `python -m tools.chaos --actors`, in their first version and in the later ones."""
 
 import asyncio
+import hashlib
 import os
 import time
 from pathlib import Path
@@ -15,6 +16,9 @@ VERSION_VARIABLE: Final = "CHAOS_VERSION"
 
 WORK_SECONDS_MAX: Final = 0.1
 """Methods take time after their outside effect, so that most faults hit a running one."""
+
+PADDING_BYTES: Final = 20_000
+"""Most accounts are this large, so that their states are on disk, and span pages of SQLite."""
 
 
 class Statement(Struct, frozen=True):
@@ -34,14 +38,22 @@ class Account:
         self.balance: int = 0
         self.debits: list[int] = []
         self.credits: list[int] = []
+        self.padding: bytes = b""
 
     def open(self) -> None:
         """Store the account in the version of this worker."""
+        self._add(0)
+
+    def _add(self, amount: int) -> None:
+        if self.padding not in (b"", _padding(self.balance)):
+            raise ValueError("the padding does not belong to the balance")
+        self.balance += amount
+        self.padding = _padding(self.balance)
 
     def transfer(self, number: int, target: str, amount: int) -> None:
         """Take money from this account, and send it at once or with a timer."""
         _log_effect("transfer", number)
-        self.balance -= amount
+        self._add(-amount)
         self.debits.append(number)
         if number % 4:
             self._pay(number, target, amount)
@@ -56,7 +68,7 @@ class Account:
     async def deposit(self, number: int, amount: int) -> None:
         """Add the money of a transfer."""
         _log_effect("deposit", number)
-        self.balance += amount
+        self._add(amount)
         self.credits.append(number)
         await asyncio.sleep(WORK_SECONDS_MAX * liferaft.random())
 
@@ -79,6 +91,12 @@ class NewAccount(Account):
     def liferaft_upgrade(self, version: int) -> None:
         """Note the migration."""
         self.upgrades.append(version)
+
+
+def _padding(balance: int) -> bytes:
+    """Return bytes that do not compress; for some balances none, so that a state leaves the disk."""
+    size_bytes = 0 if balance % 5 == 1 else PADDING_BYTES
+    return hashlib.shake_128(f"{liferaft.key()} {balance}".encode()).digest(size_bytes)
 
 
 def _log_effect(method: str, number: int) -> None:

@@ -1,4 +1,4 @@
-"""Transfers between actors while processes fail, or while new versions are deployed.
+"""Transfers between actors while processes or the power fail, or while new versions are deployed.
 
 The callers run in this process, and the `accounts` in processes of `liferaft worker`. Each method
 appends a line to a file, which shows how often it has really run.
@@ -22,22 +22,33 @@ import msgspec
 import liferaft
 from liferaft.actors.store import ActorStore
 from liferaft.client.client import local_client
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError, NotStarted, Refused, Unreachable
 from liferaft.node.child import ChildProcess
 from liferaft.settings import environment_without_settings
 from liferaft.testing.processes import LocalCluster
 from tools.chaos.accounts import EFFECTS_VARIABLE, VERSION_VARIABLE, Account, Statement
+from tools.chaos.blobs import count_blobs
+from tools.chaos.loop_disk import LoopDisk
 from tools.chaos.options import ChaosOptions
+from tools.chaos.power import SNAPSHOTS, cut_power, save_disks
 
-ActorsMode = Literal["faults", "deployment"]
+ActorsMode = Literal["faults", "power", "deployment"]
 Step = Callable[[], Awaitable[None]]
 
+STORE: Final = "liferaft.actors.store:ActorStore"
+SEGMENT_BYTES: Final = 1024 * 1024
+DISK_BYTES: Final = 256 * 1024 * 1024
 KEYS: Final = tuple(f"account{number}" for number in range(20))
 WORKERS: Final = 2
 TIMEOUT: Final = 60.0
 SHORT_DEADLINE: Final = 1.0
 """Under faults, most calls have this deadline. So they also fail, and the load does not stall."""
 POLL_INTERVAL: Final = 0.1
+
+
+class _BlobsLost(Exception):
+    """Ends a run, because accounts without their states cannot be checked."""
 
 
 class Transfer(msgspec.Struct):
@@ -50,13 +61,17 @@ class Transfer(msgspec.Struct):
 
 
 class ActorsReport(msgspec.Struct, frozen=True):
-    """The result. `repeated` counts the runs of methods after their first."""
+    """The result. `repeated` counts the runs of methods after their first.
+
+    `checked_blobs` counts the values that were read from the disks right after power cuts.
+    """
 
     is_ok: bool
     problems: tuple[str, ...]
     steps: dict[str, int]
     transfers: dict[str, int]
     repeated: int
+    checked_blobs: int
     longest_call: float
     seconds: float
 
@@ -104,16 +119,27 @@ class ActorsRun:
         options: ChaosOptions,
         directory: Path,
         log: Callable[[float, str], None],
+        *,
+        hosted: str = STORE,
     ) -> None:
-        self._has_faults, self._options, self._log = mode == "faults", options, log
+        self._has_faults = mode != "deployment"
+        self._options = options
+        self._log = log
         self._began = time.monotonic()
         self._cluster = LocalCluster(
             options.nodes,
-            objects=["liferaft.actors.store:ActorStore"],
+            objects=[hosted],
             directory=directory / f"actors-{mode}",
+            segment_bytes=SEGMENT_BYTES,
+            options=SNAPSHOTS,
             has_faults=False,
             is_checked=True,
         )
+        self._disks = {
+            node: LoopDisk(self._cluster.data(node), size_bytes=DISK_BYTES)
+            for node in (self._cluster.nodes if mode == "power" else ())
+        }
+        self._checked_blobs = 0
         self._effects = self._cluster.directory.resolve() / "effects.log"
         client = local_client(self._cluster.address, TIMEOUT)
         self._accounts = liferaft.Actors(Account, cluster=client)
@@ -129,33 +155,49 @@ class ActorsRun:
 
     async def run(self) -> ActorsReport:
         """Run the load with its faults or deployments, and check the accounts."""
-        async with self._cluster, self._stack:
+        async with self._stack:
+            for disk in self._disks.values():
+                self._stack.callback(disk.close)
+                disk.make()
+            await self._stack.enter_async_context(self._cluster)
             self._stack.push_async_callback(self._accounts.aclose)
             await asyncio.gather(*(self._start_worker() for _ in range(WORKERS)))
             await self._open_accounts()
-            async with asyncio.TaskGroup() as callers:
-                for number in range(self._options.clients):
-                    callers.create_task(self._call(random.Random(f"{self._options.seed}/{number}")))
-                async with asyncio.TaskGroup() as lanes:
-                    for steps in self._lanes():
-                        lanes.create_task(self._repeat(steps))
-                self._is_over = True
-            await self._check_accounts()
-            while self._workers:
-                await self._stop_worker()
-        lines = self._effects.read_text(encoding="utf-8").splitlines()
-        self._problems += check_effects(self._transfers, lines, may_repeat=self._has_faults)
+            try:
+                await self._run_and_check()
+            except* _BlobsLost:
+                self._problems += save_disks(self._disks, self._cluster.directory)
+        lines = self._effect_lines()
         return ActorsReport(
             is_ok=not self._problems,
             problems=tuple(self._problems),
             steps=dict(self._steps),
             transfers=dict(Counter[str](each.outcome for each in self._transfers)),
             repeated=len(lines) - len(set(lines)),
+            checked_blobs=self._checked_blobs,
             longest_call=self._longest_call,
             seconds=time.monotonic() - self._began,
         )
 
     # The load and its checks.
+
+    async def _run_and_check(self) -> None:
+        async with asyncio.TaskGroup() as callers:
+            for number in range(self._options.clients):
+                callers.create_task(self._call(random.Random(f"{self._options.seed}/{number}")))
+            async with asyncio.TaskGroup() as lanes:
+                for steps in self._lanes():
+                    lanes.create_task(self._repeat(steps))
+            self._is_over = True
+        await self._check_accounts()
+        while self._workers:
+            await self._stop_worker()
+        lines = self._effect_lines()
+        self._problems += check_effects(self._transfers, lines, may_repeat=self._has_faults)
+
+    def _effect_lines(self) -> list[str]:
+        self._effects.touch()  # A run can end before its first transfer.
+        return self._effects.read_text(encoding="utf-8").splitlines()
 
     async def _open_accounts(self) -> None:
         await asyncio.gather(*(liferaft.acall(self._accounts[key].open) for key in KEYS))
@@ -219,6 +261,8 @@ class ActorsRun:
         """Return the steps by name. The lanes run at the same time, each one step at a time."""
         if not self._has_faults:
             return [{"deployment": self._deploy}]
+        if self._disks:
+            return [{"power-all": self._cut_power}]
         return [
             {
                 "kill-worker": self._kill_worker,
@@ -279,6 +323,27 @@ class ActorsRun:
         self._cluster.pause(leader)
         await asyncio.sleep(seconds_min + self._random.uniform(0.2, 2))
         self._cluster.resume(leader)
+
+    async def _cut_power(self) -> None:
+        """Cut the power of all nodes when one has stored a snapshot, and the others write theirs."""
+        cluster = self._cluster
+        await self._open_accounts()  # The nodes work again after the last cut.
+        admins = [await cluster.admin(node) for node in cluster.nodes]
+        snapshots = [asyncio.ensure_future(each.take_snapshot()) for each in admins]
+        await asyncio.wait(snapshots, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.sleep(self._random.choice((0, 0.005, 0.02)))  # Deletions follow a snapshot.
+        await cut_power(cluster, self._disks)
+        await cancel_and_wait(*snapshots)
+        counts = {node: count_blobs(cluster.data(node)) for node in cluster.nodes}
+        for node, (named, lost) in counts.items():
+            self._checked_blobs += named
+            if lost:
+                self._problems.append(
+                    f"{node} has lost {lost} of the {named} blobs of its snapshots"
+                )
+        if any(each.lost for each in counts.values()):
+            raise _BlobsLost
+        await cluster.start_all()
 
     # Workers.
 

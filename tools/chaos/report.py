@@ -127,6 +127,11 @@ def _actors_sentences(report: ActorsReport) -> tuple[str, ...]:
         f"Steps: {steps}.",
         f"Transfers: {transfers}. The longest call took {report.longest_call:.2f} s.",
         f"Methods that ran again: {report.repeated}.",
+        *(
+            [f"Blobs read after power cuts: {report.checked_blobs}."]
+            if report.checked_blobs
+            else []
+        ),
         *_end(report.problems, report.seconds),
     )
 

@@ -3,13 +3,15 @@
 import json
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.tools.chaos.test_main import run
 from tools.chaos.accounts import Statement
-from tools.chaos.actors import Transfer, check_effects, check_money
+from tools.chaos.actors import STORE, ActorsReport, ActorsRun, Transfer, check_effects, check_money
+from tools.chaos.options import ChaosOptions
 
 
 @pytest.mark.slow
@@ -25,6 +27,30 @@ def test_transfers_survive_each_fault_and_a_deployment() -> None:
     faults, deployment = (json.loads(each.stdout) for each in results)
     assert {"kill-worker", "expire-worker", "kill-leader", "pause-leader"} <= set(faults["steps"])
     assert (["acknowledged"], 0) == (list(deployment["transfers"]), deployment["repeated"])
+
+
+async def cut_power_once(directory: Path, hosted: str) -> ActorsReport:
+    options = ChaosOptions(nodes=1, seconds=0.1)
+    return await ActorsRun("power", options, directory, lambda *_: None, hosted=hosted).run()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.usefixtures("loop_devices")
+async def test_large_states_survive_a_power_cut(tmp_path: Path) -> None:
+    report = await cut_power_once(tmp_path, STORE)
+
+    assert () == report.problems
+    assert report.checked_blobs > 0
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.usefixtures("loop_devices")
+async def test_a_power_cut_reveals_that_sqlite_does_not_sync(tmp_path: Path) -> None:
+    report = await cut_power_once(tmp_path, "tests.tools.chaos.no_sqlite_sync:ActorStore")
+
+    assert report.problems[0].startswith("n1 has lost")
 
 
 @pytest.mark.parametrize(
