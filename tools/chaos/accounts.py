@@ -94,7 +94,7 @@ class NewAccount(Account):
 
 
 def _padding(balance: int) -> bytes:
-    """Return bytes that do not compress; for some balances none, so that a state leaves the disk."""
+    """Return bytes that do not compress; sometimes none, so that a state leaves the disk."""
     size_bytes = 0 if balance % 5 == 1 else PADDING_BYTES
     return hashlib.shake_128(f"{liferaft.key()} {balance}".encode()).digest(size_bytes)
 

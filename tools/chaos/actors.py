@@ -325,7 +325,7 @@ class ActorsRun:
         self._cluster.resume(leader)
 
     async def _cut_power(self) -> None:
-        """Cut the power of all nodes when one has stored a snapshot, and the others write theirs."""
+        """Cut the power of all nodes when one has stored a snapshot, and others write theirs."""
         cluster = self._cluster
         await self._open_accounts()  # The nodes work again after the last cut.
         admins = [await cluster.admin(node) for node in cluster.nodes]

@@ -1,7 +1,7 @@
 """Checks the blobs of each node against what its disk would have after a power failure.
 
 The results of clients do not show a blob that is synced too late or deleted too early: the node
-repairs it from another member. So `BlobChecker` reads the disks, at each rename, deletion and start.
+repairs it from another member. So `BlobChecker` reads the disks at each rename, deletion and start.
 The numbers of the rules are those of docs/development/large-state.md.
 """
 
