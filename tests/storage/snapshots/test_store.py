@@ -74,6 +74,17 @@ async def test_a_snapshot_survives_a_power_failure(disk: FaultyDisk) -> None:
     assert taken.size_bytes < 1000, "the state is compressed"
 
 
+async def test_a_removed_snapshot_that_comes_back_is_not_offered(disk: FaultyDisk) -> None:
+    """Its removal was not synced, but the deletion of its blobs may have been."""
+    store = await open_store(disk)
+    oldest, *_ = [await take(store, index) for index in (7, 8, 9)]
+    disk.restore(disk.image())
+    assert disk.exists(store.path(oldest))
+
+    assert await (await open_store(disk)).read(7, 1, 0, 10) is None
+    assert 2 == len(files(disk))
+
+
 @pytest.mark.parametrize("seed", range(20))
 async def test_trap_36_the_name_of_a_snapshot_survives_a_power_failure(seed: int) -> None:
     """As soon as the core knows the snapshot, it drops the entries that it covers."""

@@ -147,6 +147,11 @@ class SnapshotStore:
         # An earlier process may have been killed after it renamed a snapshot and before it synced
         # the directory. Sync now, so that the new name survives a power failure.
         sync_directory(self._disk, self._directory)
+        # A power failure can bring a removed snapshot back, but not its blobs.
+        while len(self._kept) > KEPT:
+            oldest = self._kept.pop(0)
+            self._disk.remove(self.path(oldest))
+            del self._manifests[_key(oldest)]
 
     def _note_damaged(self, name: str) -> None:
         index, _, term = name.partition(_SUFFIX)[0].partition("-")
