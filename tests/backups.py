@@ -36,9 +36,7 @@ async def backup_of(node: ClusterNode, bytes_per_second: float = math.inf) -> by
     disk = disk_with_backup(b"")
     admin = AdminService(node, reach=node.peers.reach_admin)
     taken = await node.driver.take_snapshot()
-    await copy_backup(
-        admin, taken, disk, "/backup", bytes_per_second=bytes_per_second, is_remote=True
-    )
+    await copy_backup(admin, taken, disk, "/backup", bytes_per_second=bytes_per_second)
     disk.crash()
     return disk.content("/backup")
 

@@ -1,7 +1,9 @@
 """The commands that read a backup or a data directory, with large values in the real SQLite."""
 
 import json
+import os
 import shutil
+import signal
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -49,6 +51,9 @@ def saved(tmp_path_factory: pytest.TempPathFactory) -> Path:
         with closing(open_blobs(SystemDisk(), str(directory / "data"))) as blobs:
             blobs.delete([id_of(b"handsome")])
         assert 6 == run(save)
+        shelf.put("Ulysses", b"plump")
+        # A graceful stop would put this last command into a snapshot.
+        os.kill(node.pid, signal.SIGKILL)
     return directory
 
 
@@ -118,5 +123,6 @@ def test_the_check_of_an_upgrade_copies_no_large_values(saved: Path, tmp_path: P
     machine = recording.load({})
     recording.replay(machine)
 
-    assert 2 == len(machine.live_blobs())
+    assert id_of(b"plump") in machine.live_blobs()
+    assert 0 == machine.blobs.unwritten_bytes
     assert not (tmp_path / "copy" / "blobs").exists()

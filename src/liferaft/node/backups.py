@@ -134,7 +134,6 @@ class Backups:
                 SystemDisk(),
                 str(aside),
                 bytes_per_second=node.config.snapshots.fetch_bytes_per_second,
-                is_remote=False,
                 # With less, the backups of all nodes together would cost the cluster its tolerance.
                 check_space=partial(self._check_space, 2 * node.needed_free_bytes()),
             )

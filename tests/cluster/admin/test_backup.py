@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from liferaft.cluster.admin.interface import PackedValues
 from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.blobs import transfer
 from liferaft.errors import DamagedSnapshot, Unreachable
@@ -48,7 +49,7 @@ async def test_a_copy_that_is_damaged_or_cut_on_its_way_is_refused() -> None:
     taken = await node.driver.take_snapshot()
 
     for method, answer, error in (
-        ("read_blobs", [b"wrong", None, None], DamagedSnapshot),
+        ("read_blobs", PackedValues([b"wrong", None, None], 0), DamagedSnapshot),
         ("read_snapshot", bytes(taken.size_bytes), DamagedSnapshot),
         ("read_snapshot", None, Unreachable),
     ):

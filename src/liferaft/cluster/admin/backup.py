@@ -3,16 +3,19 @@
 Only the wait for each piece has a time limit. The node keeps the snapshot while pieces are read.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial
+
+import msgspec
 
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.blobs.transfer import download_blobs
 from liferaft.errors import DamagedSnapshot, Unreachable
 from liferaft.raft.types import Snapshot
 from liferaft.rpc.client.download import download
-from liferaft.storage.blobs.values import BlobId, size_of, verify
+from liferaft.storage.blobs.values import BlobId, size_of
+from liferaft.storage.checksum import checksum
 from liferaft.storage.disk import Disk
 from liferaft.storage.snapshots.backup_file import BackupWriter, OnProgress, Progress
 
@@ -24,13 +27,11 @@ async def copy_backup(
     path: str,
     *,
     bytes_per_second: float,
-    is_remote: bool,
     on_progress: OnProgress = None,
     check_space: Callable[[], None] = lambda: None,
 ) -> int:
     """Fill the empty file `path`, sync it, and return the number of values that are lost.
 
-    The node verifies each value that it reads, so only those of a remote node are verified here.
     Raises `DamagedSnapshot`, `OSError`, and the errors of the calls.
     """
     writer = BackupWriter(disk, path, taken.size_bytes, check_space)
@@ -39,22 +40,26 @@ async def copy_backup(
     total_bytes = await disk.run_concurrently(lambda: sum(map(size_of, manifest)))
     progress = Progress("copying large values", total_bytes, on_progress)
 
-    def write(piece: Mapping[BlobId, bytes | None]) -> int:
-        absent = sum(packed is None for packed in piece.values())
-        if is_remote and len(verify(piece)) + absent < len(piece):
+    async def read(ids: list[BlobId]) -> list[bytes | None]:
+        answer = await node.read_blobs(taken.index, ids)
+        if answer.checksum != checksum_of(ids, answer.values):
             raise DamagedSnapshot("a large value was damaged on its way: repeat the backup")
-        writer.add_values(piece)
-        return absent
+        return answer.values
 
     lost = 0
     locate = partial(node.blob_positions, taken.index)
-    read = partial(node.read_blobs, taken.index)
     async with aclosing(download_blobs(locate, read, manifest, bytes_per_second)) as pieces:
         async for piece in pieces:
-            lost += await disk.run_concurrently(partial(write, piece))
+            await disk.run_concurrently(partial(writer.add_values, piece))
+            lost += sum(packed is None for packed in piece.values())
             progress.add(sum(map(size_of, piece)))
     await disk.run_concurrently(writer.flush)
     return lost
+
+
+def checksum_of(ids: list[BlobId], values: list[bytes | None]) -> int:
+    """Return the checksum of `PackedValues`, which covers the request too."""
+    return checksum(msgspec.msgpack.encode((ids, values)))
 
 
 async def _copy_snapshot(
