@@ -502,7 +502,7 @@ class FaultyDisk(Disk):
             moved = [f"/{name}" for name in self.names(source)]
         removed: dict[str, Inode | None] = {source + each: None for each in moved}
         added = {target + each: self.volume.inode(source + each) for each in moved}
-        self.volume.change(Naming(_parent(target), removed | added))
+        self.volume.change(Naming(_parent(target), {**removed, **added}))
 
     @override
     def remove(self, path: str) -> None:
