@@ -122,7 +122,9 @@ async def test_pages_commit_and_are_undone_with_their_command(cluster: Simulated
 
     cluster.worker([Room])
     calls = add("abc"), do(fail), add("defg"), read()
-    _, error, _, found = await asyncio.gather(*calls, return_exceptions=True)
+    # The turn must not depend on whether its commits reach the store before its read.
+    with mock.patch.object(store_pages.Pages, "read", return_value=[]):
+        _, error, _, found = await asyncio.gather(*calls, return_exceptions=True)
 
     assert isinstance(error, LimitReached)
     assert "abcdefg" == found == await read()
@@ -153,6 +155,26 @@ async def test_a_restore_empties_the_cache_of_pages(cluster: SimulatedCluster) -
     await add("xyz")
 
     assert "abcxyz" == await read()
+
+
+class Journal:
+    def __init__(self) -> None:
+        self.lines: History[str] = History()
+
+    def write(self, line: str) -> list[str]:
+        self.lines.append(line)
+        self.lines.drop_before(len(self.lines) - 2)
+        return self.lines[:]
+
+
+def test_a_class_with_a_history_also_runs_replicated() -> None:
+    with SimulatedCluster(Journal) as cluster:
+
+        async def write() -> list[list[str]]:
+            journal = await cluster.client().aconnect(Journal)
+            return [await acall(journal.write, each) for each in "abc"]
+
+        assert [["a"], ["a", "b"], ["b", "c"]] == cluster.run(write)
 
 
 def test_a_history_outgrows_the_limit_of_a_state() -> None:
@@ -430,5 +452,9 @@ def test_a_read_is_limited_and_begins_with_the_wanted_page(bench: Bench) -> None
     assert ([], [1, 2, 3], [4, 5]) == (firsts(0, 9), firsts(1, 9), firsts(4, 6))
     with mock.patch.object(store_pages, "load_blob", side_effect=[b"", BlobMissing("lost")]):
         assert [1] == firsts(1, 9)
+    with mock.patch.object(store_pages, "load_blob", side_effect=liferaft.NotYet) as load:
+        with pytest.raises(liferaft.NotYet):
+            firsts(1, 9)
+        assert 3 == load.call_count
     with pytest.raises(InvalidState, match="not stored"):
         firsts(0, 9, worker.turn().number)
