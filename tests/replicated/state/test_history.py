@@ -12,13 +12,12 @@ from liferaft import ConfigurationError, History, InterfaceError
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.snapshot import (
     MachineHead,
-    Piece,
     read_parts,
     read_snapshot,
     write_snapshot,
 )
 from liferaft.replicated.state.digest import encoded_pieces
-from liferaft.replicated.state.encoding import state_of
+from liferaft.replicated.state.encoding import Piece, state_of
 from liferaft.replicated.timers import TimerQueue
 from liferaft.rpc.schema.interface import Interface
 
