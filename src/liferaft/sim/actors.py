@@ -24,7 +24,7 @@ from typing_extensions import override
 
 from liferaft.actors import store
 from liferaft.actors.store.failed import CRASHES_MAX
-from liferaft.actors.stubs import Actors, asend, asend_once
+from liferaft.actors.stubs import Actors, ActorState, asend, asend_once
 from liferaft.check.history import UNKNOWN, Operation
 from liferaft.errors import (
     ClusterReplaced,
@@ -75,6 +75,8 @@ NOT_EXECUTED: Final = (
     QuotaExceeded,
 )
 CALL_ERRORS: Final[tuple[type[Exception], ...]] = (*NOT_EXECUTED, *TEMPORARY)
+AFTER_LOSS: Final = RetryPolicy(errors=(ClusterReplaced, InvalidState))
+"""Repeats a read after a restore, and until a lost state is put back."""
 
 
 class ActorStore(store.ActorStore):
@@ -211,8 +213,7 @@ class ActorCalls(Scenario):
     async def run(self, client: SimulatedClient) -> None:
         self._clients.append(client)
         key = self._random.choice(JOURNALS)
-        after_loss = RetryPolicy(errors=(ClusterReplaced, InvalidState))
-        self._start(after_loss.arepeat(lambda: self._watch(client, key)))
+        self._start(AFTER_LOSS.arepeat(lambda: self._watch(client, key)))
         if self._has_poison and client is self._clients[0]:
             self._start(self._send_poison(client))
         async with asyncio.TaskGroup() as tasks:
@@ -344,11 +345,17 @@ class ActorCalls(Scenario):
 
     def _visits_stored_by(self, true_time: float) -> list[str]:
         """Return the tokens of the messages to `Visit` that were acknowledged before a time."""
+        if self._may_overtake():
+            return []
         return [
             call.token
             for call in self._calls
             if call.kind == "visit" and self._outcome_of(call) == "done" and call.ended < true_time
         ]
+
+    def _may_overtake(self) -> bool:
+        """Return whether a message may have failed for a lost state, and was repeated later."""
+        return self._world.blobs is not None and self._world.blobs.has_failed_query
 
     def _should_fail(self) -> bool:
         return self._random.random() < 0.15
@@ -497,7 +504,7 @@ class ActorCalls(Scenario):
         """Check the sum of the balances, and return the stored tokens."""
         gain, tokens = 0.0, []
         for key in ACCOUNTS:
-            if state := await persist(partial(Actors(AccountInCents, cluster=judge).astate, key)):
+            if state := await _state(judge, AccountInCents, key):
                 found, is_new = state.attributes, state.version == AccountInCents.liferaft_version
                 gain += found["balance"] / (AccountInCents.UNIT if is_new else 1)
                 gain -= classes.START_BALANCE
@@ -511,11 +518,14 @@ class ActorCalls(Scenario):
         first, copy = [await _attributes(judge, Recipient, key) for key in ("first", "copy")]
         self._require(not first.get("timers"), "timer", f"{first.get('timers')} have not run")
         received: list[str] = first.get("received", [])
-        self._require(received == copy.get("received", []), "order of messages", f"{first}, {copy}")
+        arranged = sorted if self._may_overtake() else list
+        is_copy = arranged(received) == arranged(copy.get("received", []))
+        self._require(is_copy, "order of messages", f"{first}, {copy}")
         for name in (each.machine.name for each in self._clients):
             sent = [c.token for c in self._calls if (c.kind, c.machine) == ("send", name)]
             places = [received.index(token) for token in sent if token in received]
-            self._require(places == sorted(places), "order of messages", f"{sent}, {received}")
+            is_in_order = places == sorted(places) or self._may_overtake()
+            self._require(is_in_order, "order of messages", f"{sent}, {received}")
         visits: list[str] = (await _attributes(judge, Recipient, "visits")).get("received", [])
         return received + visits
 
@@ -535,8 +545,13 @@ class ActorCalls(Scenario):
                 self._require(is_right, "exactly once", f"{call} is stored {count} times")
 
 
+async def _state(client: SimulatedClient, cls: type, key: str) -> ActorState | None:
+    read = partial(Actors[Any](cls, cluster=client).astate, key)
+    return await AFTER_LOSS.arepeat(partial(persist, read))
+
+
 async def _attributes(client: SimulatedClient, cls: type, key: str) -> dict[str, Any]:
-    state = await persist(partial(Actors[Any](cls, cluster=client).astate, key))
+    state = await _state(client, cls, key)
     return state.attributes if state else {}
 
 

@@ -261,6 +261,17 @@ async def test_the_last_copy_is_not_removed_and_is_used_when_it_returns() -> Non
         assert ({A1, B1}, []) == (cluster.stored("n1"), cluster.problems("n1"))
 
 
+async def test_queries_ask_the_members_again_without_waiting_for_the_repair() -> None:
+    async with running() as cluster:
+        await cluster.store(A1)
+        cluster.damage(A1, "n1", "n2", "n3")
+        memory = cluster.machines["n1"].blobs
+        await cluster.load("n1", A1)
+        assert {id_of(A1)} == memory.not_found
+        await asyncio.sleep(1)
+        assert (set(), {id_of(A1)}) == (memory.not_found, memory.unavailable)
+
+
 async def test_a_lost_value_is_forgotten_when_the_state_has_dropped_it() -> None:
     async with running() as cluster:
         await cluster.store(A1)

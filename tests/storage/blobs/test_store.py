@@ -71,6 +71,22 @@ def test_a_wrong_value_is_absent_until_its_repair(store: BlobStore) -> None:
     assert 1 == store.generation()
 
 
+@pytest.mark.parametrize("writes_first", [False, True])
+def test_a_blob_with_a_position_is_durable_although_an_earlier_sync_has_failed(
+    monkeypatch: pytest.MonkeyPatch, writes_first: bool
+) -> None:
+    disk = FaultyDisk(Random(1))
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "sync_directory", disk.volume.fail_sync)
+        open_blobs(disk, "/data").put(pack(VALUES))
+    store = open_blobs(disk, "/data")
+    if writes_first:
+        store.put(pack(make_values(1, 10)))
+    assert IDS == list(store.positions(IDS))
+    disk.crash()
+    assert VALUES == read(store)
+
+
 def test_reading_creates_no_file(store: BlobStore, tmp_path: Path) -> None:
     assert ({}, {}, []) == (store.get(IDS), store.positions(IDS), store.ids_after(b""))
     assert [] == list(tmp_path.iterdir())

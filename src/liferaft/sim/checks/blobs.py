@@ -65,6 +65,7 @@ class BlobChecker:
         self.reachable: Final[set[BlobId]] = set()
         """The damaged blobs that a query must get from another member."""
         self.has_failed_query = False
+        """Whether a query has found a blob on no member."""
 
     def path(self, blob: BlobId) -> str:
         """Return the path of a blob's file."""
@@ -121,8 +122,11 @@ class BlobChecker:
         if memory.not_found:
             self.has_failed_query = True
             self._hit("a query finds a blob on no member")
+        if failed := self.reachable & memory.not_found:
+            # The others may have deleted a blob that the state has dropped meanwhile.
+            failed.intersection_update(node.machine.live_blobs())
             detail = f"a query fails on {node_id}, although the other members have"
-            self._forbid("available blobs", detail, self.reachable & memory.not_found)
+            self._forbid("available blobs", detail, failed)
 
     def _before_naming(self, node_id: NodeId, source: str, target: str | None) -> None:
         node = self._nodes.get(node_id)
@@ -132,7 +136,7 @@ class BlobChecker:
         elif node is not None and _BLOB_NAME.fullmatch(name):
             if target is None:
                 self._check_deletion(node_id, bytes.fromhex(name))
-            elif bytes.fromhex(name) in node.blobs.repair.missing:
+            elif source != target and bytes.fromhex(name) in node.blobs.repair.missing:
                 self._hit("a blob is repaired")
 
     def _check_new_snapshot(self, node_id: NodeId, path: str) -> None:

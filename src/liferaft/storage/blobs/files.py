@@ -22,6 +22,7 @@ class FileBlobs:
     def put(self, packed: Mapping[BlobId, bytes]) -> None:
         """See `BlobStore`."""
         self._disk.make_directory(self._directory)
+        self._renew_names()
         self._are_names_durable = False
         unfinished = f"{self._directory}/{_UNFINISHED}"
         for blob, data in packed.items():
@@ -46,6 +47,7 @@ class FileBlobs:
         """See `BlobStore`."""
         present = self._present(ids)
         if present and not self._are_names_durable:
+            self._renew_names()
             self._sync_names()
         return dict.fromkeys(present, 0)
 
@@ -69,6 +71,11 @@ class FileBlobs:
 
     def close(self) -> None:
         """Do nothing, because no file stays open."""
+
+    def _renew_names(self) -> None:
+        """Write the doubtful names again: after a failed sync, no later one would store them."""
+        for name in [] if self._are_names_durable else self._disk.names(self._directory):
+            self._disk.rename(f"{self._directory}/{name}", f"{self._directory}/{name}")
 
     def _sync_names(self) -> None:
         sync_directory(self._disk, self._directory)
