@@ -5,20 +5,25 @@ from collections.abc import AsyncIterator
 from fastapi import FastAPI
 from fastapi.sse import EventSourceResponse
 from fastapi.staticfiles import StaticFiles
+from pydantic import PositiveInt
 
 import liferaft
+
+Line = tuple[str, str]  # a name and a text
+Excerpt = tuple[int, list[Line]]  # the index of the first line, and the lines
 
 
 class Room:
     def __init__(self) -> None:
-        self.lines: list[tuple[str, str]] = []
+        self.lines: liferaft.History[Line] = liferaft.History()
 
     async def say(self, name: str, text: str) -> None:
-        self.lines = [*self.lines[-99:], (name[:30], text[:500])]  # A state has at most 1 MiB.
+        self.lines.append((name[:30], text[:500]))
 
     @liferaft.query
-    async def recent(self) -> list[tuple[str, str]]:
-        return self.lines
+    async def recent(self, before: int | None) -> Excerpt:
+        start = max(0, (len(self.lines) if before is None else before) - 100)
+        return start, await self.lines.aread(start, before)
 
 
 rooms = liferaft.Actors(Room)
@@ -26,14 +31,14 @@ app = FastAPI(lifespan=lambda _: liferaft.Worker([Room]))
 
 
 @app.post("/rooms/{room}")
-async def say(room: str, line: tuple[str, str]) -> None:
+async def say(room: str, line: Line) -> None:
     await rooms[room].say(*line)
 
 
 @app.get("/rooms/{room}", response_class=EventSourceResponse)
-async def follow(room: str) -> AsyncIterator[list[tuple[str, str]]]:
-    async for lines in liferaft.watch(rooms[room].recent):
-        yield lines
+async def follow(room: str, before: PositiveInt | None = None) -> AsyncIterator[Excerpt]:
+    async for excerpt in liferaft.watch(rooms[room].recent, before):
+        yield excerpt
 
 
 app.mount("/", StaticFiles(directory="static", html=True))

@@ -76,3 +76,14 @@ def test_two_pages_see_each_line_once(local_cluster: LocalClusterFactory) -> Non
         expect(bob.get_by_role("heading")).to_have_text("# tea & café")
         say(bob, "Bob", "A new room.")
         expect_lines(["A new room."], bob)
+
+        lines = [f"{number} {'long ' * 90}line" for number in range(110)]
+        with httpx.Client(base_url=f"http://{addresses[1]}", trust_env=False, timeout=60) as client:
+            for line in lines:
+                client.post("/rooms/tea & café", json=["Eve", line]).raise_for_status()
+        expect_lines(lines[10:], bob)
+        bob.get_by_role("link", name="Earlier lines").click()
+        expect_lines(["A new room.", *lines[:10]], bob)
+        expect(bob.get_by_role("link")).to_have_text(["Newest lines"])
+        bob.get_by_role("link").click()
+        expect_lines(lines[10:], bob)

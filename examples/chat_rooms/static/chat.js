@@ -1,9 +1,13 @@
 const $ = (selector) => document.querySelector(selector);
-const room = new URLSearchParams(location.search).get("room") || "lobby";
+const parameters = new URLSearchParams(location.search);
+const room = parameters.get("room") || "lobby";
 const url = `rooms/${encodeURIComponent(room)}`;
 
 document.title = $("h1").textContent = `# ${room}`;
 $("#name").value = sessionStorage.name ?? "guest";
+$("#say").hidden = parameters.has("before");
+$("#newest").hidden = !parameters.has("before");
+$("#newest").href = `?${new URLSearchParams({ room })}`;
 
 function paragraph([name, text]) {
   const line = document.createElement("p");
@@ -14,11 +18,14 @@ function paragraph([name, text]) {
 }
 
 // The browser reconnects by itself. Each event has all recent lines, so a gap loses none.
-const events = new EventSource(url);
+const events = new EventSource(url + location.search);
 events.onerror = () => $("#status").textContent = "Reconnecting…";
 events.onmessage = ({ data }) => {
+  const [start, lines] = JSON.parse(data);
   $("#status").textContent = "Connected";
-  $("#lines").replaceChildren(...JSON.parse(data).map(paragraph));
+  $("#earlier").hidden = start === 0;
+  $("#earlier").href = `?${new URLSearchParams({ room, before: start })}`;
+  $("#lines").replaceChildren(...lines.map(paragraph));
   $("#lines").scrollTop = $("#lines").scrollHeight;
 };
 
