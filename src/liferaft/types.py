@@ -6,6 +6,7 @@ and of its actors, the results of `Admin`, and the interface of a `network`.
 
 from typing import TYPE_CHECKING
 
+from liferaft.actors.history_end import HistoryEnd as HistoryEnd
 from liferaft.actors.status import ActorClassStatus as ActorClassStatus
 from liferaft.actors.status import ActorCode as ActorCode
 from liferaft.actors.status import ActorsStatus as ActorsStatus

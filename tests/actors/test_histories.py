@@ -12,6 +12,7 @@ from msgspec import Struct
 
 import liferaft
 from liferaft import History, InvalidState, LimitReached, acall
+from liferaft.actors.history_end import HistoryEnd, summary_of
 from liferaft.actors.mail import Done, MailEffects, Page, PageDrop, Result
 from liferaft.actors.session import default_clients
 from liferaft.actors.store import ActorStore, report_check
@@ -93,6 +94,12 @@ async def stored(cluster: SimulatedCluster) -> list[tuple[int, int]]:
     return [(each.first, each.last) for each in chain(*store._pages._table)]
 
 
+async def shown() -> Any:
+    state = await rooms.astate("a")
+    assert state is not None
+    return state.attributes["lines"]
+
+
 async def replace_worker(cluster: SimulatedCluster, worker: Any, cls: type) -> Any:
     worker.stop()
     await asyncio.sleep(1)
@@ -105,10 +112,8 @@ async def test_the_state_has_only_the_tail_of_a_history(cluster: SimulatedCluste
     await add("abc")
     await add("defg")
     await do(lambda room: room.lines.drop_before(3))
-    state = await rooms.astate("a")
 
-    assert state is not None
-    assert {"length": 7, "first_index": 3, "tail": long("g")} == state.attributes["lines"]
+    assert HistoryEnd(7, 3, long("defg")) == await shown()
     assert [(2, 3), (4, 5)] == await stored(cluster)
     assert "gfed" == await do(lambda room: short(reversed(room.lines)))
     assert "defg" == await read() == await rooms["a"].peek(scripted(aread))
@@ -284,6 +289,35 @@ async def test_a_read_waits_through_an_outage_until_the_time_limit(
         await asyncio.sleep(10)
 
     assert worker.is_running
+
+
+@simulated
+async def test_the_shown_end_is_limited_by_items_and_bytes(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    await add("")
+    assert HistoryEnd(0, 0, []) == await shown()
+    await do(lambda room: room.lines.extend("abcdefghijkl"))
+    assert HistoryEnd(12, 0, list("cdefghijkl")) == await shown()
+
+    large = [each * 200_000 for each in "mno"]  # Each is a page, so the tail is empty.
+    await do(lambda room: room.lines.extend(large))
+    assert HistoryEnd(15, 0, large[1:]) == await shown()
+    await do(lambda room: room.lines.drop_before(15))
+    assert HistoryEnd(15, 15, []) == await shown()
+
+
+@simulated
+async def test_the_shown_end_stops_at_a_missing_or_dropped_page(cluster: SimulatedCluster) -> None:
+    cluster.worker([Room])
+    await add("abc")
+    with mock.patch.object(store_pages, "load_blob", side_effect=BlobMissing("lost")):
+        missing = await shown()
+    with mock.patch.object(store_pages.Pages, "read", return_value=[]):
+        dropped = await shown()
+
+    assert long("c") == missing.last_items == dropped.last_items
+    assert "length 3; the items 0 to 1 of a history are damaged" in summary_of(missing)
+    assert "before 2 were dropped" in dropped.error
 
 
 @simulated

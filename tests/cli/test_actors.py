@@ -62,6 +62,18 @@ class Cart:
         return liferaft.key() + key
 
 
+class Diary:
+    def __init__(self) -> None:
+        self.draft = ""
+        self.days: liferaft.History[str] = liferaft.History(["a", "b"])
+
+    def write(self, text: str) -> None:
+        self.draft = text
+        self.days.append(text)
+        self.days.drop_before(1)
+        liferaft.after(3600, self.write, text)
+
+
 class Counter(Cart):
     """It has the name of a recipe."""
 
@@ -72,7 +84,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     (shared.directory / "impatient.py").write_text(IMPATIENT)
     with (
         shared.cluster("impatient:ActorStore", "--recipes"),
-        liferaft.Worker([Cart, Counter], cluster=shared.address),
+        liferaft.Worker([Cart, Counter, Diary], cluster=shared.address),
     ):
         with closing(liferaft.Actors(Cart, cluster=shared.address)) as carts:
             assert wait_until(lambda: bool(carts.status().workers))
@@ -141,6 +153,19 @@ def test_actors_are_listed_in_pages_shown_and_deleted(run: Command) -> None:
     run("actors delete Cart page-a")
     run("actors delete Cart page-a", 1)
     assert "null" == run("actors show Cart page-a --json", 1)
+
+
+def test_show_has_the_end_of_a_history_and_cuts_long_values_only_in_text(run: Command) -> None:
+    text = "x" * 20_000
+    run(f"call Diary.write --key a {text}")
+    shown = run("actors show Diary a")
+    attributes = json.loads(run("actors show Diary a --json"))["attributes"]
+
+    assert "days = History of length 3, dropped before 1\n  [1] 'b'\n  [2] 'xxx" in shown
+    assert shown.endswith("x... (20,002 characters; --json prints all)")
+    assert len(shown) < 2000
+    days = {"length": 3, "first_index": 1, "last_items": ["b", text], "error": None}
+    assert {"draft": text, "days": days} == attributes
 
 
 def test_a_message_with_an_idempotency_key_is_added_once(run: Command) -> None:

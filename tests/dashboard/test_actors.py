@@ -38,9 +38,11 @@ may_end = threading.Event()
 class Cart:
     def __init__(self) -> None:
         self.items: dict[str, int] = {}
+        self.log: liferaft.History[str] = liferaft.History()
 
     def add(self, item: str) -> None:
         self.items[item] = 2**53 + 1
+        self.log.append(item * 1000)
         liferaft.after(3600, self.pay, item)
 
     def pay(self, card: str) -> None:
@@ -87,7 +89,7 @@ async def test_without_show_data_no_value_no_argument_and_no_error_leaves(addres
     await app.aclose()
 
     assert not any("secret" in each.raise_for_status().text for each in pages)
-    assert [["items", None]] == pages[0].json()["attributes"]
+    assert [["items", None], ["log", "History of length 1"]] == pages[0].json()["attributes"]
     assert [3, 50] == [len(each.json()["rows"]) for each in pages[1:3]]
 
 
@@ -130,6 +132,9 @@ def test_the_page_shows_problems_and_states_as_text_and_changes_after_asking(add
         expect(main.get_by_text("raise OSError(card)").first).to_be_visible()
         page.get_by_role("button", name=KEY).click()
         expect(page.get_by_label("the attributes")).to_contain_text(f"{SECRET}': 9007199254740993")
+        item = page.get_by_role("row", name="log[0]")
+        expect(item).to_contain_text(SECRET)
+        assert len(item.inner_text()) < 300
         expect(page.get_by_label("the timers")).to_contain_text(f"pay(card='{SECRET}')")
         check_view(page, in_all_forms=True)
         page.unroute_all(behavior="wait")

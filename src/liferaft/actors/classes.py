@@ -145,17 +145,18 @@ def plain_arguments(data: bytes) -> dict[str, Any]:
 
 
 def plain_attributes(state: bytes | None) -> dict[str, Any]:
-    """Decode a state without its class, for people to read."""
+    """Decode a state without its class, for people to read. A history is only its tail."""
     stored = _decode_state(state) if state else _State()
-    found = {}
-    for name, body in stored.attributes.items():
-        if head := stored.heads.get(name):
-            tail = list(map(_plain, _decode_array(_decode_array(body)[0])))
-            length = head.tail_index + len(tail)
-            found[name] = {"length": length, "first_index": head.first_index, "tail": tail}
-        elif body:
-            found[name] = _plain(_decode_array(body)[0])
-    return found
+    return {
+        name: plain_items(body) if name in stored.heads else _plain(_decode_array(body)[0])
+        for name, body in stored.attributes.items()
+        if body
+    }
+
+
+def plain_items(encoded: bytes) -> list[Any]:
+    """Decode the items of a tail or a page without their class."""
+    return list(map(_plain, _decode_array(_decode_array(encoded)[0])))
 
 
 def history_heads(state: bytes | None) -> dict[str, HistoryHead]:

@@ -8,7 +8,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import nullcontext
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final, Generic, NoReturn, ParamSpec, TypeVar
 
 import msgspec
@@ -16,6 +16,7 @@ from typing_extensions import TypeForm, override
 
 from liferaft.actors import classes, loops
 from liferaft.actors.context import current_attempt
+from liferaft.actors.history_end import read_end
 from liferaft.actors.mail import (
     Answer,
     DeadMail,
@@ -98,7 +99,8 @@ class ActorState(msgspec.Struct, frozen=True):
     """The committed state of an actor, decoded without its class: a record is a dict.
 
     `version` is the `liferaft_version` that wrote it, and `mails` counts those that wait or run.
-    `failing` has its first failed timers, failed messages and dead letters.
+    `failing` has its first failed timers, failed messages and dead letters. A history is a
+    `liferaft.types.HistoryEnd`.
     """
 
     attributes: dict[str, Any]
@@ -246,9 +248,11 @@ class Actors(Generic[ActorT]):
             PendingTimer(t.method, classes.plain_arguments(t.arguments), t.ready_wall, t.error)
             for t in found.timers
         ]
-        return ActorState(
-            classes.plain_attributes(found.state), found.version, timers, found.mails, found.failing
-        )
+        attributes = classes.plain_attributes(found.state)
+        for name, head in classes.history_heads(found.state).items():
+            read = partial(read_end, actor, head, attributes[name])
+            attributes[name] = await self._runner.use(read)
+        return ActorState(attributes, found.version, timers, found.mails, found.failing)
 
     def delete(self, key: str) -> Deleted:
         """Delete an actor with its timers, mail and dead letters.

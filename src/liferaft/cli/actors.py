@@ -1,9 +1,9 @@
 """`liferaft actors`: inspect and delete actors, send messages, and handle dead letters."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 from cyclopts import App, Parameter
@@ -11,9 +11,10 @@ from cyclopts.validators import Number
 from msgspec.structs import replace
 
 from liferaft.actors import stubs
+from liferaft.actors.history_end import HistoryEnd, indexed_items, summary_of
 from liferaft.actors.status import ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
-from liferaft.actors.stubs import Actors, ActorState, DeadLetter
+from liferaft.actors.stubs import Actors, ActorState, DeadLetter, PendingTimer
 from liferaft.api import close
 from liferaft.cli.call import read_arguments
 from liferaft.cli.connection import UNSET, ConnectionOptions
@@ -26,6 +27,10 @@ from liferaft.errors import BadInput
 from liferaft.recipe_warnings import actor_warnings, quota_warnings
 from liferaft.recipes.quota import Quota
 from liferaft.rpc.runtime.stub import method_of_stub
+
+ATTRIBUTE_CHARACTERS_MAX: Final = 1000
+ITEM_CHARACTERS_MAX: Final = 200
+"""For an item of a history, and for the call of a timer."""
 
 ClassName = Annotated[str, Parameter(name="CLASS", help="Name of the class, such as Cart.")]
 Key = Annotated[str, Parameter(help="Key of the actor.")]
@@ -86,7 +91,10 @@ def keys(
 def show(
     name: ClassName, key: Key, /, *, connection: ConnectionOptions = UNSET, json: Json = False
 ) -> int:
-    """Print the state and the timers of an actor. The exit status is 1 if it does not exist."""
+    """Print the state and the timers of an actor. The exit status is 1 if it does not exist.
+
+    A history has its length and its last items. Long values are cut, except with --json.
+    """
     with _stored(name, connection) as stored:
         found = stored.state(key)
     report(json, _plain(found), _state_text(found) if found else f"{name}[{key!r}] does not exist")
@@ -287,12 +295,31 @@ def _failing_rows(failing: list[FailingMail]) -> list[tuple[object, ...]]:
 def _state_text(state: ActorState) -> str:
     rows = [("version:", state.version), ("mails:", state.mails)]
     timers = [
-        ("timer:", f"{local_time(t.due_wall)}  {_call_text(t.method, t.arguments)}  {t.error}")
-        for t in state.timers
+        ("timer:", f"{local_time(t.due_wall)}  {_timer_text(t)}  {t.error}") for t in state.timers
     ]
-    attributes = [printable(f"{name} = {value!r}") for name, value in state.attributes.items()]
+    attributes = map(printable, _attribute_lines(state.attributes))
     failing = table(_failing_rows(state.failing)) if state.failing else ""
     return "\n".join([table([*rows, *timers]), "", *attributes, "", failing]).rstrip()
+
+
+def _timer_text(timer: PendingTimer) -> str:
+    return _cut(_call_text(timer.method, timer.arguments), ITEM_CHARACTERS_MAX)
+
+
+def _attribute_lines(attributes: Mapping[str, object]) -> Iterator[str]:
+    for name, value in attributes.items():
+        if isinstance(value, HistoryEnd):
+            yield f"{name} = {summary_of(value)}"
+            for index, item in indexed_items(value):
+                yield f"  [{index}] {_cut(repr(item), ITEM_CHARACTERS_MAX)}"
+        else:
+            yield f"{name} = {_cut(repr(value), ATTRIBUTE_CHARACTERS_MAX)}"
+
+
+def _cut(text: str, length_max: int) -> str:
+    if len(text) <= length_max:
+        return text
+    return f"{shortened(text, length_max)} ({len(text):,} characters; --json prints all)"
 
 
 def _letter_text(letter: DeadLetter) -> str:

@@ -1,11 +1,12 @@
 """The objects that a cluster hosts: their methods with figures, and the contents of the recipes."""
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from liferaft.actors.history_end import HistoryEnd, indexed_items, summary_of
 from liferaft.actors.status import ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, DeadLetter, PendingTimer
@@ -199,11 +200,7 @@ class Objects:
         state = await self.actors(name).astate(key)
         if state is None:
             return None
-        # The values are texts, because JSON lacks bytes, and JavaScript rounds large integers.
-        attributes = [
-            (label, self._data(repr(value), ATTRIBUTE_CHARACTERS_MAX))
-            for label, value in state.attributes.items()
-        ]
+        attributes = list(self._attribute_rows(state.attributes))
         timers = [
             self._mail_row(each) | {"due_wall": each.due_wall} for each in state.timers[:ROWS_MAX]
         ]
@@ -229,6 +226,17 @@ class Objects:
             self._readers[recipe] = await creator.aconnect_in_background(self._client.address)
         stub: StubT = self._readers[recipe]
         return stub
+
+    def _attribute_rows(self, attributes: dict[str, Any]) -> Iterator[tuple[str, str | None]]:
+        # The values are texts, because JSON lacks bytes, and JavaScript rounds large integers.
+        for name, value in attributes.items():
+            if not isinstance(value, HistoryEnd):
+                yield name, self._data(repr(value), ATTRIBUTE_CHARACTERS_MAX)
+                continue
+            yield name, summary_of(value)
+            if self._shows_data:
+                for index, item in indexed_items(value):
+                    yield f"{name}[{index}]", self._data(repr(item))
 
     def _claim_row(self, claim: Claim) -> dict[str, Any]:
         facts = {"kind": claim.kind, "owner": claim.owner, "token": claim.token}

@@ -22,7 +22,9 @@ from typing import Any, Final, Literal
 
 from typing_extensions import override
 
-from liferaft.actors import store
+from liferaft.actors import loops, store
+from liferaft.actors.classes import history_heads, plain_attributes
+from liferaft.actors.histories import HistoryHead
 from liferaft.actors.store.failed import CRASHES_MAX
 from liferaft.actors.stubs import Actors, ActorState, asend, asend_once
 from liferaft.check.history import UNKNOWN, Operation
@@ -462,19 +464,22 @@ class ActorCalls(Scenario):
 
     async def _check_pages(self, judge: SimulatedClient) -> None:
         """Check that the tail is short, and that the store has exactly the pages before it."""
-        empty = {"length": 0, "first_index": 0, "tail": []}
-        history = (await _attributes(judge, Chronicle, "only")).get("history", empty)
-        self._require(len(history["tail"]) <= 3, "history", f"the tail is too long: {history}")
+        read = partial(loops.use, judge, lambda stub: acall(stub.actor, "Chronicle/only"))
+        found = await persist(read)
+        state = found.state if found else None
+        head = history_heads(state).get("history", HistoryHead())
+        tail = plain_attributes(state).get("history", [])
+        self._require(len(tail) <= 3, "history", f"the tail is too long: {tail}")
         if (leader := self._world.leader()) is None:
             return
         rows = chain(
             *state_attributes(self._world.instances[leader]["ActorStore"])["_pages._table"]
         )
-        first = history["first_index"]
+        first = head.first_index
         pages = [range(max(first, each.first), each.last + 1) for each in rows]
-        needed = range(first, history["length"] - len(history["tail"]))
+        needed = range(first, head.tail_index)
         is_right = all(pages) and list(chain(*pages)) == list(needed)
-        self._require(is_right, "history", f"the pages are {pages} for {history}")
+        self._require(is_right, "history", f"the pages are {pages} for {head}")
 
     async def _check_dead_letters(self, judge: SimulatedClient) -> list[str]:
         """Check that only the poison is dead, and return the tokens of other dead messages."""
