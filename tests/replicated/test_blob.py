@@ -6,8 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 import liferaft
-from liferaft.replicated.blob import Blob, blobs_in, load_blob, store_blob
+from liferaft.replicated.blob import Blob, load_blob, store_blob
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.state.blob_type import blobs_in
 from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import id_of
 from liferaft.testing.simulated import SimulatedCluster

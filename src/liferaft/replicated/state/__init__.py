@@ -7,6 +7,7 @@ Modules:
 - `encoding`: `PlainState` and `CustomState` encode and restore these two kinds of state
 - `splitting`: cuts large collections into pieces of a limited size
 - `parts`: lets a large class, such as the store of actors, keep its attributes in several objects
+- `blob_type`: the reference to a value on disk, and the search for such references
 - `history`: `History`, an attribute that only grows at its end
 - `attribute_types`: finds the declared type of each attribute, which decoding needs
 - `encoding_check`: checks that encoding and decoding do not change a value
