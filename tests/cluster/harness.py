@@ -11,8 +11,8 @@ from random import Random
 from unittest.mock import Mock
 
 from liferaft.cluster.blobs.keeper import BlobKeeper
+from liferaft.cluster.blobs.members import Members
 from liferaft.cluster.blobs.memory import BlobMemory
-from liferaft.cluster.blobs.repair import Members
 from liferaft.cluster.blobs.writer import BlobDriver
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.divergence import Checkpoints, Verdict

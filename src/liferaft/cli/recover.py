@@ -36,10 +36,10 @@ def recover(data: Path, /, *, cluster: str, yes: bool = False, json: Json = Fals
         Change the data directory. Without this option the command only prints what would happen.
     """
     disk, path = SystemDisk(), str(data)
-    work = recover_alone(disk, path, cluster) if yes else survey(disk, path)
-    survivor = asyncio.run(_run_and_close(disk, work))
     with progress_line() as show:
         missing = count_missing_values(SystemDisk(is_read_only=True), path, show)
+    work = recover_alone(disk, path, cluster) if yes else survey(disk, path)
+    survivor = asyncio.run(_run_and_close(disk, work))
     facts = asdict(survivor) | {"missing_values": missing}
     report(json, facts, _report(survivor, cluster, missing, is_done=yes))
     if yes:

@@ -24,11 +24,11 @@ from liferaft.replicated.dump import dump_backup, lost_keys
 from liferaft.settings import find_config, parse_peers
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk, size_text
-from liferaft.storage.snapshots.backup import restore_backup
 from liferaft.storage.snapshots.backup_file import BackupSummary, open_backup
 from liferaft.storage.snapshots.file import (
     SnapshotHead,
 )
+from liferaft.storage.snapshots.restore import restore_backup
 from liferaft.transport.address import parse_address
 
 RESTORE_WARNING: Final = (

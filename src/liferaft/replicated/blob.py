@@ -46,7 +46,7 @@ def load_blob(value: bytes | Blob) -> bytes:
     data = context.blobs.find(value.id)
     if data is not None:
         return data
-    if value.id in context.blobs.not_found:
+    if value.id in context.blobs.missing.failing:
         raise BlobMissing("it is damaged or missing on the disks of all reachable nodes")
     context.blobs.request(value.id)
     depends_on(LOADED)

@@ -9,7 +9,7 @@ from liferaft.raft.types import Configuration
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.world import DATA, World
 from liferaft.storage.directory import Identity
-from liferaft.storage.snapshots.backup import restore_backup
+from liferaft.storage.snapshots.restore import restore_backup
 
 
 def can_restore(world: World) -> bool:

@@ -8,7 +8,7 @@
     blobs/                the large values that the snapshots name (blobs/store.py)
     excluded-outdated     an empty file: the node must not start (cluster/members/exclusion.py)
     damaged-1/            files that `liferaft wal repair` has cut off (repair.py)
-    replaced-1/           files that `liferaft snapshot restore` has replaced (snapshots/backup.py)
+    replaced-1/           files that `liferaft snapshot restore` has replaced (snapshots/restore.py)
 
 `identity` binds the directory to one node of one cluster. A node must never use the log of another
 node, and a voter that lost its log must not start with an empty one under its old name: it could

@@ -14,7 +14,7 @@ from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ChangeRefused, DiskFailed, InvalidArgument, Refused
 from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.storage.blobs.values import id_of, verify
+from liferaft.storage.blobs.values import Manifest, id_of, pack, verify
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -252,10 +252,14 @@ async def test_the_last_copy_is_not_removed_and_is_used_when_it_returns() -> Non
         await cluster.stop("n3")
         cluster.damage(A1, "n1", "n2")
         assert await cluster.load("n1", A1) is None
-        assert {id_of(A1)} == cluster.machines["n1"].blobs.unavailable
+        assert {id_of(A1)} == cluster.machines["n1"].blobs.missing.lost
         assert B1 == await cluster.load("n1", B1)
         with pytest.raises(ChangeRefused, match="last copy"):
             await admin_of(cluster.nodes["n1"]).remove("n3", is_forced=False)
+        with pytest.raises(ChangeRefused, match="last copy"):
+            await admin_of(cluster.nodes["n1"]).add(
+                "n4", "memory:n4", is_learner=False, replaces="n3"
+            )
         await cluster.start("n3")
         await asyncio.sleep(7)
         assert ({A1, B1}, []) == (cluster.stored("n1"), cluster.problems("n1"))
@@ -267,9 +271,9 @@ async def test_queries_ask_the_members_again_without_waiting_for_the_repair() ->
         cluster.damage(A1, "n1", "n2", "n3")
         memory = cluster.machines["n1"].blobs
         await cluster.load("n1", A1)
-        assert {id_of(A1)} == memory.not_found
+        assert {id_of(A1)} == memory.missing.failing
         await asyncio.sleep(1)
-        assert (set(), {id_of(A1)}) == (memory.not_found, memory.unavailable)
+        assert (set(), {id_of(A1)}) == (memory.missing.failing, memory.missing.lost)
 
 
 async def test_a_lost_value_is_forgotten_when_the_state_has_dropped_it() -> None:
@@ -296,3 +300,42 @@ async def test_a_node_sends_values_only_to_its_cluster_and_in_pieces() -> None:
         for ids in ([b"short"], 5000 * [id_of(A1)], 2 * [id_of(bytes(300_000))]):
             with pytest.raises(InvalidArgument):
                 await provider.read("blue", None, ids)
+
+
+async def test_a_fetch_stores_the_values_that_the_node_has_in_memory() -> None:
+    async with running() as cluster:
+        await cluster.make(A1)
+        await cluster.stop("n1", "n2")
+        await cluster.nodes["n3"].blobs.repair.complete(Manifest.of([id_of(A1)]), "n1", 1)
+        assert {A1} == cluster.stored("n3")
+
+
+async def test_a_fetch_first_deletes_the_values_of_abandoned_fetches() -> None:
+    async with running() as cluster:
+        await cluster.nodes["n3"].blobs.writer.put(pack({id_of(A1): A1}), is_repair=False)
+        with pytest.raises(Refused):
+            await cluster.nodes["n3"].blobs.repair.complete(Manifest.of([id_of(A2)]), "n1", 99)
+        assert set() == cluster.stored("n3")
+
+
+async def test_a_value_that_only_an_outdated_state_names_is_not_called_lost() -> None:
+    async with running() as cluster:
+        await cluster.store(A1)
+        await cluster.stop("n3")
+        cluster.disk("n3").forget(path_of(A1))
+        await cluster.store(A2)
+        await cluster.store(A3)
+        cluster.policy = SnapshotPolicy(fetch_bytes_per_second=10)
+        await cluster.start("n3")
+        await asyncio.sleep(8)
+        assert ["values_missing"] == cluster.problems("n3")
+
+
+async def test_a_cluster_with_few_writes_frees_its_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.cluster.blobs.keeper.COLLECT_INTERVAL", 2)
+    async with running() as cluster:
+        await cluster.store(A1)
+        for value in (A2, b"a renewed lease"):
+            await cluster.make(value)
+            await asyncio.sleep(4.5)
+        assert {A2} == cluster.stored("n2")

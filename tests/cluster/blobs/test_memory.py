@@ -44,3 +44,10 @@ def test_the_cache_drops_the_value_that_was_used_longest_ago() -> None:
         memory.loaded({id_of(data): Verified(data, b"")})
         memory.find(id_of(b"a"))
     assert [b"a", None, b"c", b"d"] == [memory.find(id_of(e)) for e in (b"a", b"b", b"c", b"d")]
+
+
+def test_a_blob_that_has_returned_during_a_search_is_not_lost() -> None:
+    memory = BlobMemory()
+    memory.missing.add(id_of(b"a"))
+    memory.add(b"a")
+    assert set() == memory.missing.note_lost([id_of(b"a")]) == memory.missing.lost

@@ -25,7 +25,7 @@ from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.environment.network import Undo
 from liferaft.sim.world import DATA
 from liferaft.storage.directory import Identity, open_directory
-from liferaft.storage.snapshots.backup import restore_backup
+from liferaft.storage.snapshots.restore import restore_backup
 from tests.cluster.members.stateful_set import FIRST_PODS, StatefulSet, stateful_set
 
 pytestmark = pytest.mark.slow

@@ -32,7 +32,7 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import Settings, World
 from liferaft.storage.directory import DataDirectory, Founding, Identity, open_directory
-from liferaft.storage.snapshots.backup import restore_backup
+from liferaft.storage.snapshots.restore import restore_backup
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -30,8 +30,8 @@ from liferaft.raft.types import Configuration
 from liferaft.rpc.server.access import add_token
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import Identity
-from liferaft.storage.snapshots.backup import restore_backup
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
+from liferaft.storage.snapshots.restore import restore_backup
 from liferaft.transport.tls import Certificate
 from tests.cluster.harness import NodeCluster
 from tests.outcomes import raises_lost_result

@@ -40,7 +40,7 @@ MUTANTS = (
     ),
     Mutant(
         "blob_rule_5_overlook_the_blobs_in_structs",
-        Edit("blob:_parts_of", "msgspec.structs.astuple(value)", "()"),
+        Edit("blob_type:_parts_of", "msgspec.structs.astuple(value)", "()"),
         simulation=_ALONE,
     ),
     Mutant(
@@ -74,7 +74,7 @@ MUTANTS = (
     ),
     Mutant(
         "blob_rule_6_delete_by_an_outdated_choice",
-        Edit("BlobWriter._sweep", "self._unused(batch)", "batch"),
+        Edit("BlobWriter.sweep", "self._unused(batch)", "batch"),
         test="test_a_sweep_chooses_again_after_it_has_waited_for_a_write",
     ),
     Mutant(
@@ -155,5 +155,44 @@ MUTANTS = (
         "blob_rule_23_write_after_a_failed_sync",
         Edit("BlobWriter.run", "self._failed_sync is not None", "False"),
         test="test_no_blob_is_written_after_a_failed_sync",
+    ),
+    Mutant(
+        "blob_rule_4_fetch_values_that_only_the_memory_has",
+        Edit("BlobRepair.complete", "await self._writer.write(manifest)", "pass"),
+        test="test_a_fetch_stores_the_values_that_the_node_has_in_memory",
+    ),
+    Mutant(
+        "blob_rule_6_keep_the_blobs_of_abandoned_fetches",
+        Edit("BlobRepair.complete", "await self._writer.sweep()", "pass"),
+        test="test_a_fetch_first_deletes_the_values_of_abandoned_fetches",
+    ),
+    Mutant(
+        "blob_rule_6_discard_a_file_with_blobs_of_an_older_snapshot",
+        Edit("BlobRepair._discard_old_files", "self._snapshots.manifests()", "()"),
+        test="test_a_single_node_fills_a_new_file_from_its_deleted_one",
+    ),
+    Mutant(
+        "blob_rule_18_do_not_check_a_new_file",
+        Edit(
+            "BlobRepair._check",
+            "generation != self._checked_generation",
+            "self._checked_generation is None",
+        ),
+        test="test_a_single_node_fills_a_new_file_from_its_deleted_one",
+    ),
+    Mutant(
+        "blob_rule_18_do_not_read_the_old_file",
+        Edit("BlobRepair._salvage", "batches(ids)", "()"),
+        test="test_a_single_node_fills_a_new_file_from_its_deleted_one",
+    ),
+    Mutant(
+        "blob_rule_18_read_only_through_the_index",
+        Edit("BlobRepair._scan", "set(rest)", "()"),
+        test="test_a_single_node_loses_nothing_by_a_damaged_index",
+    ),
+    Mutant(
+        "blob_rule_19_replace_the_member_with_the_last_copy",
+        Edit("AdminService.add", "self._node.status().missing_values", "False"),
+        test="test_the_last_copy_is_not_removed_and_is_used_when_it_returns",
     ),
 )

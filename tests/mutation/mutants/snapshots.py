@@ -162,9 +162,9 @@ MUTANTS = (
         "store_the_state_of_the_previous_snapshot",
         Edit(
             "Snapshots._take",
-            "state = self._machine.snapshot()",
-            "chunks = list(self._machine.snapshot())\n"
-            "state, self.previous = iter(getattr(self, 'previous', chunks)), chunks",
+            "self._machine.snapshot()",
+            "(getattr(self, 'previous', chunks := list(self._machine.snapshot())),"
+            " setattr(self, 'previous', chunks))[0]",
         ),
         simulation={"profile": "mixed"},
     ),

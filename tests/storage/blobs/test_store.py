@@ -188,3 +188,36 @@ def test_a_failed_sync_is_reported_as_such() -> None:
     error.sqlite_errorname = "SQLITE_IOERR_FSYNC"
     with pytest.raises(DiskFailed), sqlite._translated_errors("1.sqlite"):
         raise error
+
+
+def test_a_tool_creates_no_files_for_a_stopped_node(tmp_path: Path, file: Path) -> None:
+    with opened(tmp_path, is_read_only=True) as tool:
+        assert VALUES == read(tool)
+        assert [file] == list(file.parent.iterdir())
+
+
+def test_each_write_has_a_checkpoint_whose_errors_are_seen(tmp_path: Path) -> None:
+    with opened(tmp_path) as store:
+        store.put(pack(VALUES))
+        assert (tmp_path / "blobs" / "1.sqlite").stat().st_size > 180_000
+
+
+def test_the_commits_of_a_killed_process_are_synced_before_their_use(
+    tmp_path: Path, file: Path
+) -> None:
+    with closing(sqlite3.connect(file, isolation_level=None)) as killed:
+        killed.execute("DELETE FROM blobs WHERE rowid = 1")
+        shutil.copytree(file.parent, tmp_path / "copy" / "blobs")
+    with opened(tmp_path / "copy") as store:
+        assert IDS[1:] == list(store.positions(IDS))
+        assert 0 == (tmp_path / "copy" / "blobs" / "1.sqlite-wal").stat().st_size
+
+
+def test_a_scan_continues_behind_a_damaged_page(tmp_path: Path, file: Path) -> None:
+    with file.open("r+b") as raw:
+        for page in (3, 30):  # the index, and a row
+            raw.seek(page * 4096)
+            raw.write(bytes(4096))
+    with opened(tmp_path) as store:
+        assert {} == read(store)
+        assert sum(map(len, store.scan(IDS))) >= 55

@@ -8,10 +8,12 @@ before a snapshot names it. A query that needs a blob from the disk waits, while
 
 Modules:
 
-- `keeper`: runs the other parts, and reads blobs for queries, members and backups
+- `keeper`: runs the other parts, and reads blobs for queries, members, backups and the scrub
 - `memory`: the unwritten blobs, a cache, and which blobs the state may name
 - `writer`: writes blobs, and deletes those that nothing names
-- `repair`: finds damaged and missing blobs, and copies blobs from other members
+- `missing`: the blobs that the disk lacks
+- `repair`: stores them again, and those of an incoming snapshot
+- `members`: asks the other nodes for blobs
 - `transfer`: reads many blobs from a node, in the order of its file
 
 `replicated.blob` has the functions for commands and queries, and `storage.blobs` the files.

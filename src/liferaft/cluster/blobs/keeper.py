@@ -7,8 +7,9 @@ from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final
 
+from liferaft.cluster.blobs.members import Found, Members
 from liferaft.cluster.blobs.memory import BlobMemory
-from liferaft.cluster.blobs.repair import BlobRepair, Found, Members
+from liferaft.cluster.blobs.repair import BlobRepair
 from liferaft.cluster.blobs.transfer import in_file_order
 from liferaft.cluster.blobs.writer import BlobDriver, BlobWriter
 from liferaft.cluster.tasks import cancel_and_wait
@@ -33,6 +34,10 @@ LOAD_BYTES: Final = 2 * 1024 * 1024
 SEARCH_AGAIN_AFTER: Final = 1.0
 """Seconds for which queries fail at once for a blob that no member had. Then they ask again: after
 a member has come back, the repair can take minutes until it reaches that blob."""
+
+COLLECT_INTERVAL: Final = 300.0
+"""A node with blobs takes a snapshot if it had none for this many seconds. Only snapshots free the
+space of deleted actors, and a cluster with few writes would take none for days."""
 
 SCRUB_SPEED_UP: Final = 32
 """Damage seldom comes alone, so the node reads this much faster once it has found some."""
@@ -79,7 +84,7 @@ class BlobKeeper:
             memory.installed(snapshots.manifest(snapshots.newest))
         self.memory: Final = memory
         self.writer: Final = BlobWriter(memory, snapshots, disk, driver)
-        self.repair: Final = BlobRepair(memory, snapshots.blobs, self.writer, members, driver)
+        self.repair: Final = BlobRepair(memory, snapshots, self.writer, members, driver)
         self._snapshots = snapshots
         self._store = snapshots.blobs
         self._members = members
@@ -102,6 +107,7 @@ class BlobKeeper:
             self._from_disk.run,
             self._from_members.run,
             self._keep_scrubbing,
+            self._keep_collecting,
         )
         self._tasks = [asyncio.create_task(self._supervise(each)) for each in loops]
 
@@ -111,7 +117,7 @@ class BlobKeeper:
 
     def snapshot_stored(self) -> None:
         """Begin to delete the blobs that only the snapshots before the kept ones have named."""
-        self.writer.error = None
+        self.writer.error = None  # The blobs of a failed write are stored or dropped by now.
         self.writer.must_sweep.set()
 
     def installed(self, manifest: Manifest) -> None:
@@ -191,13 +197,23 @@ class BlobKeeper:
     async def _load_from_members(self, ids: list[BlobId]) -> None:
         found = await self._search(ids)
         self._from_members.remove(ids)
-        # The repair may have stored some meanwhile. It removes only the marks of missing blobs.
-        if lost := self.repair.missing.keys() & (ids - found.keys()):
-            self.memory.unavailable.update(lost)
-            self.memory.not_found.update(lost)
+        missing = self.memory.missing
+        if lost := missing.note_lost(ids - found.keys()):
+            missing.failing.update(lost)
             loop = asyncio.get_running_loop()
-            loop.call_later(SEARCH_AGAIN_AFTER, self.memory.not_found.difference_update, lost)
+            loop.call_later(SEARCH_AGAIN_AFTER, missing.failing.difference_update, lost)
         self.memory.loaded(found)
+
+    async def _keep_collecting(self) -> None:
+        await self.memory.is_used.wait()
+        while True:
+            newest = self._snapshots.newest
+            await asyncio.sleep(COLLECT_INTERVAL)
+            if self._snapshots.newest == newest:
+                try:
+                    await self._driver().take_snapshot()
+                except (LiferaftError, OSError) as error:
+                    _log.debug("unused values stay on the disk for now: %s", error)
 
     async def _keep_scrubbing(self) -> None:
         """Read all blobs again and again. Otherwise damage would collect on the followers."""

@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from liferaft.cluster.blobs.missing import MissingBlobs
 from liferaft.storage.blobs.values import NO_BLOBS, BlobId, Manifest, Verified, id_of
 
 _MIB: Final = 1024 * 1024
@@ -55,17 +56,15 @@ class BlobMemory:
         self.periods: Final = [Period()]
         self.unwritten: Final[OrderedDict[BlobId, bytes]] = OrderedDict()
         self.unwritten_bytes = 0
-        self.unavailable: Final[set[BlobId]] = set()
-        """The blobs that no reachable member had at the last attempt."""
-        self.not_found: Final[set[BlobId]] = set()
-        """Those that a query has just asked all members for. Only they let queries fail."""
+        self.missing: Final = MissingBlobs()
         self.is_used: Final = asyncio.Event()
         """Set at the first blob. A node without blobs does no work for them."""
         self.request: Callable[[BlobId], None] = lambda _: None
-        """Lets the node read a blob, and then call `loaded`."""
+        """Lets the `BlobKeeper` read a blob, and then call `loaded`."""
         self.on_loaded: Callable[[], None] = lambda: None
+        """Wakes the node's waiting queries."""
         self.on_resized: Callable[[], None] = lambda: None
-        """Called after each change of `unwritten_bytes`."""
+        """Tells the `BlobWriter` of a change of `unwritten_bytes`. It may pause the driver."""
         self._cache: OrderedDict[BlobId, bytes] = OrderedDict()
         self._cached_bytes = 0
         self._is_in_snapshot = False
@@ -76,8 +75,7 @@ class BlobMemory:
         self.is_used.set()
         # It counts as new even if the disk has it: the writer may be deleting that copy.
         self.periods[-1].made[blob] = None
-        self.unavailable.discard(blob)
-        self.not_found.discard(blob)
+        self.missing.remove(blob)
         if blob not in self.unwritten:
             self.unwritten[blob] = data
             self.unwritten_bytes += len(data)

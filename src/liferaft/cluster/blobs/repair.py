@@ -1,38 +1,30 @@
-"""Finds damaged and missing blobs, and copies blobs from other members.
+"""`BlobRepair`: stores the blobs that the node's file lacks, from wherever they can be found.
 
-`Members` asks the other nodes. `BlobRepair` knows which blobs this node lacks, and stores them when
-they are found. A blob that no member has stops nothing here: only a query that needs it fails.
+A blob that no member has stops nothing here: only a query that needs it fails.
 """
 
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, aclosing
+from contextlib import aclosing
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
+from liferaft.cluster.blobs.members import Found, Members
 from liferaft.cluster.blobs.memory import BlobMemory
-from liferaft.cluster.blobs.transfer import BlobSource, download_blobs
 from liferaft.cluster.blobs.writer import BlobDriver, BlobWriter
-from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.errors import LiferaftError
 from liferaft.raft.types import NodeId
-from liferaft.rpc.context.deadline import deadline
-from liferaft.storage.blobs.store import BlobStore
 from liferaft.storage.blobs.values import (
-    BATCH_BYTES,
     BlobId,
     Manifest,
-    Verified,
     batches,
+    chunks,
     packed_forms,
-    pages,
     size_of,
-    verify,
 )
-from liferaft.storage.disk import Disk, size_text
-
-Found: TypeAlias = dict[BlobId, Verified]
+from liferaft.storage.disk import size_text
+from liferaft.storage.snapshots.store import SnapshotStore
 
 CHECK_INTERVAL: Final = 1.0
 """Seconds between two checks for a deleted file, and for new work."""
@@ -46,65 +38,6 @@ SNAPSHOT_AGAIN_AFTER: Final = 30.0
 _log: Final = logging.getLogger("liferaft.cluster")
 
 
-class Members:
-    """The other members as sources of blobs."""
-
-    def __init__(
-        self,
-        others: Callable[[], Iterable[NodeId]],
-        reach: Callable[[NodeId], AbstractAsyncContextManager[BlobSource]],
-        *,
-        cluster: Callable[[], str],
-        disk: Disk,
-        bytes_per_second: float,
-    ) -> None:
-        self._others = others
-        self._reach = reach
-        self._cluster = cluster
-        self._disk = disk
-        self._bytes_per_second = bytes_per_second
-        self._silent: set[NodeId] = set()
-
-    async def copy(
-        self, node: NodeId, index: int | None, ids: list[BlobId]
-    ) -> AsyncGenerator[Found, None]:
-        """Yield those of the blobs that a node has, in batches. RPC errors propagate."""
-        async with self._reach(node) as stub:
-            with deadline(QUESTION_TIMEOUT):  # A piece has a much longer time limit.
-                await stub.positions(self._cluster(), index, [])
-            locate = partial(stub.positions, self._cluster(), index)
-            read = partial(stub.read, self._cluster(), index)
-            batch: dict[BlobId, bytes | None] = {}
-            size_bytes = 0
-            async with aclosing(download_blobs(locate, read, ids, self._bytes_per_second)) as parts:
-                async for piece in parts:
-                    batch |= piece
-                    size_bytes += sum(map(size_of, piece))
-                    if size_bytes >= BATCH_BYTES:
-                        yield await self._disk.run_concurrently(partial(verify, batch))
-                        batch = {}
-                        size_bytes = 0
-        yield await self._disk.run_concurrently(partial(verify, batch))
-
-    async def search(self, ids: Iterable[BlobId]) -> AsyncGenerator[Found, None]:
-        """Yield those of the blobs that any reachable member has, in batches."""
-        rest = dict.fromkeys(ids)
-        for node in sorted(self._others(), key=self._silent.__contains__):
-            if not rest:
-                return
-            try:
-                async with aclosing(self.copy(node, None, list(rest))) as copied:
-                    async for found in copied:
-                        for blob in found:
-                            del rest[blob]
-                        yield found
-            except (LiferaftError, OSError) as error:
-                _log.debug("node %s did not send large values: %s", node, error)
-                self._silent.add(node)
-            else:
-                self._silent.discard(node)
-
-
 class BlobRepair:
     """Keeps the node's blobs complete.
 
@@ -114,28 +47,30 @@ class BlobRepair:
     def __init__(
         self,
         memory: BlobMemory,
-        store: BlobStore,
+        snapshots: SnapshotStore,
         writer: BlobWriter,
         members: Members,
         driver: Callable[[], BlobDriver],
     ) -> None:
         self._memory = memory
-        self._store = store
+        self._snapshots = snapshots
+        self._store = snapshots.blobs
         self._writer = writer
         self._members = members
         self._driver = driver
         self._checked_generation: int | None = None
         self._snapshot_after = 0.0
-        self.missing: Final[dict[BlobId, None]] = {}
-        """The needed blobs that the present file is known to lack."""
+        self._missing = memory.missing
+        self._discarded_before = 1
+        self._scanned_for: set[BlobId] = set()
 
     def note_missing(self, ids: Iterable[BlobId]) -> bool:
         """Note blobs that the disk lacks, and return whether that is a new fault."""
-        count = len(self.missing)
+        count = len(self._missing.ids)
         for blob in ids:
             if blob not in self._memory.unwritten and self._memory.is_needed(blob):
-                self.missing[blob] = None
-        return len(self.missing) > count
+                self._missing.add(blob)
+        return len(self._missing.ids) > count
 
     def check_again(self) -> None:
         """Compare the file with the needed blobs soon, because the state was replaced."""
@@ -151,6 +86,7 @@ class BlobRepair:
         rest = dict.fromkeys(await self._writer.absent(manifest))
         if not rest:
             return
+        await self._writer.sweep()  # The blobs of abandoned fetches could fill the disk.
         total = size_text(sum(map(size_of, rest)))
         _log.info("copying %d large values of %s from %s", len(rest), total, source)
         await self._store_all(self._members.copy(source, index, list(rest)), rest)
@@ -174,29 +110,41 @@ class BlobRepair:
         if generation != self._checked_generation:
             self._checked_generation = generation
             try:
-                for page in pages(self._memory.needed()):
+                for page in chunks(self._memory.needed()):
                     self.note_missing(await self._writer.absent(page))
             except OSError:
                 self.check_again()
                 raise
-        if self.missing:
+        if self._missing.ids:
             await self._repair()
-        elif generation == self._checked_generation:
+        elif generation != self._discarded_before:
+            await self._discard_old_files(generation)
+
+    async def _discard_old_files(self, generation: int) -> None:
+        # A backup or a member may be reading an older snapshot.
+        for manifest in self._snapshots.manifests():
+            rest = dict.fromkeys(await self._writer.absent(manifest))
+            await self._store_all(self._salvage(list(rest)), rest)
+        if generation == self._checked_generation:  # Otherwise the state was replaced meanwhile.
             await self._writer.run(partial(self._store.discard_before, generation))
+            self._discarded_before = generation
 
     async def _repair(self) -> None:
         await self._forget_unneeded()
-        rest = dict(self.missing)
+        rest = dict(self._missing.ids)
         count = len(rest)
         await self._store_all(self._salvage(list(rest)), rest)
         await self._store_all(self._members.search(rest), rest)
+        is_new = not self._scanned_for.issuperset(rest)
+        if is_new:
+            await self._store_all(self._scan(rest), rest)
+        self._scanned_for = set(rest)
         if len(rest) < count:
             _log.warning("repaired %d damaged or missing large values", count - len(rest))
-        if not rest:
+        if not self._missing.note_lost(rest):
             return
-        if not self._memory.unavailable.issuperset(rest):
+        if is_new:
             _log.error("no reachable member has %d damaged or missing large values", len(rest))
-        self._memory.unavailable.update(rest)
         now = asyncio.get_running_loop().time()
         if now >= self._snapshot_after:
             # The others may have deleted them because the state no longer names them.
@@ -206,17 +154,16 @@ class BlobRepair:
         await asyncio.sleep(REPAIR_AGAIN_AFTER)
 
     async def _forget_unneeded(self) -> None:
-        memory = self._memory
-        for page in pages(list(self.missing)):
-            self._forget(each for each in page if each in memory.unwritten)
-            self._forget(each for each in page if not memory.is_needed(each))
+        for chunk in chunks(list(self._missing.ids)):
+            for blob in chunk:
+                if not self._memory.is_needed(blob):
+                    self._missing.remove(blob)
             await asyncio.sleep(0)
 
-    def _forget(self, ids: Iterable[BlobId]) -> None:
-        for blob in ids:
-            self.missing.pop(blob, None)
-            self._memory.unavailable.discard(blob)
-            self._memory.not_found.discard(blob)
+    async def _scan(self, rest: dict[BlobId, None]) -> AsyncGenerator[Found, None]:
+        steps = self._store.scan(set(rest))
+        while (found := await self._writer.run(lambda: next(steps, None))) is not None:
+            yield {blob: value for blob, value in found.items() if blob in rest}
 
     async def _salvage(self, ids: list[BlobId]) -> AsyncGenerator[Found, None]:
         for batch in batches(ids):
@@ -228,11 +175,12 @@ class BlobRepair:
         """Store the values that a source yields, and remove them from `rest`."""
         async with aclosing(source):
             async for found in source:
-                # Queries can use the member's copy even if this disk is full.
-                self._memory.unavailable.difference_update(found)
-                if found:
-                    is_repair = not self.missing.keys().isdisjoint(found)
-                    await self._writer.put(packed_forms(found), is_repair=is_repair)
-                self._forget(found)
+                # They are not lost, even if this disk is full.
                 for blob in found:
+                    self._missing.note_found(blob)
+                if found:
+                    is_repair = not self._missing.ids.keys().isdisjoint(found)
+                    await self._writer.put(packed_forms(found), is_repair=is_repair)
+                for blob in found:
+                    self._missing.remove(blob)
                     del rest[blob]

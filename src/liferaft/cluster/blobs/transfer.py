@@ -14,7 +14,7 @@ from typing import Final, Protocol, TypeAlias
 from liferaft.errors import ProtocolError
 from liferaft.rpc.client.download import PIECE_BYTES, pipelined
 from liferaft.rpc.schema.interface import idempotent, role
-from liferaft.storage.blobs.values import ID_BYTES, BlobId, batches, pages
+from liferaft.storage.blobs.values import ID_BYTES, BlobId, batches, chunks
 
 Locate: TypeAlias = Callable[[list[BlobId]], Awaitable[list[int]]]
 Read: TypeAlias = Callable[[list[BlobId]], Awaitable[list[bytes | None]]]
@@ -47,7 +47,7 @@ async def in_file_order(locate: Locate, ids: Iterable[BlobId]) -> Iterator[BlobI
     """Return the ids in the order of their positions."""
     # One sort of a million ids would block the event loop for a second.
     groups: defaultdict[int, bytearray] = defaultdict(bytearray)
-    async with aclosing(pipelined(locate, pages(ids))) as answers:
+    async with aclosing(pipelined(locate, chunks(ids))) as answers:
         async for page, positions in answers:
             _check_count(page, len(positions))
             for blob, position in zip(page, positions, strict=True):

@@ -8,7 +8,7 @@ from typing import Final, Protocol, TypeVar
 
 from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.errors import DiskFailed, LiferaftError
-from liferaft.storage.blobs.values import BlobId, Manifest, batches, pack, pages
+from liferaft.storage.blobs.values import BlobId, Manifest, batches, chunks, pack
 from liferaft.storage.disk import Disk
 from liferaft.storage.snapshots.store import SnapshotStore
 
@@ -83,7 +83,7 @@ class BlobWriter:
     async def write(self, manifest: Manifest) -> None:
         """Store the unwritten blobs of a snapshot, before its file gets its final name."""
         named: list[BlobId] = []
-        for page in pages(list(self._memory.unwritten)):
+        for page in chunks(list(self._memory.unwritten)):
             named += filter(manifest.__contains__, page)
             await asyncio.sleep(0)
         for batch in batches(named):
@@ -97,7 +97,7 @@ class BlobWriter:
     async def absent(self, ids: Iterable[BlobId]) -> list[BlobId]:
         """Return those of some needed blobs that are not on disk."""
         absent = []
-        for page in pages(ids):
+        for page in chunks(ids):
             async with self._lock:
                 present = await self.run(partial(self._store.positions, page))
             absent += [each for each in page if each not in present]
@@ -116,11 +116,12 @@ class BlobWriter:
         while await self.must_sweep.wait():
             self.must_sweep.clear()
             try:
-                await self._sweep()
+                await self.sweep()
             except OSError as error:
                 _log.warning("unused values stay on the disk until the next snapshot: %s", error)
 
-    async def _sweep(self) -> None:
+    async def sweep(self) -> None:
+        """Delete the blobs that nothing names. Raises `OSError`."""
         last = b""
         while page := await self.run(partial(self._store.ids_after, last)):
             last = page[-1]

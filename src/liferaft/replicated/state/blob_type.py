@@ -18,6 +18,7 @@ class Blob(msgspec.Struct, frozen=True, gc=False, array_like=True):
     id: bytes
 
     def __len__(self) -> int:
+        # This repeats `storage.blobs.values.size_of`, which a client must not have to import.
         return int.from_bytes(self.id[-4:])
 
 

@@ -114,15 +114,15 @@ class BlobChecker:
             self._hit("blobs are written before a snapshot")
         if memory.unwritten_bytes > memory.limits.unwritten_bytes_max:
             self._hit("applying pauses for unwritten blobs")
-        if missing := node.blobs.repair.missing.keys():
+        if missing := node.blobs.memory.missing.ids.keys():
             if turn.core.role == "follower":
                 self._hit("a follower finds a damaged blob")
             if not self._disks[node_id].failures:  # An unreadable blob also counts as missing.
                 self._forbid("durable blobs", f"{node_id} misses", missing - self.damaged.keys())
-        if memory.not_found:
+        if memory.missing.failing:
             self.has_failed_query = True
             self._hit("a query finds a blob on no member")
-        if failed := self.reachable & memory.not_found:
+        if failed := self.reachable & memory.missing.failing:
             # The others may have deleted a blob that the state has dropped meanwhile.
             failed.intersection_update(node.machine.live_blobs())
             detail = f"a query fails on {node_id}, although the other members have"
@@ -136,7 +136,7 @@ class BlobChecker:
         elif node is not None and _BLOB_NAME.fullmatch(name):
             if target is None:
                 self._check_deletion(node_id, bytes.fromhex(name))
-            elif source != target and bytes.fromhex(name) in node.blobs.repair.missing:
+            elif source != target and bytes.fromhex(name) in node.blobs.memory.missing.ids:
                 self._hit("a blob is repaired")
 
     def _check_new_snapshot(self, node_id: NodeId, path: str) -> None:

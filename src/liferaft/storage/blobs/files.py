@@ -1,6 +1,6 @@
 """`FileBlobs`: one file for each blob, so that the simulated disk can lose and damage them."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
@@ -42,6 +42,10 @@ class FileBlobs:
         """See `BlobStore`."""
         present = self._present(ids)
         return verify({each: read_file(self._disk, self._path(each)) for each in present})
+
+    def scan(self, ids: Container[BlobId]) -> Iterator[dict[BlobId, Verified]]:  # noqa: ARG002
+        """Find nothing, because there is no index."""
+        return iter(())
 
     def positions(self, ids: Sequence[BlobId]) -> dict[BlobId, int]:
         """See `BlobStore`."""

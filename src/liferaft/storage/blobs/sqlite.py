@@ -18,14 +18,22 @@ import errno
 import logging
 import sqlite3
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import DiskFailed
-from liferaft.storage.blobs.values import BATCH_ITEMS, ID_BYTES, BlobId, Verified, pages, verify
+from liferaft.storage.blobs.values import (
+    BATCH_ITEMS,
+    ID_BYTES,
+    BlobId,
+    Verified,
+    batches,
+    chunks,
+    verify,
+)
 from liferaft.storage.disk import SystemDisk, sync_directory
 
 ResultT = TypeVar("ResultT")
@@ -36,6 +44,8 @@ _SUFFIX: Final = ".sqlite"
 
 _STATEMENT_BLOBS: Final = 480
 """SQLite before 3.32 accepts 999 parameters."""
+
+_ROW_ID_MAX: Final = 2**62
 
 _FREE_PAGES_MAX: Final = 32 * 1024
 """The file keeps these 128 MiB of free pages, or a quarter of its size if that is less. The next
@@ -51,6 +61,7 @@ _WRITER: Final = """
     PRAGMA synchronous = FULL;
     PRAGMA fullfsync = ON;
     PRAGMA secure_delete = OFF;
+    PRAGMA wal_autocheckpoint = 0;
     PRAGMA temp_store = MEMORY;
     PRAGMA cell_size_check = ON;
     PRAGMA journal_size_limit = 16777216;
@@ -123,7 +134,7 @@ class _Connection:
                 self._opened.close()
 
 
-def _row(connection: sqlite3.Connection, statement: str, values: Sequence[bytes] = ()) -> Any:
+def _row(connection: sqlite3.Connection, statement: str, values: Sequence[object] = ()) -> Any:
     return connection.execute(statement, values).fetchall()[0]
 
 
@@ -140,10 +151,15 @@ def _prepare_writer(connection: sqlite3.Connection) -> None:
     connection.executescript(_WRITER)
     if not _row(connection, "SELECT count(*) FROM sqlite_master")[0]:
         connection.executescript(_SETUP)
+    # An earlier process may have ended between a commit and its sync. Those blobs are visible, so
+    # a snapshot would rely on them.
+    _checkpoint(connection, "TRUNCATE")
+
+
+def _checkpoint(connection: sqlite3.Connection, mode: str = "PASSIVE") -> None:
+    """Copy the write-ahead log to the file. An automatic checkpoint would ignore a failed sync."""
     try:
-        # An earlier process may have ended between a commit and its sync. Those blobs are visible,
-        # so a snapshot would rely on them.
-        _row(connection, "PRAGMA wal_checkpoint(TRUNCATE)")
+        _row(connection, f"PRAGMA wal_checkpoint({mode})")
     except sqlite3.OperationalError as error:
         # A checkpoint syncs the write-ahead log before it needs space.
         if error.sqlite_errorname != "SQLITE_FULL":
@@ -160,7 +176,9 @@ class _Database:
         self.path: Final = path
         self._disk = disk
         self._writer = _Connection(path, "rw", _prepare_writer)
-        self._reader = _Connection(path, "ro", _prepare_reader)
+        # Otherwise a tool would have to create files, which a full or read-only disk refuses.
+        is_closed = disk.is_read_only and not disk.exists(f"{path}-wal")
+        self._reader = _Connection(path, "ro&immutable=1" if is_closed else "ro", _prepare_reader)
         self._file_ids: list[tuple[int, int] | None] | None = None
 
     def check(self) -> None:
@@ -175,11 +193,13 @@ class _Database:
             raise _Malformed("it was deleted or replaced")
 
     def put(self, packed: Mapping[BlobId, bytes]) -> None:
-        with self._writer.use() as connection, connection:
-            connection.execute("BEGIN")
-            for rows in pages(packed.items(), _STATEMENT_BLOBS):
-                statement = f"REPLACE INTO blobs VALUES {_marks(rows, '(?,?)')}"
-                connection.execute(statement, list(chain.from_iterable(rows)))
+        with self._writer.use() as connection:
+            with connection:
+                connection.execute("BEGIN")
+                for rows in chunks(packed.items(), _STATEMENT_BLOBS):
+                    statement = f"REPLACE INTO blobs VALUES {_marks(rows, '(?,?)')}"
+                    connection.execute(statement, list(chain.from_iterable(rows)))
+            _checkpoint(connection)
         self.check()
 
     def repair(self, packed: Mapping[BlobId, bytes]) -> None:
@@ -203,12 +223,41 @@ class _Database:
                 raise
             return {}
 
+    def scan(self, ids: Container[BlobId]) -> Iterator[dict[BlobId, Verified]]:
+        """Read the table without its index, and jump ever further while it is malformed."""
+        statement = (
+            "SELECT rowid, CAST(id AS BLOB) FROM blobs NOT INDEXED"
+            f" WHERE rowid > ? ORDER BY rowid LIMIT {_STATEMENT_BLOBS}"
+        )
+        last = 0
+        jump = 1
+        while last < _ROW_ID_MAX and self._disk.exists(self.path):
+            rows: list[tuple[int, BlobId]] = []
+            with suppress(_Malformed), self._reader.use() as connection:
+                rows.extend(connection.execute(statement, [last]))  # An error keeps earlier rows.
+            wanted = {blob: row_id for row_id, blob in rows if blob in ids}
+            for batch in batches(wanted):
+                yield verify({blob: self._value_at(wanted[blob]) for blob in batch})
+            yield {}
+            if rows and rows[-1][0] > last:
+                last = rows[-1][0]
+                jump = 1
+            else:
+                last += jump
+                jump *= 2
+
+    def _value_at(self, row_id: int) -> Any:
+        statement = "SELECT (SELECT CAST(data AS BLOB) FROM blobs WHERE rowid = ?)"
+        with suppress(_Malformed), self._reader.use() as connection:
+            return _row(connection, statement, [row_id])[0]
+        return None
+
     def positions(self, ids: Sequence[BlobId]) -> dict[BlobId, int]:
         return self._column("rowid", ids)
 
     def _column(self, column: str, ids: Sequence[BlobId]) -> dict[BlobId, Any]:
         values = []
-        for page in pages(ids, _STATEMENT_BLOBS):
+        for page in chunks(ids, _STATEMENT_BLOBS):
             fields = _marks(page, f"(SELECT {column} FROM blobs WHERE id = ?)")
             with self._reader.use() as connection:
                 values += _row(connection, f"SELECT {fields}", page)
@@ -226,13 +275,14 @@ class _Database:
         with self._writer.use() as connection:
             with connection:
                 connection.execute("BEGIN")
-                for page in pages(ids, _STATEMENT_BLOBS):
+                for page in chunks(ids, _STATEMENT_BLOBS):
                     connection.execute(f"DELETE FROM blobs WHERE id IN ({_marks(page)})", page)
             (free,) = _row(connection, "PRAGMA freelist_count")
             (total,) = _row(connection, "PRAGMA page_count")
             surplus = free - min(_FREE_PAGES_MAX, (total - free) // 3)
             if surplus > 0:
                 connection.executescript(f"PRAGMA incremental_vacuum({surplus})")
+            _checkpoint(connection)
 
     def close(self) -> None:
         self._reader.close()
@@ -265,6 +315,11 @@ class SqliteBlobs:
         for file in self._files_before(self._generation).values():
             found |= file.salvage([each for each in ids if each not in found])
         return found
+
+    def scan(self, ids: Container[BlobId]) -> Iterator[dict[BlobId, Verified]]:
+        """See `BlobStore`."""
+        for file in self._files_before(self.generation() + 1).values():
+            yield from file.scan(ids)
 
     def positions(self, ids: Sequence[BlobId]) -> dict[BlobId, int]:
         """See `BlobStore`."""
@@ -313,7 +368,7 @@ class SqliteBlobs:
             return None
 
     def _write(self, work: Callable[[_Database], None]) -> None:
-        for _ in range(2):
+        for _ in ("the present file", "a new one, if that was set aside"):
             file = self._present(may_create=True)
             assert file is not None
             try:

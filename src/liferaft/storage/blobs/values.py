@@ -92,7 +92,7 @@ def batches(ids: Iterable[BlobId], bytes_max: int = BATCH_BYTES) -> Iterator[lis
         yield batch
 
 
-def pages(items: Iterable[ItemT], count: int = BATCH_ITEMS) -> Iterator[list[ItemT]]:
+def chunks(items: Iterable[ItemT], count: int = BATCH_ITEMS) -> Iterator[list[ItemT]]:
     """Yield the items in lists of at most `count`."""
     rest = iter(items)
     while page := list(islice(rest, count)):

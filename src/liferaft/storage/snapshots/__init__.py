@@ -9,5 +9,5 @@ Modules:
 - `store`: the snapshots of one node: writing, reading, fetching, deleting old ones
 - `file`: the byte format
 - `backup_file`: the format of a backup, which has a snapshot and its blobs
-- `backup`: creating a data directory from a backup
+- `restore`: creating a data directory from a backup
 """

@@ -212,7 +212,8 @@ class _NodeValues:
 class Backup:
     """A verified snapshot with its values; see `open_backup`. The methods block.
 
-    `lost` has the blobs that the backup lacks. It and `value` need a whole `read_values` before.
+    `lost` has the blobs that the backup lacks. It, `value` and `summary` need a whole
+    `read_values` before.
     """
 
     def __init__(

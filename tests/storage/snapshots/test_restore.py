@@ -13,8 +13,8 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.blobs.values import batches
 from liferaft.storage.directory import Identity, lock_directory, open_directory
 from liferaft.storage.snapshots import backup_file
-from liferaft.storage.snapshots.backup import Restored, restore_backup
 from liferaft.storage.snapshots.backup_file import count_missing_values
+from liferaft.storage.snapshots.restore import Restored, restore_backup
 from tests.backups import VALUES, backup_of, start_with_values
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
