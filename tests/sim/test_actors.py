@@ -24,6 +24,10 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
         ),
         *(f"{kind} worker" for kind in ("killed", "paused", "stopped", "cut-off", "poisoned")),
         "actor calls: history",
+        "a query waits for a blob",
+        "a query finds a blob on no member",
+        "an unused blob is deleted",
+        "applying pauses for unwritten blobs",
         "actor calls that were undone",
         "actors that expired",
         "cancelled timers",
@@ -39,7 +43,8 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
     }
     for seed in range(40):
         result = run_seed(seed, OPTIONS)
-        missing -= {name for name, count in (result.outcomes | result.faults).items() if count}
+        counts = result.outcomes | result.faults | result.marks
+        missing -= {name for name, count in counts.items() if count}
         if not missing:
             break
 
