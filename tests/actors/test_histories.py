@@ -3,22 +3,30 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import make_dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
 from itertools import chain
 from typing import Any
 from unittest import mock
 
+import pydantic
 import pytest
-from msgspec import Struct
+from msgspec import Struct, defstruct
 
 import liferaft
 from liferaft import History, InvalidState, LimitReached, acall
+from liferaft.actors.classes import ActorClass
+from liferaft.actors.histories import UnfitPage
 from liferaft.actors.history_end import HistoryEnd, summary_of
 from liferaft.actors.mail import Done, MailEffects, Page, PageDrop, Result
 from liferaft.actors.session import default_clients
 from liferaft.actors.store import ActorStore, report_check
 from liferaft.actors.store import pages as store_pages
+from liferaft.actors.threads import threads_for
 from liferaft.actors.worker.outbox import Outbox
 from liferaft.actors.worker.pages import PageCache
+from liferaft.actors.worker.room import Room as WorkerRoom
 from liferaft.replicated.blob import BlobMissing
 from liferaft.sim.checks.actors import check_store
 from liferaft.sim.restore import restore, take_backup
@@ -407,6 +415,7 @@ async def test_a_page_loses_no_field_unless_it_has_its_default(cluster: Simulate
 
     worker = cluster.worker([New])
     await do(lambda room: room.lines.extend([New.Line("a" * 20_000), New.Line("b" * 20_000, 5)]))
+    await do(lambda room: room.lines.append(New.Line("c" * 20_000)))
     await replace_worker(cluster, worker, Old)
     assert "a" == await do(lambda room: room.lines[0].text[0])
     with pytest.raises(InvalidState, match=r"items 1 to 1 of Room\.lines .*Line\.stars has data"):
@@ -416,6 +425,130 @@ async def test_a_page_loses_no_field_unless_it_has_its_default(cluster: Simulate
     await asyncio.sleep(1)
     assert [5, 5] == [await do(stars), await do(stars)]
     assert "New 2" in effects
+
+
+def release(line: Any) -> type:
+    def init(room: Any) -> None:
+        room.lines = History(first_index=5)
+
+    return type(
+        "Room", (Scripted,), {"__annotations__": {"lines": History[line]}, "__init__": init}
+    )
+
+
+@simulated
+async def test_a_class_that_cannot_read_the_pages_can_only_drop_them(
+    cluster: SimulatedCluster,
+) -> None:
+    async def append(room: Any) -> None:
+        room.lines.append(1)
+
+    worker = cluster.worker([release(str)])
+    for key in "abc":
+        await do(lambda room: room.lines.append("x" * 20_000), key)
+    await replace_worker(cluster, worker, release(int))
+    with pytest.raises(InvalidState, match="items 5 to 5"):
+        await do(lambda room: room.lines.append(1))
+    with pytest.raises(InvalidState, match="items 5 to 5"):
+        await rooms["a"].ado(scripted(append))
+
+    assert [] == await rooms["a"].peek(scripted(lambda room: room.lines.aread(6)))
+    await do(lambda room: room.lines.drop_before(6))
+    await do(lambda room: setattr(room, "lines", History()), "b")
+    await do(lambda _: liferaft.delete_actor(), "c")
+
+
+def make_model(name: str, fields: list[Any]) -> Any:
+    definitions: dict[str, Any] = {key: (*rest, ...)[:2] for key, *rest in fields}
+    return pydantic.create_model(name, **definitions)
+
+
+@pytest.mark.parametrize("make", [make_dataclass, defstruct, make_model])
+def test_a_page_without_a_field_keeps_its_first_default(make: Any) -> None:
+    written: list[Page] = []
+    reader = mock.Mock(new_id=lambda: (1, 0), read=lambda _id, index, _stop: written[index - 5])
+    others = {"at": datetime(2020, 1, 1, tzinfo=UTC), "price": Decimal("1.50"), "tags": {1, 2}}
+    fields = [("text", str), ("at", datetime), ("price", Decimal), ("tags", set[int])]
+    state = None
+    for added in ([], [("unit", str, "EUR")], [("unit", str, "USD")], [("unit", str, "CHF")]):
+        line = make("Line", fields + added)
+        room = release(line)()
+        code = ActorClass(room)
+        loaded = code.load(room, state, reader)
+        room.lines.append(line(text="x" * 20_000, **others))
+        state, histories = code.dump(loaded)
+        assert histories is not None
+        written += histories.pages
+
+    assert ["EUR", "EUR", "USD", "CHF"] == [each.unit for each in room.lines]
+    assert others == {name: getattr(room.lines[5], name) for name in others}
+
+
+def test_a_page_with_too_few_items_is_unfit() -> None:
+    kind = ActorClass(Room()).history_types["lines"]
+    ((_, body),), _ = kind.cut(["x" * 20_000])
+    with pytest.raises(UnfitPage):
+        kind.decode(Page((1, 0), 0, 1, body), {})
+
+
+@simulated
+async def test_a_cancelled_turn_lasts_until_its_migration_has_ended(
+    cluster: SimulatedCluster,
+) -> None:
+    class Slow(Room):
+        liferaft_name = "Room"
+        liferaft_version = 2
+
+        def liferaft_upgrade(self, _version: int) -> None:
+            threads_for(default_clients[-1].process).wait(asyncio.sleep(1.5))
+            effects.append("migrated")
+
+    worker = cluster.worker([Room])
+    await add("a")
+    worker.stop()
+    await asyncio.sleep(1)
+    cluster.worker([Slow], time_limit=1)
+    with pytest.raises(liferaft.RemoteError, match="TimeLimitExceeded"):
+        await rooms["a"].ado(scripted(lambda _: effects.append("ran")))
+
+    assert ["migrated"] == effects
+
+
+@simulated
+async def test_the_pages_of_a_command_are_limited_and_need_memory(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.worker([Room])
+    with (
+        mock.patch("liferaft.actors.worker.turn.PAGES_MAX", 1),
+        pytest.raises(LimitReached, match="the pages that"),
+    ):
+        await add("abcde")
+    with mock.patch.object(WorkerRoom, "claim", return_value=None) as claim:
+        await add("a" * 21)
+
+    assert claim.call_args.args[1] >= 10 * 500
+
+
+def test_a_lower_drop_does_not_shorten_a_pending_one(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=pages(1, 3))
+    worker.run(effects=MailEffects(drops=(PageDrop((1, 0), 3), PageDrop((1, 0), 1))))
+    bench.advance(1)
+
+    assert 0 == bench.store.disk_quota().used_bytes
+
+
+def test_a_read_of_small_pages_is_limited_and_ends_with_the_actor(bench: Bench) -> None:
+    worker = Hand(bench)
+    worker.run(effects=pages(1, 300, 1))
+    bench.submit(mail())
+    number = worker.turn().number
+    assert 256 == len(bench.store.pages("A/a", (1, 0), 0, 300, number))
+
+    bench.store.delete("A/a")
+    bench.advance(1)
+    assert [] == bench.store.pages("A/a", (1, 0), 0, 300, number)
 
 
 def test_the_cache_keeps_the_pages_that_were_used_last() -> None:

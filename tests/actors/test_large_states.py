@@ -9,22 +9,23 @@ import pytest
 
 import liferaft
 from liferaft import InvalidState, LimitReached, NotYet, acall, asend
-from liferaft.actors.mail import Failed, NoState
+from liferaft.actors.mail import Failed, NoState, StoreRoom
 from liferaft.actors.session import POLL_SECONDS
 from liferaft.actors.store import ActorStore, ledger, overview, placement
+from liferaft.actors.worker.room import Room
 from liferaft.replicated.blob import LOADED, Blob, BlobMissing
 from liferaft.sim.checks.actors import check_store
 from liferaft.storage.blobs.values import id_of
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
-from tests.actors.store_bench import Bench, Hand, mail, report, timer
+from tests.actors.store_bench import Bench, Hand, kinds, mail, report, timer
 
 LARGE = "x" * 10_000
 
 
 @contextmanager
 def reads_raising(error: type[Exception]) -> Iterator[mock.Mock]:
-    def fail(_: Blob) -> bytes:
+    def fail(_: Blob, **_options: bool) -> bytes:
         liferaft.depends_on(LOADED)
         raise error
 
@@ -94,14 +95,15 @@ async def test_a_large_state_needs_no_room_in_memory(cluster: SimulatedCluster) 
 
 
 @pytest.mark.usefixtures("_with_blobs")
-def test_one_page_of_cold_states_is_read_at_once(bench: Bench) -> None:
+def test_two_mib_of_cold_states_are_read_at_once_and_delay_no_warm_turn(bench: Bench) -> None:
     worker = Hand(bench)
     for key in "abcdef":
         worker.run(key, state=bytes(2**19))
-    bench.submit(*map(mail, "abcdef"))
+    bench.submit(*map(mail, "abcdefg"))
 
     with reads_raising(NotYet) as load:
-        assert ([], 4) == (worker.turns(), load.call_count)
+        assert ["A/g"] == [each.actor for each in worker.turns() if each.mails]
+    assert [True] * 4 + [False] * 2 == [each.kwargs["may_read"] for each in load.call_args_list]
 
 
 @pytest.mark.usefixtures("_with_blobs")
@@ -185,3 +187,20 @@ def test_a_missing_state_does_not_count_against_the_worker(
     bench.submit(*map(mail, "de"))
 
     assert count == len(worker.turns())
+
+
+def test_a_call_may_have_run_before_its_state_was_lost(bench: Bench) -> None:
+    worker = Hand(bench)
+    bench.submit(mail())
+    worker.die()
+    worker = Hand(bench)
+    worker.commit(report(worker.turn(), NoState))
+
+    assert ["unknown"] == kinds(bench.answers())
+
+
+def test_freed_bytes_give_no_room_before_their_commit() -> None:
+    room = Room()
+    room.free = StoreRoom(100, 0, 0)
+
+    assert [None, "disk"] == [room.claim("a", 1, -50), room.claim("b", 0, 1)]

@@ -34,7 +34,7 @@ def reloaded(**attributes: object) -> Any:
     code = ActorClass(Chat())
     loaded = code.load(Chat(), None)
     vars(loaded.instance).update(attributes)
-    return code.load(Chat(), code.dump(loaded)).instance
+    return code.load(Chat(), code.dump(loaded)[0]).instance
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_a_new_field_of_a_model_never_gets_a_value_of_another_type() -> None:
         old = ActorClass(Chat())
         loaded = old.load(Chat(), None)
         loaded.instance.offer = Offer.model_construct(endsAt=PAST, **extra)
-        return ActorClass(LaterChat()).load(LaterChat(), old.dump(loaded)).instance.offer
+        return ActorClass(LaterChat()).load(LaterChat(), old.dump(loaded)[0]).instance.offer
 
     assert Decimal("1.5") == later().price
     with pytest.raises(liferaft.InvalidState, match="stored as an extra"):

@@ -15,7 +15,14 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
-from liferaft.actors.histories import PAGE_BYTES, Histories, HistoryHead, HistoryType, PageReader
+from liferaft.actors.histories import (
+    PAGE_BYTES,
+    Histories,
+    HistoriesDump,
+    HistoryHead,
+    HistoryType,
+    PageReader,
+)
 from liferaft.actors.mail import ClassOutline, MailKind, WorkerClass
 from liferaft.actors.status import ActorCode
 from liferaft.errors import (
@@ -209,7 +216,13 @@ class ActorClass:
         self._defaults = tuple(sorted(defaults))
         page_bytes = getattr(cls, "_LIFERAFT_PAGE_BYTES", PAGE_BYTES)  # The simulator sets it.
         self.history_types: Final = {
-            name: HistoryType(f"{self.name}.{name}", codecs[name], self._checks[name], page_bytes)
+            name: HistoryType(
+                f"{self.name}.{name}",
+                codecs[name],
+                self._state.shapes[name],
+                self._checks[name],
+                page_bytes,
+            )
             for name in sorted(codecs)
             if name + FIRST_INDEX in codecs
         }
@@ -279,7 +292,7 @@ class ActorClass:
         heads = {name: head for name, head in stored.heads.items() if name in unknown}
         return Loaded(instance, initial_names, _State(unknown, stored.defaults, heads), histories)
 
-    def dump(self, actor: Loaded) -> bytes:
+    def dump(self, actor: Loaded) -> tuple[bytes, HistoriesDump | None]:
         """Encode the state; raises `InvalidState` unless it would be equal after `load`."""
         instance = actor.instance
         check = EncodingCheck(may_share=self._is_custom, is_actor=True)
@@ -287,12 +300,14 @@ class ActorClass:
         # `__init__` runs at each load, and would bring a deleted attribute back.
         attributes = dict.fromkeys(actor.initial_names, b"") | actor.unknown.attributes
         heads = actor.unknown.heads
+        histories = None
         if actor.histories is not None:
             try:
-                attributes |= actor.histories.dump(values, check)
+                histories = actor.histories.dump(values, check)
             except ConfigurationError as error:
                 raise InvalidState(str(error)) from error
-            heads = heads | actor.histories.heads
+            attributes |= histories.tails
+            heads = heads | histories.heads
         for name, value in values.items():
             if name in self.history_types:
                 continue
@@ -309,7 +324,7 @@ class ActorClass:
         defaults = self._defaults
         if actor.unknown.defaults:
             defaults = tuple(sorted({*defaults, *actor.unknown.defaults}))
-        return encode(_State(attributes, defaults, heads))
+        return encode(_State(attributes, defaults, heads)), histories
 
 
 def _private_methods(cls: type) -> dict[str, MethodSignature]:

@@ -6,6 +6,7 @@ id, and so follow it into another attribute.
 """
 
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -15,8 +16,19 @@ from liferaft.actors.mail import HistoryId, Page, PageDrop
 from liferaft.errors import InvalidState
 from liferaft.replicated.state.encoding import encode_checked
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
-from liferaft.replicated.state.field_check import FieldCheck, field_defaults
-from liferaft.replicated.state.history import History, HistoryContents, contents_of, history_with
+from liferaft.replicated.state.field_check import (
+    FieldCheck,
+    constant_defaults,
+    field_defaults,
+    make_filler,
+)
+from liferaft.replicated.state.history import (
+    History,
+    HistoryContents,
+    ItemSource,
+    contents_of,
+    history_with,
+)
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.exceptions import text_of
 from liferaft.rpc.wire.values import ValueCodec
@@ -26,11 +38,26 @@ PAGE_BYTES: Final = 16 * 1024
 
 
 class HistoryHead(Struct, frozen=True, array_like=True):
-    """The pages of `id` have the items from `first_index` to `tail_index`."""
+    """The pages of `id` have the items from `first_index` to `tail_index`.
+
+    `shape` names the last type of items that could read the newest page. `first_defaults` has the
+    first default of each `Record.field`, which stays its value in the pages that lack the field.
+    """
 
     id: HistoryId | None = None
     first_index: int = 0
     tail_index: int = 0
+    shape: str = ""
+    first_defaults: dict[str, bytes] = {}
+
+
+class HistoriesDump(Struct, frozen=True):
+    """The parts of the state by the names of their attributes, and the changes of the pages."""
+
+    tails: dict[str, bytes] = {}
+    heads: dict[str, HistoryHead] = {}
+    pages: list[Page] = []
+    drops: list[PageDrop] = []
 
 
 class PageBody(Struct, frozen=True, array_like=True):
@@ -71,9 +98,15 @@ class PageReader(Protocol):
 class HistoryType:
     """The encoding of one history attribute, which messages call `where`."""
 
-    def __init__(self, where: str, codec: ValueCodec, check: FieldCheck, page_bytes: int) -> None:
+    def __init__(
+        self, where: str, codec: ValueCodec, shape: str, check: FieldCheck, page_bytes: int
+    ) -> None:
         self.where: Final = where
         self.codec: Final = codec
+        self.shape: Final = shape
+        # An int has a second form as a float, which does not fit each field.
+        self.default_values: Final = dict(reversed(constant_defaults(codec.hint)))
+        self._filler = lru_cache(lambda values: make_filler(codec.hint, dict(values)))
         self._check = check
         self._page_bytes = page_bytes
         self._defaults = tuple(sorted(field_defaults(codec.hint)))
@@ -88,12 +121,14 @@ class HistoryType:
         tail = self._encode([]) if is_last_full else parts.pop()[1]
         return [(count, encode(PageBody(body, self._defaults))) for count, body in parts], tail
 
-    def decode(self, page: Page) -> dict[int, Any]:
+    def decode(self, page: Page, first_defaults: dict[str, bytes]) -> dict[int, Any]:
         """Return the items of a page by their indexes; raises `UnfitPage`."""
         try:
             body = _decode_page(page.body)
             self._check.check(body.items, body.defaults)
-            items: Any = restore_ints(*self.codec.decode(body.items))
+            changed = frozenset(first_defaults.items() - self.default_values.items())
+            encoded = self._filler(changed)(body.items) if changed else body.items
+            items: Any = restore_ints(*self.codec.decode(encoded))
             return dict(zip(range(page.first, page.last + 1), items, strict=True))
         except Exception as error:  # the constructor of a user's class may raise anything
             raise UnfitPage(
@@ -117,38 +152,38 @@ class HistoryType:
 
 
 class _Source(Struct):
-    """The `PageSource` of one history."""
+    """The `ItemSource` of one history."""
 
     reader: PageReader
     type: HistoryType
-    id: HistoryId | None
+    head: HistoryHead
 
     def check_may_block(self) -> None:
         self.reader.check_may_block(self.type.where)
 
     def read(self, index: int, stop: int) -> dict[int, Any]:
-        assert self.id is not None
-        return self.type.decode(self.reader.read(self.id, index, stop))
+        assert self.head.id is not None
+        page = self.reader.read(self.head.id, index, stop)
+        return self.type.decode(page, self.head.first_defaults)
 
     async def aread(self, index: int, stop: int) -> dict[int, Any]:
-        assert self.id is not None
-        return self.type.decode(await self.reader.aread(self.id, index, stop))
+        assert self.head.id is not None
+        page = await self.reader.aread(self.head.id, index, stop)
+        return self.type.decode(page, self.head.first_defaults)
 
 
 class Histories:
     """The histories of one loaded actor. After an error, that instance must be dropped.
 
     Invariant: with the `pages` and `drops` of each `dump`, the store has exactly the pages that
-    `heads` needs, besides those of attributes that the class does not know.
+    its `heads` need, besides those of attributes that the class does not know.
     """
 
     def __init__(self, types: Mapping[str, HistoryType], reader: PageReader) -> None:
         self._types = types
         self._reader = reader
         self._owned: list[HistoryContents] = []
-        self.heads: dict[str, HistoryHead] = {}
-        self.pages: list[Page] = []
-        self.drops: list[PageDrop] = []
+        self._heads: dict[str, HistoryHead] = {}
 
     def load(self, attributes: dict[str, Any], heads: Mapping[str, HistoryHead]) -> None:
         """Replace the decoded tails and the initial histories by histories that can have pages."""
@@ -162,63 +197,79 @@ class Histories:
                 tail = value
             else:
                 continue
-            source = _Source(self._reader, kind, head.id)
+            source = _Source(self._reader, kind, head)
             contents = HistoryContents(head.first_index, head.tail_index, tail, source)
             attributes[name] = history_with(contents)
             self._owned.append(contents)
-            self.heads[name] = head
+            self._heads[name] = head
 
-    def dump(self, attributes: Mapping[str, Any], check: EncodingCheck) -> dict[str, bytes]:
-        """Return the encoded tails, and replace `heads`, `pages` and `drops`.
+    def trial_reads(self, attributes: Mapping[str, Any]) -> Iterator[tuple[ItemSource, int]]:
+        """Yield the last index in the kept pages of each history whose type of items has changed.
+
+        The caller must read these before `dump`. A tail can be empty, so a class that does not fit
+        could otherwise add items, after which no class could read all of them.
+        """
+        kept = {id(contents_of(each)) for each in attributes.values() if isinstance(each, History)}
+        for contents in self._owned:
+            source = contents.pages
+            assert isinstance(source, _Source)
+            has_pages = id(contents) in kept and contents.first_index < contents.tail_index
+            if has_pages and source.head.shape != source.type.shape:
+                yield source, contents.tail_index - 1
+
+    def dump(self, attributes: Mapping[str, Any], check: EncodingCheck) -> HistoriesDump:
+        """Move the items of full pages out of the live tails, and return what must be stored.
 
         Raises `InvalidState` or `ConfigurationError` if a history cannot be stored.
         """
-        old_heads = self.heads
-        self.heads = {}
-        self.pages = []
-        tails = {}
+        dump = HistoriesDump()
         for name, kind in self._types.items():
             if name in attributes:
                 check.note(attributes[name], kind.where)
-                self.heads[name], tails[name] = self._dump_one(kind, attributes[name])
-        self._owned = [contents_of(attributes[name]) for name in tails]
-        kept = {head.id: head.first_index for head in self.heads.values()}
-        self.drops = []
-        for old in old_heads.values():
+                dump.heads[name], dump.tails[name], pages = self._dump_one(kind, attributes[name])
+                dump.pages.extend(pages)
+        self._owned = [contents_of(attributes[name]) for name in dump.tails]
+        kept = {head.id: head.first_index for head in dump.heads.values()}
+        for old in self._heads.values():
             before = kept.get(old.id, old.tail_index)
             if old.id is not None and old.first_index < min(before, old.tail_index):
-                self.drops.append(PageDrop(old.id, before))
-        return tails
+                dump.drops.append(PageDrop(old.id, before))
+        self._heads = dump.heads
+        return dump
 
-    def _dump_one(self, kind: HistoryType, value: object) -> tuple[HistoryHead, bytes]:
+    def _dump_one(self, kind: HistoryType, value: object) -> tuple[HistoryHead, bytes, list[Page]]:
         if not isinstance(value, History):
             raise InvalidState(
                 f"{kind.where} is a {type(value).__qualname__}: assign liferaft.History(items)"
             )
         contents = contents_of(value)
-        source = _Source(self._reader, kind, self._id_of(kind, contents))
+        old = self._head_of(kind, contents)
+        history_id = old.id
+        pages = []
         bodies, tail = kind.cut(contents.tail)
         first = contents.tail_index
         for count, body in bodies:
-            source.id = source.id or self._reader.new_id()
-            self.pages.append(Page(source.id, first, first + count - 1, body))
+            history_id = history_id or self._reader.new_id()
+            pages.append(Page(history_id, first, first + count - 1, body))
             first += count
         del contents.tail[: first - contents.tail_index]
         contents.tail_index = first
-        contents.pages = source
-        return HistoryHead(source.id, contents.first_index, contents.tail_index), tail
+        defaults = kind.default_values | old.first_defaults if contents.first_index < first else {}
+        head = HistoryHead(history_id, contents.first_index, first, kind.shape, defaults)
+        contents.pages = _Source(self._reader, kind, head)
+        return head, tail, pages
 
-    def _id_of(self, kind: HistoryType, contents: HistoryContents) -> HistoryId | None:
-        """Return the id that a history keeps in an attribute; raises `InvalidState`."""
+    def _head_of(self, kind: HistoryType, contents: HistoryContents) -> HistoryHead:
+        """Return the head that a history brings into an attribute; raises `InvalidState`."""
         source = contents.pages
         if not isinstance(source, _Source):
-            return None
+            return HistoryHead()
         if not any(each is contents for each in self._owned):
             origin = "another actor or an earlier command"
         elif source.type.codec.hint != kind.codec.hint:
             origin = f"{source.type.where}, whose items have another type"
         else:
-            return source.id
+            return source.head
         raise InvalidState(
             f"{kind.where} has the history of {origin}: assign liferaft.History(items)"
         )

@@ -38,7 +38,7 @@ PAGES_BYTES_MAX: Final = 3 * MIB
 a whole state together with an item of the greatest size."""
 BATCH_ITEMS_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 2 * MIB
-"""A turn, a `submit`, a `commit` and a page end at these limits, give or take one item."""
+"""A turn, a `submit`, a `commit` and a result end at these limits, give or take one item."""
 
 MAIL_BYTES: Final = 900
 """The memory of a stored mail besides its texts, with a mailbox of its own."""

@@ -32,10 +32,11 @@ def store_blob(data: bytes) -> bytes | Blob:
     return Blob(context.blobs.add(data))
 
 
-def load_blob(value: bytes | Blob) -> bytes:
+def load_blob(value: bytes | Blob, *, may_read: bool = True) -> bytes:
     """Return the bytes for a result of `store_blob`, in a query.
 
     Raises `NotYet` while the value is on disk: the node reads it, and evaluates the query again.
+    Without `may_read`, it starts no read, so the query must wait for another blob.
     Raises `BlobMissing`.
     """
     if isinstance(value, bytes):
@@ -48,6 +49,7 @@ def load_blob(value: bytes | Blob) -> bytes:
         return data
     if value.id in context.blobs.missing.failing:
         raise BlobMissing("it is damaged or missing on the disks of all reachable nodes")
-    context.blobs.request(value.id)
+    if may_read:
+        context.blobs.request(value.id)
     depends_on(LOADED)
     raise NotYet

@@ -90,4 +90,14 @@ MUTANTS = (
         Edit("HistoryType.cut", "self._defaults", "()"),
         test="test_a_page_loses_no_field_unless_it_has_its_default",
     ),
+    Mutant(
+        "history_rule_6_write_without_reading_a_page",
+        Edit("Histories.trial_reads", "source.head.shape != source.type.shape", "False"),
+        test="test_a_class_that_cannot_read_the_pages_can_only_drop_them",
+    ),
+    Mutant(
+        "history_rule_6_forget_the_first_defaults",
+        Edit("Histories._dump_one", "old.first_defaults", "{}"),
+        test="test_a_page_without_a_field_keeps_its_first_default",
+    ),
 )

@@ -5,6 +5,7 @@ import copy
 from dataclasses import dataclass
 from itertools import product
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from liferaft.replicated.snapshot import (
 )
 from liferaft.replicated.state.digest import encoded_pieces
 from liferaft.replicated.state.encoding import Piece, state_of
+from liferaft.replicated.state.history import HistoryContents, history_with
 from liferaft.replicated.timers import TimerQueue
 from liferaft.rpc.schema.interface import Interface
 
@@ -78,6 +80,22 @@ def test_an_item_keeps_its_index() -> None:
     for index in (1, 4, -3, -5):
         with pytest.raises(IndexError, match="length 4, dropped before 2"):
             history[index]
+
+
+@pytest.mark.parametrize("index", [-1, 2**63])
+def test_a_first_index_must_be_in_range(index: int) -> None:
+    with pytest.raises(ValueError, match="first_index"):
+        History("a", first_index=index)
+
+
+def test_aread_returns_the_tail_from_before_its_wait() -> None:
+    async def drop_meanwhile(_index: int, _stop: int) -> dict[int, str]:
+        history.drop_before(2)
+        return {0: "a"}
+
+    history = history_with(HistoryContents(0, 1, ["b"], mock.Mock(aread=drop_meanwhile)))
+
+    assert ["a", "b"] == asyncio.run(history.aread())
 
 
 def test_iteration_skips_the_items_that_are_dropped_or_added_meanwhile() -> None:

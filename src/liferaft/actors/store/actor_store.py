@@ -379,8 +379,6 @@ def _page(items: Iterable[ItemT], size_of: Callable[[ItemT], int]) -> list[ItemT
 
 
 def _turn_bytes(turn: Turn) -> int:
-    if isinstance(turn.state, ColdState):
-        return turn.state.size_bytes  # Reads beyond a page could displace each other in the cache.
     # Small mails cost time and not space, so each counts as a thousandth of a page at least.
     size_bytes = len(turn.state) if isinstance(turn.state, bytes) else 0
     for mail in turn.mails + turn.timers:

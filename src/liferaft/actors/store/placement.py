@@ -15,6 +15,7 @@ from typing import Final
 from msgspec import Struct
 
 from liferaft.actors.mail import (
+    BATCH_BYTES_MAX,
     ClassOutline,
     ColdState,
     Mail,
@@ -247,11 +248,18 @@ class Placement(StatePart):
         return not turn.is_query or turn.revision == self._rows.read(turn.mailbox.actor).revision
 
     def contents(self, numbers: Iterable[int]) -> Iterator[Turn]:
-        """Yield turns as their worker gets them, and let the node read their cold states."""
+        """Yield turns as their worker gets them, and let the node read the first cold states."""
         room = self._ledger.room()
-        return (self._contents_of(self.assignments[each], room) for each in numbers)
+        cold_bytes = 0
+        for number in numbers:
+            # Further reads could displace each other in the cache.
+            may_read = cold_bytes < BATCH_BYTES_MAX
+            turn = self._contents_of(self.assignments[number], room, may_read=may_read)
+            if isinstance(turn.state, ColdState):
+                cold_bytes += turn.state.size_bytes
+            yield turn
 
-    def _contents_of(self, turn: Assignment, room: StoreRoom) -> Turn:
+    def _contents_of(self, turn: Assignment, room: StoreRoom, *, may_read: bool) -> Turn:
         actor = turn.mailbox.actor
         if turn.is_void:
             return Turn(turn.number, actor, None, 0, (), (), room)
@@ -261,7 +269,9 @@ class Placement(StatePart):
         # deleted, its revision is None again, and the watch would keep the deleted state.
         was_missing = turn.is_query and turn.revision is None
         row = Row(actor) if was_missing else self._rows.read(actor, mailbox.near)
-        state = _load_state(row.state) if isinstance(row.state, Blob) else row.state
+        state = (
+            _load_state(row.state, may_read=may_read) if isinstance(row.state, Blob) else row.state
+        )
         if isinstance(state, ColdState):
             return Turn(turn.number, actor, state, row.version, (), (), room)
         mails = _for_worker([self._mailboxes.read(mailbox, each) for each in turn.call_ids], turn)
@@ -455,9 +465,9 @@ def _drain_seconds(line: Line) -> float | None:
     return None if line.isolation is None else line.isolation.drain_seconds
 
 
-def _load_state(blob: Blob) -> bytes | ColdState | MissingState:
+def _load_state(blob: Blob, *, may_read: bool) -> bytes | ColdState | MissingState:
     try:
-        return load_blob(blob)
+        return load_blob(blob, may_read=may_read)
     except NotYet:
         return ColdState(len(blob))
     except BlobMissing:

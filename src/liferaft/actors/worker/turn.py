@@ -13,7 +13,7 @@ import logging
 import math
 import sys
 import threading
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import copy_context
@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from liferaft.actors.classes import ActorClass, Loaded, decode_arguments
 from liferaft.actors.context import Attempt
-from liferaft.actors.histories import Histories, UnfitPage, UnreadablePage
+from liferaft.actors.histories import HistoriesDump, UnfitPage, UnreadablePage
 from liferaft.actors.mail import (
     LARGE_ACTOR_BYTES,
     MAIL_BYTES,
@@ -77,6 +77,7 @@ from liferaft.recipes.helpers.base import describe
 from liferaft.recipes.helpers.outcome import as_failure
 from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.replicated.object_api import actor_context
+from liferaft.replicated.state.history import ItemSource
 from liferaft.rpc.context import cancellation, deadline
 from liferaft.rpc.runtime.threads import complete
 from liferaft.rpc.schema.interface import MethodSignature
@@ -240,9 +241,12 @@ class RunningTurn:
                 try:
                     result = call()
                 except Exception as error:  # noqa: BLE001 - raised again unless it is declared
-                    self._finish(mail, attempt, method, self._raised(mail, method, error))
+                    answer = self._raised(mail, method, error)
                 else:
-                    self._finish(mail, attempt, method, self._returned(mail, method, result))
+                    answer = self._returned(mail, method, result)
+                for source, index in self._trial_reads(attempt, method):
+                    source.read(index, index + 1)
+                self._finish(mail, attempt, method, answer)
             except BaseException as error:  # noqa: BLE001 - it ends the mail, never the worker
                 self._undo(mail, attempt, error)
 
@@ -257,9 +261,12 @@ class RunningTurn:
                 try:
                     result = await call()
                 except Exception as error:  # noqa: BLE001 - raised again unless it is declared
-                    self._finish(mail, attempt, method, self._raised(mail, method, error))
+                    answer = self._raised(mail, method, error)
                 else:
-                    self._finish(mail, attempt, method, self._returned(mail, method, result))
+                    answer = self._returned(mail, method, result)
+                for source, index in self._trial_reads(attempt, method):
+                    await source.aread(index, index + 1)
+                self._finish(mail, attempt, method, answer)
             except BaseException as error:
                 if actor_context.get() is not attempt:
                     raise  # The loop has ended, and the garbage collector closes the coroutine.
@@ -313,7 +320,7 @@ class RunningTurn:
             load = partial(complete, partial(self._load, attempt), loaded)
             # Only the background loop may start threads.
             self._host.background.post(copy_context().run, self._host.threads.start, method, load)
-            await has_ended.wait()
+            await _wait_despite_cancellation(has_ended)
             self._loaded = loaded.result()
 
     def _load(self, attempt: Attempt) -> Loaded:
@@ -358,6 +365,16 @@ class RunningTurn:
             return Raised(b"")
         return Raised(encode_raised(0, error, method.declared, has_traceback=False))
 
+    def _trial_reads(
+        self, attempt: Attempt, method: MethodSignature
+    ) -> Iterable[tuple[ItemSource, int]]:
+        """See `Histories.trial_reads`. They follow the method, so that it can drop unfit items."""
+        assert self._loaded is not None
+        histories = self._loaded.histories
+        if histories is None or method.is_query or (attempt.effects and attempt.effects.is_deleted):
+            return ()
+        return histories.trial_reads(vars(self._loaded.instance))
+
     def _finish(
         self, mail: TurnMail, attempt: Attempt, method: MethodSignature, answer: MethodAnswer
     ) -> None:
@@ -394,14 +411,14 @@ class RunningTurn:
             _check_limit("the timers of the actor", len(timers), TIMERS_MAX)
         assert self._loaded is not None
         try:
-            state = self.code.dump(self._loaded)
+            state, histories = self.code.dump(self._loaded)
         except InvalidState as error:
             text = f"{error}. {_UNDONE}"
             raise _Rejected(Failed, "state", text) from error
         size_bytes = _actor_bytes(state, timers)
         _check_limit("the bytes of the state", size_bytes, VALUE_BYTES_MAX)
-        if self._loaded.histories is not None:
-            effects = _with_pages(effects, self._loaded.histories)
+        if histories is not None:
+            effects = _with_pages(effects, histories)
         self._claim_room(mail, state, effects)
         if effects is not None and self._pages is not None:
             self._pages.note_written(effects.pages)
@@ -442,7 +459,8 @@ class RunningTurn:
         if full := self._room.claim(mail.call_id, memory_bytes, disk_bytes):
             text = (
                 f"the {full} quota of ActorStore is full, and this command would add to it."
-                f" {_UNDONE}. Delete data, or raise the quota: see `liferaft quota ActorStore`"
+                f" {_UNDONE}. Delete data in a command that adds none, or raise the quota: see"
+                " `liferaft quota ActorStore`"
             )
             raise _Rejected(Failed, "limit", text)
 
@@ -523,6 +541,18 @@ class RunningTurn:
         return outcome(self.number, mail.call_id, Raised(body))
 
 
+async def _wait_despite_cancellation(has_ended: asyncio.Event) -> None:
+    """Delay a cancellation until a thread has ended, so that the next turn cannot overlap it."""
+    cancelled = None
+    while not has_ended.is_set():
+        try:
+            await has_ended.wait()
+        except asyncio.CancelledError as error:
+            cancelled = error
+    if cancelled is not None:
+        raise cancelled
+
+
 def _free_frames(error: BaseException) -> None:
     """Detach the tracebacks. Their frames are in cycles, and can hold large local variables."""
     # `traceback.clear_frames` would also close the suspended coroutines of other tasks.
@@ -540,7 +570,7 @@ def _free_frames(error: BaseException) -> None:
                 waiting += each.exceptions
 
 
-def _with_pages(effects: MailEffects | None, histories: Histories) -> MailEffects | None:
+def _with_pages(effects: MailEffects | None, histories: HistoriesDump) -> MailEffects | None:
     """Add the changes of an actor's pages to the effects of its command."""
     pages = tuple(histories.pages)
     drops = tuple(histories.drops)
@@ -548,7 +578,13 @@ def _with_pages(effects: MailEffects | None, histories: Histories) -> MailEffect
         return effects
     sizes = [len(each.body) for each in pages]
     _check_limit("the bytes of an item of a history", max(sizes, default=0), VALUE_BYTES_MAX)
-    _check_limit("the bytes that the command adds to histories", sum(sizes), PAGES_BYTES_MAX)
+    advice = (
+        "Add the items in several commands. A migration can keep the old history, and begin a"
+        " second one for the new items"
+    )
+    _check_limit(
+        "the bytes that the command adds to histories", sum(sizes), PAGES_BYTES_MAX, advice
+    )
     _check_limit("the pages that the command changes", len(pages) + len(drops), PAGES_MAX)
     return replace(effects or MailEffects(), pages=pages, drops=drops)
 
@@ -569,10 +605,12 @@ def _unreadable(reason: str) -> _Rejected:
     return _Rejected(Unfit, "state", text)
 
 
-def _check_limit(subject: str, count: int, most: int) -> None:
+def _check_limit(
+    subject: str, count: int, most: int, advice: str = "Spread the data over more actors or calls"
+) -> None:
     if count > most:
         text = f"{subject} are {count:,}, and the limit is {most:,}. {_UNDONE}"
-        raise _Rejected(Failed, "limit", f"{text}. Spread the data over more actors or calls")
+        raise _Rejected(Failed, "limit", f"{text}. {advice}")
 
 
 def _refuse_coroutine(result: object, advice: str) -> None:

@@ -161,7 +161,7 @@ def _mangled(cls: type, attribute: str) -> str:
 RESTORE_ADVICE: Final = "annotate the attribute with types that msgspec knows"
 
 _HISTORY_RULE: Final = (
-    "a history must be a direct attribute, as in"
+    "a history must be a direct attribute with no other type or `Annotated` around it, as in"
     " `self.items: liferaft.History[Item] = liferaft.History()`"
 )
 

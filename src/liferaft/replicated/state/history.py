@@ -8,14 +8,17 @@ import operator
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from copy import deepcopy
-from typing import Any, Generic, Protocol, SupportsIndex, TypeVar, final, overload
+from typing import Any, Final, Generic, Protocol, SupportsIndex, TypeVar, final, overload
 
 from msgspec import Struct
 
 ItemT = TypeVar("ItemT")
 
+_FIRST_INDEX_MAX: Final = 2**53
+"""It leaves room for all later indexes in 64 bits."""
 
-class PageSource(Protocol):
+
+class ItemSource(Protocol):
     """The items of a history that are before its tail."""
 
     def check_may_block(self) -> None:
@@ -37,7 +40,7 @@ class HistoryContents(Struct):
     first_index: int
     tail_index: int
     tail: list[Any]
-    pages: PageSource | None = None
+    pages: ItemSource | None = None
 
 
 @final
@@ -56,12 +59,16 @@ class History(Generic[ItemT]):
 
     Args:
         items: the first items, which are copied.
+        first_index: the index of the first item. With it, a converted history keeps its indexes.
     """
 
     __slots__ = ("_contents",)
 
-    def __init__(self, items: Iterable[ItemT] = ()) -> None:
-        self._contents = HistoryContents(0, 0, [])
+    def __init__(self, items: Iterable[ItemT] = (), *, first_index: int = 0) -> None:
+        first_index = operator.index(first_index)
+        if not 0 <= first_index <= _FIRST_INDEX_MAX:
+            raise ValueError(f"first_index must be from 0 to {_FIRST_INDEX_MAX}, not {first_index}")
+        self._contents = HistoryContents(first_index, first_index, [])
         self.extend(items)
 
     @property
