@@ -300,6 +300,24 @@ async def test_a_read_waits_through_an_outage_until_the_time_limit(
 
 
 @simulated
+async def test_a_read_is_repeated_until_its_method_ends(cluster: SimulatedCluster) -> None:
+    async def read_with_deadline(room: Room) -> str:
+        with liferaft.deadline(0.5):
+            return await aread(room)
+
+    cluster.worker([Room], time_limit=5)
+    await add("abc")
+    closed = liferaft.StubClosed("the session has ended")
+    with mock.patch("liferaft.actors.worker.pages.acall", side_effect=closed) as ask:
+        with pytest.raises(liferaft.RemoteError, match="TimeLimitExceeded"):
+            await rooms["a"].ado(scripted(read_with_deadline))
+        ask.reset_mock()
+        await asyncio.sleep(10)
+
+    ask.assert_not_called()
+
+
+@simulated
 async def test_the_shown_end_is_limited_by_items_and_bytes(cluster: SimulatedCluster) -> None:
     cluster.worker([Room])
     await add("")

@@ -1,13 +1,16 @@
 """Commands make blobs, queries wait for them, and nothing else may have one."""
 
+import asyncio
 import dataclasses
 from collections.abc import Iterator
+from unittest import mock
 
 import pytest
 
 import liferaft
 from liferaft.replicated.blob import Blob, load_blob, store_blob
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.serving.waiting import WaitingQueries
 from liferaft.replicated.state.blob_type import blobs_in
 from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import id_of
@@ -33,8 +36,8 @@ class Files:
         self.files["later"] = value
 
     @liferaft.query
-    def get(self, name: str) -> bytes:
-        return load_blob(self.files[name])
+    def get(self, name: str, may_read: bool = True) -> bytes:
+        return load_blob(self.files[name], may_read=may_read)
 
 
 @pytest.fixture
@@ -59,6 +62,31 @@ def test_a_query_waits_for_a_slow_disk_without_an_election(cluster: SimulatedClu
     began = cluster.now
     assert b"first" == cluster.run(files.get("a"))
     assert cluster.now < began + 1
+
+
+def test_a_query_that_may_not_read_gets_only_a_cached_blob(cluster: SimulatedCluster) -> None:
+    files = stub_of(cluster, Files)
+    with pytest.raises(TimeoutError):
+        cluster.run(asyncio.wait_for(files.get("a", may_read=False), 1))
+    assert b"first" == cluster.run(files.get("a")) == cluster.run(files.get("a", may_read=False))
+
+
+def test_a_watch_gets_a_blob_that_was_read_while_none_waited(cluster: SimulatedCluster) -> None:
+    files = stub_of(cluster, Files)
+    disk = cluster.world.disks[str(cluster.leader)]
+    disk.latency = lambda: 1.5
+
+    async def watch() -> object:
+        async with asyncio.timeout(1):
+            return await anext(aiter(liferaft.watch(files.get, "a")))
+
+    # Other events also end the cached evaluation, but not always before the second watch.
+    with mock.patch.object(WaitingQueries, "_wake"):
+        with pytest.raises(TimeoutError):
+            cluster.run(watch)
+        disk.latency = lambda: 0.001
+        cluster.run(asyncio.sleep(3))
+        assert b"first" == cluster.run(watch)
 
 
 def test_a_command_cannot_read_a_blob_or_give_it_to_a_timer(cluster: SimulatedCluster) -> None:
