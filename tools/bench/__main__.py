@@ -51,12 +51,14 @@ def compare(
     size_bytes: Positive = _DEFAULTS.size_bytes,
     writes: Positive = _DEFAULTS.writes,
     profile: Literal["default", "lan", "wan"] = "default",
+    state_mb: Positive = _DEFAULTS.state_bytes // 10**6,
+    nodes: Literal[1, 3] = 3,
     baseline: str = "",
     without: tuple[Other, ...] = (),
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    All sections together take about 45 minutes, and less with `--rounds 3 --seconds 0.7`. The
+    All sections together take about 50 minutes, and less with `--rounds 3 --seconds 0.7`. The
     clusters store their data below TMPDIR, which must be on a real disk.
 
     Parameters
@@ -65,8 +67,8 @@ def compare(
         Any of first-call, python-clients, connections, writes, reads, consistency, sizes, clients,
         slow-follower, long-run, memory, store-size, methods, locks, etcd-api, monitoring, failover,
         stability, lock-holders, upgrade, rpc, idle, actors, actor-messages, actor-workers,
-        actor-watches, actor-size, actor-methods, snapshot-cost and simulation, or a pattern such as
-        `'actor*'`. The default is all of them.
+        actor-watches, actor-size, actor-methods, snapshot-cost, large-state, large-history and
+        simulation, or a pattern such as `'actor*'`. The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds
@@ -79,9 +81,15 @@ def compare(
         Size of the values in the key-value stores.
     writes
         Number of writes in the section memory, of keys in store-size and methods, and of actors in
-        actor-size. It also limits the sizes in actor-watches, actor-methods and snapshot-cost.
+        actor-size. It also limits the sizes in actor-watches, actor-methods, snapshot-cost and
+        large-history.
     profile
         Timeouts of liferaft in the section failover, as for liferaft node.
+    state_mb
+        Size of all actors in the section large-state. Each node needs 60 % of it on the disk, and
+        so does the backup.
+    nodes
+        Number of nodes in the section large-state. With 1, the figure of the follower is left out.
     baseline
         Also measure the liferaft of this git commit, except in the sections about actors.
     without
@@ -92,7 +100,16 @@ def compare(
         if baseline:
             builds.append(build_of_commit(baseline, Path(directory)))
         options = Options(
-            tuple(builds), without, rounds, seconds, in_flight, size_bytes, writes, profile
+            tuple(builds),
+            without,
+            rounds,
+            seconds,
+            in_flight,
+            size_bytes,
+            writes,
+            profile,
+            state_mb * 10**6,
+            nodes,
         )
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(_measure_sections(names or list(SECTIONS), options))

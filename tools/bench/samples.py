@@ -25,6 +25,8 @@ class Options(msgspec.Struct, frozen=True):
     size_bytes: int = 256
     writes: int = 1_000_000
     profile: str = "default"
+    state_bytes: int = 2 * 10**9
+    nodes: int = 3
 
 
 class Sample(msgspec.Struct, frozen=True):

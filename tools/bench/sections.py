@@ -20,7 +20,7 @@ from tools.bench import (
     stability,
     upgrade,
 )
-from tools.bench.actors import calls, restate, store
+from tools.bench.actors import calls, history, large_state, restate, store
 from tools.bench.samples import COUNT, Options, Sample
 
 
@@ -405,6 +405,31 @@ SECTIONS: Final = {
         rows "under load" are from three nodes, during one round of the calls, messages and watches
         above. The others are worst cases without a node; they include the timers that continue the
         work. The times include Python's garbage collector, with the settings of a node.
+        """,
+    ),
+    "large-state": Section(
+        "Actors on disk",
+        large_state.measure,
+        (Table(large_state.FIGURE, "Costs of a large state"),),
+        """
+        Three nodes and one worker with default settings hold actors of 10 to 50 KB that compress to
+        a half. Each write replaces the state of a random actor.
+
+        - The memory is the highest during all steps. Pages that a forked child shares count once.
+        - A restart follows SIGKILL, and lasts until the follower has caught up and is idle.
+        - The bytes for the follower are all traffic on the loopback interface until then.
+        - The bytes of a snapshot include the new states, and the deletion of the old ones.
+        - The backup is `liferaft snapshot save`. It is compared with one thread that reads a file,
+          and applies SHA-256 and zstd at level 1. Both begin without data in the page cache.
+        """,
+    ),
+    "large-history": Section(
+        "Length of a history",
+        history.measure,
+        (Table(large_state.FIGURE, "CPU time of three nodes and the worker per message"),),
+        """
+        Each call appends one message of 230 bytes to a `liferaft.History`, and waits for its
+        commit. A round has 200 calls of a new actor, and 200 of one with a long history.
         """,
     ),
     "simulation": Section(

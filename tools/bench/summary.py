@@ -7,7 +7,9 @@ page wrong.
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from tools.bench.actors import history
 from tools.bench.actors.calls import LOADS
+from tools.bench.actors.large_state import BACKUP, FIGURE, FOLLOWER, MEMORY, RESTART, SIZE, SNAPSHOT
 from tools.bench.long_run import WHOLE_RUN
 from tools.bench.samples import COUNT
 from tools.bench.stability import CONDITIONS, WRITES_PER_SECOND
@@ -39,6 +41,8 @@ class Topic(NamedTuple):
         """Whether a last column compares liferaft with other systems."""
         return bool(list(self.others)[: self.rivals])
 
+
+_HISTORY: Final = history.RATIO.format(history.LENGTH)
 
 TOPICS: Final = (
     Topic(
@@ -145,6 +149,20 @@ TOPICS: Final = (
         tuple(Row(case, "actors", case) for case in LOADS),
         {"Restate": ("Restate",), "PostgreSQL": ("PostgreSQL",)},
         rivals=1,
+    ),
+    Topic(
+        "Large actors",
+        """
+        Three nodes with default settings hold actors of 10 to 50 KB that compress to a half. Their
+        states are on disk, and their keys in memory. The last row is about a single chat.
+        """,
+        (
+            *(
+                Row(case, "large-state", case, FIGURE)
+                for case in (SIZE, MEMORY, SNAPSHOT, RESTART, FOLLOWER, BACKUP)
+            ),
+            Row(_HISTORY, "large-history", _HISTORY, FIGURE),
+        ),
     ),
     Topic(
         "Locks",

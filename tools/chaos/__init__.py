@@ -7,6 +7,7 @@ A run starts a local cluster of `liferaft node` processes and client processes t
   `single_node` at each of its system calls; `power` cuts the power of disks; `soak` runs all three.
   `actors` moves money between `accounts` during faults or deployments, and counts the `blobs` that
   survive a power cut.
+  `large_state` damages, replaces and restores nodes that hold gigabytes of actors.
 - Clients: `client_pool` starts the `client` processes. Each writes a `history`, which `checks`
   verifies.
 - System tools: `strace` makes system calls fail, `loop_disk` is a file system that can lose power,

@@ -18,6 +18,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from tools.chaos.actors import ActorsMode, ActorsRun
 from tools.chaos.faults.schedule import chosen, skipped
+from tools.chaos.large_state import STATE_BYTES_MIN, LargeStateRun
 from tools.chaos.loop_disk import enter_private_mounts
 from tools.chaos.options import ChaosOptions, checked
 from tools.chaos.power import PowerCuts, PowerOptions
@@ -34,7 +35,7 @@ _SWEEP: Final = SweepOptions(calls=())
 
 
 class _Arguments(msgspec.Struct, frozen=True):
-    """The parsed command line. Without `sweep`, `cuts`, `is_soak` and `actors`, rounds run."""
+    """The parsed command line. Rounds run unless it chooses another kind of run."""
 
     options: ChaosOptions
     has_seconds: bool
@@ -46,6 +47,7 @@ class _Arguments(msgspec.Struct, frozen=True):
     all_nodes: bool
     is_soak: bool
     actors: ActorsMode | None
+    state_bytes: int | None
 
 
 def chaos(
@@ -63,14 +65,15 @@ def chaos(
     all_nodes: bool = False,
     soak: bool = False,
     actors: ActorsMode | None = None,
+    state_mb: int | None = None,
     directory: Path | None = None,
     json: bool = False,
 ) -> int:
     """Inject faults into a cluster of real processes, and check the answers that its clients got.
 
     By default it runs rounds of faults while client processes call the cluster. --sweep,
-    --power-cuts, --soak and --actors run something else instead. Faults that need strace, root or
-    loop devices are skipped where these are missing, and the report lists them.
+    --power-cuts, --soak, --actors and --state-mb run something else instead. Faults that need
+    strace, root or loop devices are skipped where these are missing, and the report lists them.
 
     Exit status: 0 when no violation was found, 1 for a violation, 3 when the check of a history
     ran out of time or memory.
@@ -111,6 +114,9 @@ def chaos(
         Transfer money between actors, while workers and leaders are killed and paused (faults),
         while all nodes lose their power (power), or while workers are replaced by new versions
         (deployment). The clients share one process.
+    state_mb
+        Fill three nodes with this many MB of actors. Then kill, damage, replace and restore the
+        nodes, and read each actor. The disk needs about three times as much space.
     directory
         Directory for data, logs and histories. By default a temporary directory, which is deleted
         unless there was a violation.
@@ -135,6 +141,7 @@ def chaos(
         all_nodes=all_nodes,
         is_soak=soak,
         actors=actors,
+        state_bytes=None if state_mb is None else state_mb * 10**6,
     )
     enter_private_mounts()
     _check(arguments)
@@ -157,12 +164,15 @@ def _check(arguments: _Arguments) -> None:
         "--power-cuts": arguments.cuts,
         "--soak": arguments.is_soak,
         "--actors": arguments.actors,
+        "--state-mb": arguments.state_bytes,
     }
     given = [name for name, value in modes.items() if value]
     if len(given) > 1:
         raise ConfigurationError(f"{' and '.join(given)} exclude each other: give only one of them")
-    if arguments.actors and arguments.options.faults:
-        raise ConfigurationError("--actors has its own faults: omit --faults")
+    if (arguments.actors or arguments.state_bytes) and arguments.options.faults:
+        raise ConfigurationError(f"{given[0]} has its own faults: omit --faults")
+    if arguments.state_bytes is not None and arguments.state_bytes < STATE_BYTES_MIN:
+        raise ConfigurationError(f"--state-mb must be at least {STATE_BYTES_MIN // 10**6}")
     if arguments.has_power_cuts and not arguments.sweep:
         raise ConfigurationError("--with-power-cuts needs --sweep")
     if arguments.all_nodes and not arguments.cuts:
@@ -212,6 +222,8 @@ def _execute(
     seconds = options.seconds if arguments.has_seconds else 0.0
     if arguments.actors:
         return ActorsRun(arguments.actors, options, place, progress.log).run()
+    if arguments.state_bytes:
+        return LargeStateRun(arguments.state_bytes, options.seed, place, progress.log).run()
     if arguments.is_soak:
         return Soak(options, place, progress).run()
     if arguments.sweep:

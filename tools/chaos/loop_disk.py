@@ -136,9 +136,13 @@ class LoopDisk:
 
     def fill(self) -> None:
         """Fill the remaining space."""
-        descriptor = os.open(self.mount_point / _FILLER, os.O_WRONLY | os.O_CREAT, 0o600)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+        descriptor = os.open(self.mount_point / _FILLER, flags, 0o600)
         block = b"\xff" * (256 * 1024)
         try:
+            # Most of a large disk is only reserved, which takes no time and no space in the image.
+            if (reserved := shutil.disk_usage(self.mount_point).free - SIZE_BYTES) > 0:
+                os.posix_fallocate(descriptor, os.fstat(descriptor).st_size, reserved)
             while block:
                 try:
                     os.write(descriptor, block)

@@ -7,6 +7,7 @@ import msgspec
 
 from liferaft.raft.types import NodeId
 from tools.chaos.actors import ActorsReport
+from tools.chaos.large_state import LargeStateReport
 from tools.chaos.options import ChaosOptions
 from tools.chaos.power import PowerReport
 from tools.chaos.sweep import SweepReport
@@ -72,7 +73,7 @@ class SoakReport(msgspec.Struct, frozen=True):
     skipped: dict[str, str]
 
 
-Report = ChaosReport | SweepReport | PowerReport | SoakReport | ActorsReport
+Report = ChaosReport | SweepReport | PowerReport | SoakReport | ActorsReport | LargeStateReport
 
 
 def doubts_of(report: Report) -> tuple[str, ...]:
@@ -93,6 +94,8 @@ def sentences(report: Report) -> tuple[str, ...]:
             return _power_sentences(report)
         case ActorsReport():
             return _actors_sentences(report)
+        case LargeStateReport():
+            return _large_state_sentences(report)
         case SoakReport():
             parts: tuple[Report, ...] = (report.rounds, *report.sweeps, *report.power)
             skipped = (f"Not tried: {name}: {why}." for name, why in report.skipped.items())
@@ -132,6 +135,17 @@ def _actors_sentences(report: ActorsReport) -> tuple[str, ...]:
             if report.checked_blobs
             else []
         ),
+        *_end(report.problems, report.seconds),
+    )
+
+
+def _large_state_sentences(report: LargeStateReport) -> tuple[str, ...]:
+    damaged = ", ".join(f"{count:,} by {name}" for name, count in report.damaged.items())
+    return (
+        f"Actors: {report.actors:,}. Acknowledged writes: {report.acknowledged:,}.",
+        f"Writes failed {report.interruptions} times, and took up to {report.longest_call:.1f} s.",
+        f"Values that a node lost: {damaged or 'none'}.",
+        *(f"Not tried: {name}, because {reason}." for name, reason in report.skipped.items()),
         *_end(report.problems, report.seconds),
     )
 

@@ -2,8 +2,10 @@
 
 import pytest
 
+from tools.bench.actors import large_state
 from tools.bench.samples import Options
 from tools.bench.sections import SECTIONS
+from tools.bench.summary import TOPICS
 
 
 @pytest.mark.slow
@@ -19,3 +21,20 @@ async def test_a_section_about_actors_has_all_figures(name: str, cases: int) -> 
     assert len(samples) >= cases
     assert all(table.figure in samples[-1].figures for table in SECTIONS[name].tables)
     assert not any(each.errors for each in samples)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_sections_about_large_actors_have_the_figures_of_the_summary() -> None:
+    options = Options(rounds=1, seconds=0.1, state_bytes=3_000_000, writes=1_000)
+    found = {
+        sample.case.replace("message 1,000", "message 100,000"): sample.figures["value"]
+        for name in ("large-state", "large-history")
+        async for sample in SECTIONS[name].measure(options)
+    }
+
+    (topic,) = (each for each in TOPICS if each.title == "Large actors")
+    assert {row.case for row in topic.rows} <= found.keys()
+    assert 1.3 < found["Size of a backup, MB"] < 2
+    assert found[large_state.FOLLOWER] > 1.3
+    assert found[large_state.MEMORY] > 20
