@@ -4,6 +4,7 @@ import asyncio
 import errno
 import gc
 import os
+import platform
 import signal
 import subprocess
 import sys
@@ -12,10 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.errors import DiskFailed
 from liferaft.operating_system import CAN_FORK
+from liferaft.storage.blobs.values import Verified
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX, Progress, run_forked
+from tools.processes import resident_bytes
 
 
 @pytest.fixture(autouse=True)
@@ -360,3 +364,21 @@ async def test_a_hanging_copy_ends_without_the_help_of_its_parent(
 
     with pytest.raises(DiskFailed, match="without a result"):
         await run_forked(lambda: next(hanging()), Progress(0.01))
+
+
+async def test_the_child_keeps_no_copy_of_the_blobs_in_memory() -> None:
+    async def child_bytes() -> int:
+        return int(await run_forked(lambda: b"%d" % resident_bytes(os.getpid())))
+
+    before = await child_bytes()
+    memory = BlobMemory()
+    in_between = []  # Without these, the heap could simply shrink at its end.
+    for number in range(600):
+        blob = memory.add(number.to_bytes(50_000))
+        memory.loaded({b"%d" % number: Verified(number.to_bytes(50_000), b"")})
+        in_between.append(number.to_bytes(50_000 if number % 50 == 49 else 2))
+
+    assert await run_forked(lambda: memory.find(blob) or memory.find(b"0") or b"none") == b"none"
+    assert memory.find(blob) is not None
+    if platform.libc_ver()[0] == "glibc":
+        assert await child_bytes() - before < 20_000_000

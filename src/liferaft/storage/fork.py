@@ -5,6 +5,8 @@ The child sees the memory as it was at the fork and needs no lock, and the paren
 The kernel copies a memory page only when the parent or the child changes it.
 
 The child closes all inherited sockets, lock files and terminals. It exits when the parent ends.
+It also returns its `caches` and its free memory to the system. The parent soon overwrites those
+pages, so each slow child would otherwise keep a copy of them.
 
 A child can hang, for example on a lock that another thread held at the fork. The parent kills a
 child that reports no progress for `STALL_TIMEOUT` seconds. The total time is not limited, because
@@ -31,7 +33,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import cache
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Protocol
+from weakref import WeakSet
 
 import msgspec
 
@@ -56,6 +59,16 @@ _CHECKS: Final = 10
 _READ_BYTES = 65_536
 _NICENESS = 10
 """The child runs with lower priority, so that it does not delay the calls that the node serves."""
+
+
+class Cache(Protocol):
+    """Memory that changes quickly, and that no forked child reads."""
+
+    def free_in_child(self) -> None:
+        """Drop the contents."""
+
+
+caches: Final[WeakSet[Cache]] = WeakSet()
 
 
 class _Outcome(msgspec.Struct, frozen=True):
@@ -116,6 +129,7 @@ def run_forked(work: Callable[[], bytes], progress: Progress | None = None) -> A
     """
     progress = progress or Progress()
     parent = os.getpid()
+    _malloc_trim()  # The search takes a lock, so the child must find the result in the cache.
     reader, writer = os.pipe()
     began = time.monotonic()
     _shared_objects.share()
@@ -142,6 +156,9 @@ def _run_in_child(
         try:
             _close_all_but(writer)
             progress.report()
+            _free_memory()
+            with contextlib.suppress(OSError):
+                os.nice(_NICENESS)
             outcome = _Outcome(work())
         except OSError as error:
             outcome = _Outcome(problem=error.strerror or str(error), errno=error.errno or 0)
@@ -172,8 +189,22 @@ def _close_all_but(descriptor: int) -> None:
         os.dup2(nothing, standard)
     os.closerange(3, descriptor)
     os.closerange(descriptor + 1, os.sysconf("SC_OPEN_MAX"))
-    with contextlib.suppress(OSError):
-        os.nice(_NICENESS)
+
+
+def _free_memory() -> None:
+    for each in caches:
+        each.free_in_child()
+    if trim := _malloc_trim():
+        trim(0)
+
+
+@cache
+def _malloc_trim() -> Callable[[int], int] | None:
+    """Return the function with which glibc returns free pages; None with another C library."""
+    try:
+        return ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_size_t)(("malloc_trim", ctypes.CDLL(None)))
+    except (OSError, AttributeError):
+        return None
 
 
 class _SharedObjects:

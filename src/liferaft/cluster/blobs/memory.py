@@ -11,6 +11,7 @@ import msgspec
 
 from liferaft.cluster.blobs.missing import MissingBlobs
 from liferaft.storage.blobs.values import NO_BLOBS, BlobId, Manifest, Verified, id_of
+from liferaft.storage.fork import caches
 
 _MIB: Final = 1024 * 1024
 
@@ -68,6 +69,12 @@ class BlobMemory:
         self._cache: OrderedDict[BlobId, bytes] = OrderedDict()
         self._cached_bytes = 0
         self._is_in_snapshot = False
+        caches.add(self)
+
+    def free_in_child(self) -> None:
+        """Drop all values, because snapshots and digests need only the ids."""
+        self.unwritten.clear()
+        self._cache.clear()
 
     def add(self, data: bytes) -> BlobId:
         """Keep a value that a command has made, and return its id."""
