@@ -222,7 +222,7 @@ class MissingState(Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 STATE_IS_MISSING: Final = (
     "the state of this actor is damaged or missing on each node that can be reached. Nothing was"
-    " executed. Start the nodes that are down, restore a backup, or delete the actor"
+    " executed. Follow the advice of `liferaft status`, and only then delete the actor"
 )
 
 

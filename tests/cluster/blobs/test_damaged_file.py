@@ -36,6 +36,10 @@ async def repaired(cluster: NodeCluster, data: Path) -> set[bytes]:
     for _ in range(3):
         await cluster.nodes["n1"].blobs.repair._check()
     assert not (data / "blobs" / "1.sqlite").exists()
+    return on_disk(data)
+
+
+def on_disk(data: Path) -> set[bytes]:
     with closing(open_blobs(SystemDisk(is_read_only=True), str(data))) as store:
         return {each.data for each in store.get(store.ids_after(b"")).values()}
 
@@ -61,3 +65,17 @@ async def test_a_single_node_loses_nothing_by_a_damaged_index(
     await cluster.start()
     await cluster.nodes["n1"].blobs.stop()
     assert NEW in await repaired(cluster, tmp_path)
+
+
+async def test_lost_values_come_back_from_a_file_with_the_number_0(
+    cluster: NodeCluster, tmp_path: Path
+) -> None:
+    await cluster.stop()
+    (tmp_path / "blobs" / "1.sqlite").rename(tmp_path / "blobs" / "0.sqlite")
+    await cluster.start()
+    node = cluster.nodes["n1"]
+    await node.blobs.stop()
+    await node.blobs.repair._check()
+    await cluster.stop()
+    (tmp_path / "blobs" / "0.sqlite").unlink()
+    assert NEW in on_disk(tmp_path)

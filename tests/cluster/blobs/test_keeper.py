@@ -260,6 +260,8 @@ async def test_the_last_copy_is_not_removed_and_is_used_when_it_returns() -> Non
             await admin_of(cluster.nodes["n1"]).add(
                 "n4", "memory:n4", is_learner=False, replaces="n3"
             )
+        with pytest.raises(ChangeRefused, match="last copy"):
+            await admin_of(cluster.nodes["n1"]).join("n4", "memory:n4", replaces="n3")
         await cluster.start("n3")
         await asyncio.sleep(7)
         assert ({A1, B1}, []) == (cluster.stored("n1"), cluster.problems("n1"))
@@ -339,3 +341,18 @@ async def test_a_cluster_with_few_writes_frees_its_disk(monkeypatch: pytest.Monk
             await cluster.make(value)
             await asyncio.sleep(4.5)
         assert {A2} == cluster.stored("n2")
+
+
+async def test_a_file_that_cannot_be_opened_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse() -> int:
+        raise OSError(errno.EIO, "unable to open")
+
+    async with running() as cluster:
+        await cluster.store(A1)
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster.nodes["n2"].store.blobs, "generation", refuse)
+            await asyncio.sleep(2)
+            assert ["values_unreadable"] == cluster.problems("n2")
+            assert 0 == (await admin_of(cluster.nodes["n1"]).members()).spare
+        await asyncio.sleep(2)
+        assert [] == cluster.problems("n2")

@@ -192,7 +192,7 @@ MUTANTS = (
     ),
     Mutant(
         "blob_rule_19_replace_the_member_with_the_last_copy",
-        Edit("AdminService.add", "self._node.status().missing_values", "False"),
+        Edit("AdminService._check_replaceable", "own.missing_values", "False"),
         test="test_the_last_copy_is_not_removed_and_is_used_when_it_returns",
     ),
 )

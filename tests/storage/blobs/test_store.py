@@ -171,6 +171,13 @@ def test_any_damage_gives_no_wrong_value_and_can_be_repaired(
             assert VALUES == read(store), offset
 
 
+def test_an_emptied_file_is_noticed_without_a_read(tmp_path: Path, file: Path) -> None:
+    with opened(tmp_path) as store:
+        assert 1 == store.generation()
+        file.write_bytes(b"")
+        assert 2 == store.generation()
+
+
 def test_a_full_file_is_no_damage(
     tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -600,7 +600,8 @@ def _stored_bytes(mail: TurnMail | SentMail) -> int:
 def _unreadable(reason: str) -> _Rejected:
     text = (
         f"the stored state does not fit the worker's class ({reason}). Nothing was executed, and"
-        " the state is kept. Start a worker whose class can read it, or delete the actor"
+        " the state is kept. Start a worker whose class can read it: a new field needs a default."
+        " Or delete the actor"
     )
     return _Rejected(Unfit, "state", text)
 

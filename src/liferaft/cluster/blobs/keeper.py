@@ -151,6 +151,8 @@ class BlobKeeper:
     def _check_request(self, index: int | None, ids: list[BlobId]) -> None:
         if len(ids) > BATCH_ITEMS or any(len(each) != ID_BYTES for each in ids):
             raise InvalidArgument(f"a call can have {BATCH_ITEMS} ids, of {ID_BYTES} bytes each")
+        if self.repair.file_error is not None:
+            raise Refused(self.repair.file_error)
         # Without its snapshot, a deleted blob would look like a lost one.
         if index is not None and not self._snapshots.keep_for_reader(index):
             raise Refused(f"the node no longer has the snapshot up to {index}")
@@ -185,7 +187,7 @@ class BlobKeeper:
         try:
             found = await self._read_own(ids)
         except OSError as error:
-            if self.repair.note_missing(ids):
+            if self.repair.note_missing(ids) and self.repair.file_error is None:
                 _log.warning("large values could not be read: %s", error)
             found = {}
         self._from_disk.remove(ids)

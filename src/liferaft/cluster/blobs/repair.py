@@ -61,6 +61,8 @@ class BlobRepair:
         self._checked_generation: int | None = None
         self._snapshot_after = 0.0
         self._missing = memory.missing
+        self.file_error: str | None = None
+        """Why the file cannot be opened. Its blobs are then neither readable nor lost."""
         self._discarded_before = 1
         self._scanned_for: set[BlobId] = set()
 
@@ -106,7 +108,12 @@ class BlobRepair:
             await asyncio.sleep(CHECK_INTERVAL)
 
     async def _check(self) -> None:
-        generation = await self._writer.run(self._store.generation)
+        try:
+            generation = await self._writer.run(self._store.generation)
+        except OSError as error:
+            self.file_error = error.strerror or str(error)
+            raise
+        self.file_error = None
         if generation != self._checked_generation:
             self._checked_generation = generation
             try:

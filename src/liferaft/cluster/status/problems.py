@@ -80,10 +80,16 @@ class ProblemKind(Enum):
     DISK_FULL = _Wording("its disk is full", *_FREE_SPACE)
     DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
     CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
+    VALUES_UNREADABLE = _Wording(
+        "it cannot open its large values: {reason}",
+        "on the machine of {node}, correct the owner and the rights of the files, or free space",
+        "large-values-are-missing",
+        "ls -la {data:quoted}/blobs",
+    )
     VALUES_LOST = _Wording(
         "large values that neither it nor a reachable member has: {count}",
-        "start the members that are down, and remove none of them. If all run, the values are lost:"
-        " delete the actors that fail, or restore a backup",
+        "start and repair the other members, and neither remove nor replace them. If the values"
+        " stay missing, bring them back from a backup or an earlier folder `blobs`",
         "large-values-are-missing",
     )
     VALUES_MISSING = _Wording(

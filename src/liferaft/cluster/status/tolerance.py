@@ -28,6 +28,7 @@ _UNRELIABLE: Final = (
     ProblemKind.CERTIFICATE_ENDED,
     ProblemKind.VALUES_MISSING,
     ProblemKind.VALUES_LOST,
+    ProblemKind.VALUES_UNREADABLE,
 )
 """A voter with such a problem works now, but may not when another one has failed: its disk can fill
 at any moment, it can make no new connection, or it lacks a part of the state."""

@@ -3,7 +3,7 @@
 The files are named `NUMBER.sqlite`, and only the one with the highest number is written. A file
 that is malformed or was deleted is *set aside*: the next number begins, and the old file remains a
 source until the new one is complete. Names are never reused, because SQLite finds and deletes the
-write-ahead log of a file by its name.
+write-ahead log of a file by its name. The number 0 is for a source that an operator adds.
 
 SQLite has no checksums. In a trial, 300 flipped bits gave 184 wrong values, 31 missing rows and
 only 24 errors, so each value is checked against its id.
@@ -191,6 +191,8 @@ class _Database:
                 self._file_ids = list(map(self._disk.file_id, paths))
         if self._file_ids != list(map(self._disk.file_id, paths)):
             raise _Malformed("it was deleted or replaced")
+        if not Path(self.path).stat().st_size:
+            raise _Malformed("it was emptied")
 
     def put(self, packed: Mapping[BlobId, bytes]) -> None:
         with self._writer.use() as connection:
@@ -399,7 +401,7 @@ class SqliteBlobs:
             number = name.removesuffix(_SUFFIX)
             if name.endswith(_SUFFIX) and number.isdecimal():
                 self._files[int(number)] = self._file(int(number))
-        self._generation = max(self._files, default=1)
+        self._generation = max([1, *self._files])
         self._is_listed = True
 
     def _file(self, number: int) -> _Database:
