@@ -31,15 +31,11 @@ async def cluster(tmp_path: Path) -> AsyncIterator[NodeCluster]:
     await disk.close()
 
 
-async def repaired(cluster: NodeCluster, data: Path) -> set[bytes]:
-    """Run the repair until it has discarded the first file, and return the values on disk."""
+async def repaired(cluster: NodeCluster, data: Path, old: str = "1.sqlite") -> set[bytes]:
+    """Run the repair until it has discarded the old file, and return the values on disk."""
     for _ in range(3):
         await cluster.nodes["n1"].blobs.repair._check()
-    assert not (data / "blobs" / "1.sqlite").exists()
-    return on_disk(data)
-
-
-def on_disk(data: Path) -> set[bytes]:
+    assert not (data / "blobs" / old).exists()
     with closing(open_blobs(SystemDisk(is_read_only=True), str(data))) as store:
         return {each.data for each in store.get(store.ids_after(b"")).values()}
 
@@ -67,15 +63,16 @@ async def test_a_single_node_loses_nothing_by_a_damaged_index(
     assert NEW in await repaired(cluster, tmp_path)
 
 
+@pytest.mark.parametrize("is_deleted", [True, False], ids=["deleted", "damaged"])
 async def test_lost_values_come_back_from_a_file_with_the_number_0(
-    cluster: NodeCluster, tmp_path: Path
+    cluster: NodeCluster, tmp_path: Path, is_deleted: bool
 ) -> None:
     await cluster.stop()
-    (tmp_path / "blobs" / "1.sqlite").rename(tmp_path / "blobs" / "0.sqlite")
+    own = tmp_path / "blobs" / "1.sqlite"
+    own.with_stem("0").write_bytes(own.read_bytes())
+    own.write_bytes(own.read_bytes().replace(NEW, b"blob:a:X"))
+    if is_deleted:
+        own.unlink()
     await cluster.start()
-    node = cluster.nodes["n1"]
-    await node.blobs.stop()
-    await node.blobs.repair._check()
-    await cluster.stop()
-    (tmp_path / "blobs" / "0.sqlite").unlink()
-    assert NEW in on_disk(tmp_path)
+    await cluster.nodes["n1"].blobs.stop()
+    assert {OLD, NEW} == await repaired(cluster, tmp_path, "0.sqlite")

@@ -354,5 +354,11 @@ async def test_a_file_that_cannot_be_opened_is_reported(monkeypatch: pytest.Monk
             await asyncio.sleep(2)
             assert ["values_unreadable"] == cluster.problems("n2")
             assert 0 == (await admin_of(cluster.nodes["n1"]).members()).spare
+            with pytest.raises(Refused, match="unable to open"):
+                await cluster.nodes["n2"].blobs.positions(None, [])
+            patch.setattr(cluster.nodes["n1"].store.blobs, "generation", refuse)
+            await asyncio.sleep(2)
+            with pytest.raises(ChangeRefused, match="last copy"):
+                await admin_of(cluster.nodes["n1"]).remove("n3", is_forced=False)
         await asyncio.sleep(2)
         assert [] == cluster.problems("n2")

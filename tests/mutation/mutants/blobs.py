@@ -182,7 +182,7 @@ MUTANTS = (
     ),
     Mutant(
         "blob_rule_18_do_not_read_the_old_file",
-        Edit("BlobRepair._salvage", "batches(ids)", "()"),
+        Edit("BlobRepair._read", "batches(ids)", "()"),
         test="test_a_single_node_fills_a_new_file_from_its_deleted_one",
     ),
     Mutant(
@@ -192,7 +192,7 @@ MUTANTS = (
     ),
     Mutant(
         "blob_rule_19_replace_the_member_with_the_last_copy",
-        Edit("AdminService._check_replaceable", "own.missing_values", "False"),
+        Edit("AdminService._check_replaceable", "_lacks_values(own)", "False"),
         test="test_the_last_copy_is_not_removed_and_is_used_when_it_returns",
     ),
 )

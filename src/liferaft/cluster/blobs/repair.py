@@ -8,6 +8,7 @@ import logging
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from liferaft.cluster.blobs.members import Found, Members
@@ -63,7 +64,6 @@ class BlobRepair:
         self._missing = memory.missing
         self.file_error: str | None = None
         """Why the file cannot be opened. Its blobs are then neither readable nor lost."""
-        self._discarded_before = 1
         self._scanned_for: set[BlobId] = set()
 
     def note_missing(self, ids: Iterable[BlobId]) -> bool:
@@ -91,7 +91,7 @@ class BlobRepair:
         await self._writer.sweep()  # The blobs of abandoned fetches could fill the disk.
         total = size_text(sum(map(size_of, rest)))
         _log.info("copying %d large values of %s from %s", len(rest), total, source)
-        await self._store_all(self._members.copy(source, index, list(rest)), rest)
+        await self._store_all(self._members.copy(source, index, list(rest)), rest, is_repair=False)
         await self._store_all(self._members.search(rest), rest)
 
     async def keep_repairing(self) -> None:
@@ -124,23 +124,24 @@ class BlobRepair:
                 raise
         if self._missing.ids:
             await self._repair()
-        elif generation != self._discarded_before:
+        elif self._store.has_old_files():
             await self._discard_old_files(generation)
 
     async def _discard_old_files(self, generation: int) -> None:
         # A backup or a member may be reading an older snapshot.
-        for manifest in self._snapshots.manifests():
-            rest = dict.fromkeys(await self._writer.absent(manifest))
-            await self._store_all(self._salvage(list(rest)), rest)
+        rest: dict[BlobId, None] = {}
+        for chunk in chunks(chain(self._memory.needed(), *self._snapshots.manifests())):
+            rest.update(dict.fromkeys(chunk))
+            await asyncio.sleep(0)
+        await self._store_all(self._read(self._store.only_in_old_files, list(rest)), rest)
         if generation == self._checked_generation:  # Otherwise the state was replaced meanwhile.
             await self._writer.run(partial(self._store.discard_before, generation))
-            self._discarded_before = generation
 
     async def _repair(self) -> None:
         await self._forget_unneeded()
         rest = dict(self._missing.ids)
         count = len(rest)
-        await self._store_all(self._salvage(list(rest)), rest)
+        await self._store_all(self._read(self._store.get, list(rest)), rest)
         await self._store_all(self._members.search(rest), rest)
         is_new = not self._scanned_for.issuperset(rest)
         if is_new:
@@ -172,12 +173,18 @@ class BlobRepair:
         while (found := await self._writer.run(lambda: next(steps, None))) is not None:
             yield {blob: value for blob, value in found.items() if blob in rest}
 
-    async def _salvage(self, ids: list[BlobId]) -> AsyncGenerator[Found, None]:
+    async def _read(
+        self, read: Callable[[list[BlobId]], Found], ids: list[BlobId]
+    ) -> AsyncGenerator[Found, None]:
         for batch in batches(ids):
-            yield await self._writer.run(partial(self._store.get, batch))
+            yield await self._writer.run(partial(read, batch))
 
     async def _store_all(
-        self, source: AsyncGenerator[Found, None], rest: dict[BlobId, None]
+        self,
+        source: AsyncGenerator[Found, None],
+        rest: dict[BlobId, None],
+        *,
+        is_repair: bool = True,
     ) -> None:
         """Store the values that a source yields, and remove them from `rest`."""
         async with aclosing(source):
@@ -186,7 +193,6 @@ class BlobRepair:
                 for blob in found:
                     self._missing.note_found(blob)
                 if found:
-                    is_repair = not self._missing.ids.keys().isdisjoint(found)
                     await self._writer.put(packed_forms(found), is_repair=is_repair)
                 for blob in found:
                     self._missing.remove(blob)

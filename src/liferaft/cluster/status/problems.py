@@ -89,7 +89,7 @@ class ProblemKind(Enum):
     VALUES_LOST = _Wording(
         "large values that neither it nor a reachable member has: {count}",
         "start and repair the other members, and neither remove nor replace them. If the values"
-        " stay missing, bring them back from a backup or an earlier folder `blobs`",
+        " stay missing, follow the guide to take them from a backup",
         "large-values-are-missing",
     )
     VALUES_MISSING = _Wording(

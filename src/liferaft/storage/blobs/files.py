@@ -70,6 +70,14 @@ class FileBlobs:
         """Return a constant, because the damage of one file never affects another blob."""
         return 1
 
+    def has_old_files(self) -> bool:
+        """Return False, because no file is set aside."""
+        return False
+
+    def only_in_old_files(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:  # noqa: ARG002
+        """Return nothing, because no file is set aside."""
+        return {}
+
     def discard_before(self, generation: int) -> None:
         """Do nothing, because no file is set aside."""
 

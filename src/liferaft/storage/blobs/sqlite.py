@@ -314,9 +314,7 @@ class SqliteBlobs:
     def get(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:
         """See `BlobStore`."""
         found = self._use(lambda file: file.get(ids)) or {}
-        for file in self._files_before(self._generation).values():
-            found |= file.salvage([each for each in ids if each not in found])
-        return found
+        return found | self._salvage([each for each in ids if each not in found])
 
     def scan(self, ids: Container[BlobId]) -> Iterator[dict[BlobId, Verified]]:
         """See `BlobStore`."""
@@ -340,6 +338,15 @@ class SqliteBlobs:
         self._use(lambda _: None)
         return self._generation
 
+    def has_old_files(self) -> bool:
+        """See `BlobStore`."""
+        return min(self._files.copy(), default=self._generation) < self._generation
+
+    def only_in_old_files(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:
+        """See `BlobStore`."""
+        found = self._use(lambda file: file.get(ids)) or {}
+        return self._salvage([each for each in ids if each not in found])
+
     def discard_before(self, generation: int) -> None:
         """See `BlobStore`."""
         for number, file in self._files_before(generation).items():
@@ -356,6 +363,12 @@ class SqliteBlobs:
             self._is_closed = True
             for file in self._files.values():
                 file.close()
+
+    def _salvage(self, ids: list[BlobId]) -> dict[BlobId, Verified]:
+        found: dict[BlobId, Verified] = {}
+        for file in self._files_before(self._generation).values():
+            found |= file.salvage([each for each in ids if each not in found])
+        return found
 
     def _use(self, work: Callable[[_Database], ResultT]) -> ResultT | None:
         """Call `work` with the present file; return None if there is none, or it is malformed."""
