@@ -26,7 +26,7 @@ from tools.documents.cluster import (
     wait_until,
 )
 from tools.documents.load import Documents
-from tools.processes import cpu_seconds, highest_memory_bytes, written_bytes
+from tools.processes import children_of, cpu_seconds, highest_memory_bytes, written_bytes
 
 FIGURE: Final = "value"
 
@@ -164,7 +164,7 @@ class _Run:
         async def is_idle() -> bool:
             before = written_bytes(pid)
             await asyncio.sleep(min(self._options.seconds, 1))
-            return written_bytes(pid) - before < _IDLE_BYTES_MAX
+            return written_bytes(pid) - before < _IDLE_BYTES_MAX and not children_of(pid)
 
         await wait_until(self._cluster, is_idle, f"{node} still writes")
 
