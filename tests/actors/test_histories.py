@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import make_dataclass
-from datetime import UTC, datetime
-from decimal import Decimal
+from datetime import datetime
+from functools import partial
 from itertools import chain
 from typing import Any
 from unittest import mock
@@ -16,7 +16,7 @@ from msgspec import Struct, defstruct
 
 import liferaft
 from liferaft import History, InvalidState, LimitReached, acall
-from liferaft.actors.classes import ActorClass
+from liferaft.actors.classes import ActorClass, history_heads
 from liferaft.actors.histories import UnfitPage
 from liferaft.actors.history_end import HistoryEnd, summary_of
 from liferaft.actors.mail import Done, MailEffects, Page, PageDrop, Result
@@ -481,25 +481,93 @@ def make_model(name: str, fields: list[Any]) -> Any:
     return pydantic.create_model(name, **definitions)
 
 
-@pytest.mark.parametrize("make", [make_dataclass, defstruct, make_model])
-def test_a_page_without_a_field_keeps_its_first_default(make: Any) -> None:
-    written: list[Page] = []
-    reader = mock.Mock(new_id=lambda: (1, 0), read=lambda _id, index, _stop: written[index - 5])
-    others = {"at": datetime(2020, 1, 1, tzinfo=UTC), "price": Decimal("1.50"), "tags": {1, 2}}
-    fields = [("text", str), ("at", datetime), ("price", Decimal), ("tags", set[int])]
-    state = None
-    for added in ([], [("unit", str, "EUR")], [("unit", str, "USD")], [("unit", str, "CHF")]):
-        line = make("Line", fields + added)
+class Releases:
+    """One actor whose type of items changes with each command."""
+
+    def __init__(self, make: Any = make_dataclass) -> None:
+        self.make = make
+        self.state: bytes | None = None
+        self.pages: list[Page] = []
+
+    def add(self, *fields: Any, size: int = 20_000, drop: int = 0, **values: Any) -> Any:
+        line = self.make(f"Line{len(self.pages)}", [("text", str), *fields])
+        reader = mock.Mock(new_id=lambda: (1, 0), read=lambda _id, index, _: self.pages[index - 5])
         room = release(line)()
         code = ActorClass(room)
-        loaded = code.load(room, state, reader)
-        room.lines.append(line(text="x" * 20_000, **others))
-        state, histories = code.dump(loaded)
+        loaded = code.load(room, self.state, reader)
+        room.lines.append(line(text="x" * size, **values))
+        room.lines.drop_before(drop)
+        self.state, histories = code.dump(loaded)
         assert histories is not None
-        written += histories.pages
+        self.pages += histories.pages
+        return room.lines
 
-    assert ["EUR", "EUR", "USD", "CHF"] == [each.unit for each in room.lines]
-    assert others == {name: getattr(room.lines[5], name) for name in others}
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        make_dataclass,
+        make_model,
+        partial(defstruct, omit_defaults=True),
+        partial(defstruct, array_like=True, tag="line"),
+    ],
+)
+def test_a_page_without_a_field_needs_its_first_default(make: Any) -> None:
+    at = "2020-01-01T00:00:00+02:00"
+    add = partial(Releases(make).add, ("at", datetime | None), at=None)
+    add()
+    add(("unit", str, "EUR"))
+    add(("unit", str), unit="CHF", at=datetime.fromisoformat(at))
+    lines = add(("unit", str, "USD"))
+
+    assert ["EUR", "CHF", "USD"] == [each.unit for each in lines[6:]]
+    assert at == lines[7].at.isoformat()
+    with pytest.raises(UnfitPage, match=r"unit is missing.*restore the default 'EUR'"):
+        lines[5]
+    assert ["EUR", "EUR", "CHF", "USD", "EUR"] == [each.unit for each in add(("unit", str, "EUR"))]
+
+
+def test_records_of_the_same_name_have_their_own_first_defaults() -> None:
+    releases = Releases()
+
+    def add(*fields: list[Any]) -> Any:
+        order, refund = (make_dataclass("Item", each) for each in fields)
+        return releases.add(("order", order), ("refund", refund), order=order(), refund=refund())
+
+    add([], [("state", str, "paid")])
+    first = add([("state", int, 0)], [("state", str, "due")])[5]
+    assert (0, "paid") == (first.order.state, first.refund.state)
+    with pytest.raises(UnfitPage, match="restore the default 0"):
+        add([("state", int, 1)], [("state", str, "paid")])[5]
+
+
+class Reply(Struct, frozen=True):
+    to: "Reply | None" = None
+
+
+def test_a_record_that_is_a_default_can_get_a_field() -> None:
+    releases = Releases()
+
+    def add(*fields: Any) -> Any:
+        details = defstruct("Details", fields, frozen=True)
+        return releases.add(("details", details, details()))
+
+    releases.add()
+    add()
+    assert Reply() == add(("reply", Reply, Reply()))[5].details.reply
+    with pytest.raises(UnfitPage, match="reply is missing"):
+        add(("reply", Reply, Reply(Reply())))[5]
+
+
+def test_a_first_default_ends_with_its_field_or_with_the_pages() -> None:
+    releases = Releases()
+    releases.add()
+    releases.add(("rank", str, ""))
+    releases.add()
+    assert 0 == releases.add(("rank", int, 0))[5].rank
+
+    releases.add(("rank", int, 0), size=1, drop=9)
+    assert {} == history_heads(releases.state)["lines"].first_defaults
 
 
 def test_a_page_with_too_few_items_is_unfit() -> None:

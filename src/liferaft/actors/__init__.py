@@ -13,5 +13,6 @@ clients, and `mail` has the values that they exchange with it. A call takes this
 messages. `classes` checks a class, and encodes its arguments and its state. `threads` decides where
 code runs; the simulator replaces it. `status` has the figures that operators see, and `tracing`
 passes traces on. `histories` moves the older items of a `History` out of the state, into pages.
+`first_defaults` refuses pages that a new default would change.
 `history_end` reads the last items for operators.
 """

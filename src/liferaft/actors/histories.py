@@ -12,16 +12,12 @@ from typing import Any, Final, Protocol
 import msgspec
 from msgspec import Raw, Struct
 
+from liferaft.actors.first_defaults import defaults_by_path, make_default_check
 from liferaft.actors.mail import HistoryId, Page, PageDrop
 from liferaft.errors import InvalidState
 from liferaft.replicated.state.encoding import encode_checked
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
-from liferaft.replicated.state.field_check import (
-    FieldCheck,
-    constant_defaults,
-    field_defaults,
-    make_filler,
-)
+from liferaft.replicated.state.field_check import FieldCheck, field_defaults
 from liferaft.replicated.state.history import (
     History,
     HistoryContents,
@@ -41,7 +37,7 @@ class HistoryHead(Struct, frozen=True, array_like=True):
     """The pages of `id` have the items from `first_index` to `tail_index`.
 
     `shape` names the last type of items that could read the newest page. `first_defaults` has the
-    first default of each `Record.field`, which stays its value in the pages that lack the field.
+    first default of each field by its path. Only that default fits a page without the field.
     """
 
     id: HistoryId | None = None
@@ -104,9 +100,8 @@ class HistoryType:
         self.where: Final = where
         self.codec: Final = codec
         self.shape: Final = shape
-        # An int has a second form as a float, which does not fit each field.
-        self.default_values: Final = dict(reversed(constant_defaults(codec.hint)))
-        self._filler = lru_cache(lambda values: make_filler(codec.hint, dict(values)))
+        self._by_path = defaults_by_path(codec.hint)
+        self._default_check = lru_cache(lambda first: make_default_check(codec.hint, dict(first)))
         self._check = check
         self._page_bytes = page_bytes
         self._defaults = tuple(sorted(field_defaults(codec.hint)))
@@ -126,15 +121,19 @@ class HistoryType:
         try:
             body = _decode_page(page.body)
             self._check.check(body.items, body.defaults)
-            changed = frozenset(first_defaults.items() - self.default_values.items())
-            encoded = self._filler(changed)(body.items) if changed else body.items
-            items: Any = restore_ints(*self.codec.decode(encoded))
+            if changed := frozenset(first_defaults.items() - self._by_path.items()):
+                self._default_check(changed).decode(body.items)
+            items: Any = restore_ints(*self.codec.decode(body.items))
             return dict(zip(range(page.first, page.last + 1), items, strict=True))
         except Exception as error:  # the constructor of a user's class may raise anything
             raise UnfitPage(
                 f"the items {page.first} to {page.last} of {self.where} do not fit the worker's"
                 f" class ({text_of(error)}). Start a worker whose class can read them, or drop them"
             ) from error
+
+    def first_defaults(self, old: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Return `old` with the defaults of new fields, and without those of removed fields."""
+        return {path: first for path, own in self._by_path.items() if (first := old.get(path, own))}
 
     def _encode(self, items: list[Any]) -> bytes:
         return encode_checked(items, self.codec, self.where, EncodingCheck(is_actor=True))
@@ -254,7 +253,7 @@ class Histories:
             first += count
         del contents.tail[: first - contents.tail_index]
         contents.tail_index = first
-        defaults = kind.default_values | old.first_defaults if contents.first_index < first else {}
+        defaults = kind.first_defaults(old.first_defaults) if contents.first_index < first else {}
         head = HistoryHead(history_id, contents.first_index, first, kind.shape, defaults)
         contents.pages = _Source(self._reader, kind, head)
         return head, tail, pages

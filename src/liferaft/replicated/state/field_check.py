@@ -13,7 +13,7 @@ snapshot has digests of the defaults of the class that wrote it (`default_digest
 import enum
 import hashlib
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection
 from typing import Any, Final
 
 import msgspec
@@ -35,11 +35,6 @@ def default_digest(name: str, encoded: bytes) -> bytes:
 
 def field_defaults(hint: Any) -> frozenset[bytes]:
     """Return the digests of the constant defaults of all record fields in a type."""
-    return frozenset(default_digest(name, each) for name, each in constant_defaults(hint))
-
-
-def constant_defaults(hint: Any) -> list[tuple[str, bytes]]:
-    """Return each `Record.field` in a type with each encoded form of its constant default."""
     fields: list[tuple[str, type, Field]] = []
 
     def note(struct: Any, layout: Layout) -> Any:
@@ -48,27 +43,14 @@ def constant_defaults(hint: Any) -> list[tuple[str, bytes]]:
         return struct
 
     Compiler(is_exact=True, is_stored=True, adapt=note).compile(hint)
-    return [
-        (name, each) for name, owner, field in fields for each in _encoded_defaults(owner, field)
-    ]
+    return frozenset(
+        default_digest(name, each)
+        for name, owner, field in fields
+        for each in encoded_defaults(owner, field)
+    )
 
 
-def make_filler(hint: Any, values: Mapping[str, bytes]) -> Callable[[bytes], bytes]:
-    """Return a function that gives each missing `Record.field` in encoded data its value."""
-    raw = {name: Raw(each) for name, each in values.items()}
-
-    def adapt(struct: Any, _layout: Layout) -> Any:
-        name = struct.__name__
-        keys = zip(struct.__struct_fields__, struct.__struct_encode_fields__, strict=True)
-        fields: list[Any] = [(slot, Any, raw.get(f"{name}.{key}", UNSET)) for slot, key in keys]
-        return msgspec.defstruct(name, fields, bases=(struct,), kw_only=True, omit_defaults=False)
-
-    compiler = Compiler(is_exact=True, has_limits=False, is_stored=True, adapt=adapt)
-    decoder = make_decoder(compiler.compile(hint).wire_type())
-    return lambda data: encode(decoder.decode(data))
-
-
-def _encoded_defaults(owner: type, field: Field) -> list[bytes]:
+def encoded_defaults(owner: type, field: Field) -> list[bytes]:
     """Return the forms in which a snapshot may have the default of a field."""
     factory: Any = field.factory
     is_constant = factory is None or factory in _CONSTANT_FACTORIES or _returns_literal(factory)

@@ -671,7 +671,10 @@ class _Record(Converter):
     def __init__(self, hint: Any, compiler: "Compiler", layout: Layout) -> None:
         super().__init__(hint, compiler)
         self.name, self._layout = class_name(hint), layout
-        self.is_native = layout.is_native and not compiler.is_strict
+        # The wire Struct omits no defaults. The class that reads stored data may have other ones.
+        config = getattr(layout.cls, "__struct_config__", None)
+        would_omit = compiler.is_stored and config is not None and config.omit_defaults
+        self.is_native = layout.is_native and not compiler.is_strict and not would_omit
         self.needs_trial = layout.runs_user_code
         self._names = frozenset(field.name for field in layout.fields)
         options = dict(layout.options) | (

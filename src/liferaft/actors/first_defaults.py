@@ -1,0 +1,92 @@
+"""Refuses a page of a history that lacks a field whose default has changed.
+
+Pages are never rewritten, so their items would change with the default. A field is identified by
+its path in the encoded data, because the names of records can change and need not be unique.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from functools import cache
+from types import UnionType
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
+
+import msgspec
+from msgspec import UNSET, Struct
+
+from liferaft.replicated.state.field_check import encoded_defaults
+from liferaft.rpc.wire.converters import STAND_IN, Compiler, encode, make_decoder
+from liferaft.rpc.wire.records import Field, Layout
+
+_PATHS_PER_RECORD_MAX: Final = 16
+"""A recursive record has endless paths, so only the shortest ones count."""
+
+
+class _Place(NamedTuple):
+    path: str
+    struct: Any
+    slot: str
+    owner: type
+    field: Field
+
+
+def defaults_by_path(hint: Any) -> dict[str, bytes]:
+    """Return the encoded constant default of each field in a type, or `b""` if it has none."""
+    compiler = Compiler(is_exact=True, has_limits=False, is_stored=True)
+    return {
+        each.path: (*encoded_defaults(each.owner, each.field), b"")[0]
+        for each in _places(compiler.compile(hint).wire_type())
+    }
+
+
+def make_default_check(hint: Any, changed: Mapping[str, bytes]) -> msgspec.msgpack.Decoder[Any]:
+    """Return a decoder that refuses a missing field unless its default is that in `changed`."""
+
+    @cache
+    def has_same_value(path: str) -> bool:
+        # The same default has another encoding if it is a record that has got a further field.
+        owner, field = places[path].owner, places[path].field
+        converter = compiler.compile_field(owner, field.name, field.hint)
+        first = converter.unpack(make_decoder(converter.wire_type()).decode(changed[path]))
+        return encode(converter.pack(first)) in encoded_defaults(owner, field)
+
+    def check(record: object) -> None:
+        for path, struct, slot, _, field in places.values():
+            is_missing = type(record) is struct and getattr(record, slot) is UNSET
+            if is_missing and not has_same_value(path):
+                raise ValueError(
+                    f"{struct.__name__}.{field.name} is missing, and its default has changed:"
+                    f" restore the default {msgspec.msgpack.decode(changed[path])!r:.80}"
+                )
+
+    def adapt(struct: Any, _layout: Layout) -> Any:
+        fields = [(slot, Any, UNSET) for slot in struct.__struct_fields__]
+        namespace = {"__post_init__": check}
+        return msgspec.defstruct(
+            struct.__name__, fields, bases=(struct,), namespace=namespace, kw_only=True
+        )
+
+    compiler = Compiler(is_exact=True, has_limits=False, is_stored=True, adapt=adapt)
+    wire_type = compiler.compile(hint).wire_type()
+    places = {each.path: each for each in _places(wire_type) if each.path in changed}
+    return make_decoder(wire_type)
+
+
+def _places(wire_type: Any) -> Iterator[_Place]:
+    visits = Counter[type]()
+    found = [("", wire_type)]
+    for path, hint in found:
+        if not (isinstance(hint, type) and issubclass(hint, Struct)):
+            is_container = get_origin(hint) not in (Union, UnionType, Annotated)
+            found += [
+                (f"{path}[{index}]" if is_container else path, each)
+                for index, each in enumerate(get_args(hint))
+            ]
+        elif visits[hint] < _PATHS_PER_RECORD_MAX:
+            visits[hint] += 1
+            config = hint.__struct_config__
+            prefix = path if config.tag is None else f"{path}<{config.tag}>"
+            for index, slot in enumerate(hint.__struct_fields__):
+                key = index if config.array_like else hint.__struct_encode_fields__[index]
+                found += [(f"{prefix}.{key}", hint.__annotations__[slot])]
+                if layout := getattr(hint, STAND_IN, None):
+                    yield _Place(f"{prefix}.{key}", hint, slot, layout.cls, layout.fields[index])
