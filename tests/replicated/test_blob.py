@@ -14,6 +14,7 @@ from liferaft.replicated.serving.waiting import WaitingQueries
 from liferaft.replicated.state.blob_type import blobs_in
 from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import id_of
+from liferaft.storage.fork import Progress, run_forked
 from liferaft.testing.simulated import SimulatedCluster
 from tests.stubs import stub_of
 
@@ -129,3 +130,18 @@ def test_blobs_are_found_at_any_depth() -> None:
     a, b, c = (Blob(id_of(each)) for each in (b"a", b"b", b"c"))
     state = [{a: (1, Wrapped(b))}, frozenset([c]), Wrapped(None), id_of(b"only bytes")]
     assert {a.id, b.id, c.id} == set(blobs_in(state))
+
+
+async def test_a_long_search_for_blobs_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = Files()
+    machine = ReplicatedMachine({"Files": files})
+    files.files = {str(number): b"" for number in range(10_000)}
+    reports = bytearray()
+    monkeypatch.setattr(Progress, "report", lambda _: reports.append(1))
+
+    def search() -> bytes:
+        reports.clear()
+        machine.live_blobs()
+        return bytes(reports)
+
+    assert len(await run_forked(search)) >= 2

@@ -31,6 +31,7 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextvars import ContextVar
 from functools import cache
 from pathlib import Path
 from typing import Final, NoReturn, Protocol
@@ -116,6 +117,15 @@ class Progress:
         return True
 
 
+_progress_of_child: Final = ContextVar[Progress | None]("liferaft_progress", default=None)
+
+
+def report_progress() -> None:
+    """In a forked child, report a step of long work between two chunks. Otherwise do nothing."""
+    if progress := _progress_of_child.get():
+        progress.report()
+
+
 def run_forked(work: Callable[[], bytes], progress: Progress | None = None) -> Awaitable[bytes]:
     """Start `work` in a forked child and return an awaitable of its result.
 
@@ -155,6 +165,7 @@ def _run_in_child(
     try:
         try:
             _close_all_but(writer)
+            _progress_of_child.set(progress)
             progress.report()
             _free_memory()
             with contextlib.suppress(OSError):

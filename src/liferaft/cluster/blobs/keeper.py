@@ -92,8 +92,8 @@ class BlobKeeper:
         # Two queues, so that a member that does not answer delays no read of the own disk.
         self._from_disk = _Requests(self._load_from_disk)
         self._from_members = _Requests(self._load_from_members)
-        # The calls of a transfer would otherwise take all threads, and read out of order.
-        self._sending = asyncio.Lock()
+        # One call of a transfer reads while another verifies. More would take all threads.
+        self._sending = asyncio.Semaphore(2)
         self._has_found_damage = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         memory.request = self._request

@@ -143,6 +143,11 @@ class BlobRepair:
         count = len(rest)
         await self._store_all(self._read(self._store.get, list(rest)), rest)
         await self._store_all(self._members.search(rest), rest)
+        repaired = count - len(rest)
+        # The copy may have taken minutes, in which all nodes have dropped some of the others.
+        await self._forget_unneeded()
+        rest = dict.fromkeys(filter(self._missing.ids.__contains__, rest))
+        count = repaired + len(rest)
         is_new = not self._scanned_for.issuperset(rest)
         if is_new:
             await self._store_all(self._scan(rest), rest)

@@ -60,7 +60,7 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     entries: int = 100_000
     log_bytes: int = 64 * 1024 * 1024
     ratio: float = 1.0
-    fetch_bytes_per_second: float = 64 * 1024 * 1024
+    fetch_bytes_per_second: float = 128 * 1024 * 1024
 
     def is_due(self, entries: int, log_bytes: int, snapshot_bytes: int) -> bool:
         """Return whether a snapshot must be taken.

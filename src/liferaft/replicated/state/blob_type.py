@@ -1,6 +1,6 @@
 """`Blob` as a part of a state: where it may be, and how it is found. See `replicated.blob`."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -8,6 +8,7 @@ import msgspec
 from liferaft.errors import InterfaceError
 from liferaft.rpc.wire.records import field_names
 
+_STEP_VALUES: Final = 4096
 _SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
 _COLLECTIONS: Final = (tuple, list, set, frozenset)
 
@@ -31,10 +32,14 @@ def check_no_blobs(method: str, classes: Iterable[type]) -> None:
         )
 
 
-def blobs_in(value: object) -> Iterator[bytes]:
-    """Yield the id of each `Blob` in a value."""
+def blobs_in(value: object, on_step: Callable[[], None] = lambda: None) -> Iterator[bytes]:
+    """Yield the id of each `Blob` in a value. Call `on_step` every few milliseconds."""
+    visited = 0
     waiting: list[Iterable[object]] = [[value]]
     while waiting:
+        visited += 1
+        if visited % _STEP_VALUES == 0:
+            on_step()
         for part in waiting.pop():
             if type(part) in _SCALARS:
                 continue

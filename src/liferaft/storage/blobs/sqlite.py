@@ -211,7 +211,12 @@ class _Database:
             raise _Malformed("a value is wrong right after its write")
 
     def get(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:
-        return verify(self._column("CAST(data AS BLOB)", ids))
+        values = []
+        for chunk in chunks(ids, _STATEMENT_BLOBS):
+            columns = _marks(chunk, "(SELECT CAST(data AS BLOB) FROM blobs WHERE id = ?)")
+            with self._reader.use() as connection:
+                values += _row(connection, f"SELECT {columns}", chunk)
+        return verify(dict(zip(ids, values, strict=True)))
 
     def salvage(self, ids: Sequence[BlobId]) -> dict[BlobId, Verified]:
         """Return the values that can still be read. One damaged page fails a whole statement."""
@@ -255,15 +260,17 @@ class _Database:
         return None
 
     def positions(self, ids: Sequence[BlobId]) -> dict[BlobId, int]:
-        return self._column("rowid", ids)
-
-    def _column(self, column: str, ids: Sequence[BlobId]) -> dict[BlobId, Any]:
-        values = []
-        for page in chunks(ids, _STATEMENT_BLOBS):
-            fields = _marks(page, f"(SELECT {column} FROM blobs WHERE id = ?)")
+        found = {}
+        for chunk in chunks(ids, _STATEMENT_BLOBS):
+            # A column for each blob, as in `get`, would take four times as long to compile.
+            rows = f"SELECT id, rowid AS place FROM blobs WHERE id IN ({_marks(chunk)})"
+            statement = f"SELECT group_concat(printf('%s:%d', hex(id), place), ' ') FROM ({rows})"
             with self._reader.use() as connection:
-                values += _row(connection, f"SELECT {fields}", page)
-        return {blob: each for blob, each in zip(ids, values, strict=True) if each is not None}
+                (text,) = _row(connection, statement, chunk)
+            for pair in (text or "").split():
+                blob, _, row_id = pair.partition(":")
+                found[bytes.fromhex(blob)] = int(row_id)
+        return {blob: found[blob] for blob in ids if blob in found}
 
     def ids_after(self, last: BlobId) -> list[BlobId]:
         page = f"SELECT id FROM blobs WHERE id > ? ORDER BY id LIMIT {BATCH_ITEMS}"

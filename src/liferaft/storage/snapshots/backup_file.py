@@ -104,13 +104,13 @@ class BackupWriter:
         self._path = path
         self._snapshot_bytes = snapshot_bytes
         self._check_space = check_space
-        self._buffer = bytearray(_HEADER.pack(MAGIC, VERSION, snapshot_bytes))
+        self._pieces = [_HEADER.pack(MAGIC, VERSION, snapshot_bytes)]
         self._written_bytes = 0
 
     def add(self, data: bytes) -> None:
         """Append bytes, such as a piece of the snapshot."""
-        self._buffer += data
-        if len(self._buffer) >= SYNC_BYTES:
+        self._pieces.append(data)
+        if sum(map(len, self._pieces)) >= SYNC_BYTES:
             self.flush()
             self._check_space()
 
@@ -121,21 +121,24 @@ class BackupWriter:
 
     def add_values(self, values: Mapping[BlobId, bytes | None]) -> None:
         """Append compressed values; None marks a lost one."""
+        parts = []
         for blob, packed in values.items():
             if packed is None:
-                self.add(_RECORD.pack(blob, _LOST))
+                parts.append(_RECORD.pack(blob, _LOST))
             else:
-                self.add(_RECORD.pack(blob, len(packed)) + packed)
+                parts += [_RECORD.pack(blob, len(packed)), packed]
+        self.add(b"".join(parts))
 
     def flush(self) -> None:
         """Make all bytes durable that were added so far."""
         with closing(self._disk.open(self._path)) as file:
             if file.size() != self._written_bytes:
                 raise StorageError(f"another process writes {self._path}: use another name")
-            file.write(self._written_bytes, bytes(self._buffer))
+            for piece in self._pieces:
+                file.write(self._written_bytes, piece)
+                self._written_bytes += len(piece)
             sync(file, self._path)
-        self._written_bytes += len(self._buffer)
-        self._buffer.clear()
+        self._pieces.clear()
 
 
 class _Values(Protocol):
