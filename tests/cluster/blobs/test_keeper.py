@@ -299,7 +299,7 @@ async def test_a_node_sends_values_only_to_its_cluster_and_in_pieces() -> None:
         assert absent is None
         with pytest.raises(Refused):
             await provider.read("green", None, [id_of(A1)])
-        for ids in ([b"short"], 5000 * [id_of(A1)], 2 * [id_of(bytes(300_000))]):
+        for ids in ([b"short"], 5000 * [id_of(A1)], 2 * [id_of(bytes(600_000))]):
             with pytest.raises(InvalidArgument):
                 await provider.read("blue", None, ids)
 

@@ -10,11 +10,10 @@ from typing import Final
 from liferaft.cluster.blobs.members import Found, Members
 from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.cluster.blobs.repair import BlobRepair
-from liferaft.cluster.blobs.transfer import in_file_order
+from liferaft.cluster.blobs.transfer import READ_BYTES, in_file_order
 from liferaft.cluster.blobs.writer import BlobDriver, BlobWriter
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import InvalidArgument, LiferaftError, Refused
-from liferaft.rpc.client.download import PIECE_BYTES
 from liferaft.storage.blobs.values import (
     BATCH_ITEMS,
     ID_BYTES,
@@ -140,8 +139,8 @@ class BlobKeeper:
     ) -> list[bytes | None]:
         """See `BlobSource`. A backup `asks_members`; two members would ask each other for ever."""
         self._check_request(index, ids)
-        if len(ids) > 1 and sum(map(size_of, ids)) > PIECE_BYTES:
-            raise InvalidArgument(f"a call can read one blob, or at most {PIECE_BYTES} bytes")
+        if len(ids) > 1 and sum(map(size_of, ids)) > READ_BYTES:
+            raise InvalidArgument(f"a call can read one blob, or at most {READ_BYTES} bytes")
         async with self._sending:
             found = await self._read_own(ids)
         if asks_members:
@@ -233,7 +232,7 @@ class BlobKeeper:
         is_urgent = self._has_found_damage.is_set()
         self._has_found_damage.clear()
         ordered = await in_file_order(partial(self.positions, None), self.memory.needed())
-        for batch in batches(ordered, PIECE_BYTES):
+        for batch in batches(ordered, READ_BYTES):
             seconds = sum(map(size_of, batch)) / self.memory.limits.scrub_bytes_per_second
             if is_urgent or self._has_found_damage.is_set():
                 seconds /= SCRUB_SPEED_UP

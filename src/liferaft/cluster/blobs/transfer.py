@@ -12,7 +12,7 @@ from contextlib import aclosing
 from typing import Final, Protocol, TypeAlias
 
 from liferaft.errors import ProtocolError
-from liferaft.rpc.client.download import PIECE_BYTES, pipelined
+from liferaft.rpc.client.download import pipelined
 from liferaft.rpc.schema.interface import idempotent, role
 from liferaft.storage.blobs.values import ID_BYTES, BlobId, batches, chunks
 
@@ -21,6 +21,9 @@ Read: TypeAlias = Callable[[list[BlobId]], Awaitable[list[bytes | None]]]
 
 BLOB_OBJECT: Final = "_blobs"
 """The name of the `BlobSource` on every node."""
+
+READ_BYTES: Final = 1024 * 1024
+"""The values of one call before their compression: as much as the largest state has."""
 
 _GROUP_POSITIONS: Final = 4096
 _PLACED: Final = struct.Struct(f"<H{ID_BYTES}s")
@@ -68,7 +71,7 @@ async def download_blobs(
     loop = asyncio.get_running_loop()
     ordered = await in_file_order(locate, ids)
     due = loop.time()
-    async with aclosing(pipelined(read, batches(ordered, PIECE_BYTES))) as answers:
+    async with aclosing(pipelined(read, batches(ordered, READ_BYTES))) as answers:
         async for piece, values in answers:
             _check_count(piece, len(values))
             yield dict(zip(piece, values, strict=True))
