@@ -4,6 +4,7 @@ import asyncio
 import errno
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
@@ -362,3 +363,18 @@ async def test_a_file_that_cannot_be_opened_is_reported(monkeypatch: pytest.Monk
                 await admin_of(cluster.nodes["n1"]).remove("n3", is_forced=False)
         await asyncio.sleep(2)
         assert [] == cluster.problems("n2")
+
+
+async def test_each_scrub_has_another_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as cluster:
+        await cluster.store(*numbered(10))
+        node = cluster.nodes["n2"]
+        places = {id_of(value): 1000 * number for number, value in enumerate(numbered(10))}
+        get = Mock(wraps=node.store.blobs.get)
+        monkeypatch.setattr(node.store.blobs, "positions", lambda _: places)
+        monkeypatch.setattr(node.store.blobs, "get", get)
+        await node.blobs._scrub()
+        await node.blobs._scrub()
+        first, second = (each.args[0] for each in get.call_args_list)
+        assert first != second
+        assert sorted(places) == sorted(first) == sorted(second)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
@@ -37,6 +38,11 @@ a member has come back, the repair can take minutes until it reaches that blob."
 COLLECT_INTERVAL: Final = 300.0
 """A node with blobs takes a snapshot if it had none for this many seconds. Only snapshots free the
 space of deleted actors, and a cluster with few writes would take none for days."""
+
+SCRUB_RUN: Final = 64
+"""The scrub reads this many neighbours in the file, and then continues at a random place."""
+
+_SCRUB_PLACES: Final = 2**20
 
 SCRUB_SPEED_UP: Final = 32
 """Damage seldom comes alone, so the node reads this much faster once it has found some."""
@@ -231,7 +237,14 @@ class BlobKeeper:
     async def _scrub(self) -> None:
         is_urgent = self._has_found_damage.is_set()
         self._has_found_damage.clear()
-        ordered = await in_file_order(partial(self.positions, None), self.memory.needed())
+        salt = asyncio.get_running_loop().time()
+
+        async def shuffled(ids: list[BlobId]) -> list[int]:
+            # In the plain order, a node that restarts often would never reach the end of its file.
+            runs = [each // SCRUB_RUN for each in await self.positions(None, ids)]
+            return [zlib.crc32(f"{run * salt}".encode()) % _SCRUB_PLACES for run in runs]
+
+        ordered = await in_file_order(shuffled, self.memory.needed())
         for batch in batches(ordered, READ_BYTES):
             seconds = sum(map(size_of, batch)) / self.memory.limits.scrub_bytes_per_second
             if is_urgent or self._has_found_damage.is_set():
