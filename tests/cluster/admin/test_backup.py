@@ -32,7 +32,7 @@ async def test_a_slow_backup_keeps_its_values_while_commands_replace_them() -> N
     node = cluster.nodes["n1"]
     began = asyncio.get_running_loop().time()
 
-    with patch.object(transfer, "PIECE_BYTES", 1):
+    with patch.object(transfer, "READ_BYTES", 1):
         saving = asyncio.create_task(backup_of(node, bytes_per_second=40))
         for key in range(40):
             await asyncio.sleep(1)
