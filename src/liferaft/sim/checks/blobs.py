@@ -64,6 +64,8 @@ class BlobChecker:
         nodes, because a follower installs a snapshot without the blobs that it cannot get."""
         self.reachable: Final[set[BlobId]] = set()
         """The damaged blobs that a query must get from another member."""
+        self.returned: Final[set[tuple[NodeId, str]]] = set()
+        """The damaged snapshots that a node has given up, and that a fault has put back."""
         self.has_failed_query = False
         """Whether a query has found a blob on no member."""
 
@@ -155,7 +157,7 @@ class BlobChecker:
         """Check rule 6. The blobs of an incoming snapshot are checked when it is renamed."""
         self._hit("an unused blob is deleted")
         for path in self._needed_snapshots(node_id):
-            if blob in self.manifest(node_id, path):
+            if blob in self.manifest(node_id, path) and (node_id, path) not in self.returned:
                 self._forbid("kept blobs", f"{node_id} keeps {path}, but deletes", [blob])
         machine = self._nodes[node_id].machine
         if blob not in machine.blobs.unwritten and blob in machine.live_blobs():

@@ -307,6 +307,8 @@ def _flip_snapshot(
         back()
         if f"{path}.damaged" in disk.paths() and path not in disk.paths():
             disk.move(f"{path}.damaged", path)
+            if world.blobs is not None:
+                world.blobs.returned.add((node_id, path))
 
     return undo
 
