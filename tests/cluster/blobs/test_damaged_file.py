@@ -35,6 +35,7 @@ async def repaired(cluster: NodeCluster, data: Path, old: str = "1.sqlite") -> s
     """Run the repair until it has discarded the old file, and return the values on disk."""
     for _ in range(3):
         await cluster.nodes["n1"].blobs.repair._check()
+    assert not cluster.nodes["n1"].store.blobs.has_old_files()
     assert not (data / "blobs" / old).exists()
     with closing(open_blobs(SystemDisk(is_read_only=True), str(data))) as store:
         return {each.data for each in store.get(store.ids_after(b"")).values()}
