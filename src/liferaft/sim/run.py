@@ -355,9 +355,16 @@ class Simulation:
     async def _check_replicas(self, world: World) -> None:
         """Wait until every node has applied all entries, and compare their states."""
         deadline = running_loop().true_time + PROGRESS_SECONDS
+        may_intervene = world.may_differ
         while late := behind(world) or _unhealed(world):
             _raise_first(world)
-            if running_loop().true_time > deadline:
+            is_late = running_loop().true_time > deadline
+            if is_late and may_intervene and all(e.driver.halt for e in world.nodes.values()):
+                # A last change of the members has removed the nodes with the right state.
+                may_intervene = False
+                await finish_deployment(world)
+                deadline = running_loop().true_time + PROGRESS_SECONDS
+            elif is_late:
                 raise PropertyViolated(
                     "progress",
                     f"{', '.join(late)} of {', '.join(world.node_ids)} did not catch "
