@@ -52,9 +52,14 @@ def begin_change(
     return ChangeAccepted(state.current_term, state.log.last_index)
 
 
+def awaits_commit(state: RaftState, leader: Leader) -> bool:
+    """Return whether an entry must be committed before the next configuration can be appended."""
+    return state.configurations.latest_index > state.commit_index or _is_too_early(state, leader)
+
+
 def continue_change(state: RaftState, leader: Leader) -> None:
     """If the latest configuration is committed, end joint consensus or promote learners."""
-    if state.configurations.latest_index > state.commit_index or _is_too_early(state, leader):
+    if awaits_commit(state, leader):
         return
     configuration = state.configuration
     if not configuration.promotions and not configuration.voters_outgoing:

@@ -13,7 +13,7 @@ from liferaft.cluster.admin.service import AdministeredNode, AdminService
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import ConnectionStatus, Member, Membership, NodeStatus
 from liferaft.cluster.status.tolerance import listed_members
-from liferaft.errors import ChangeRefused, Unreachable
+from liferaft.errors import ChangeRefused, OutcomeUnknown, Unreachable
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, Promotion
 from liferaft.sim.environment.faulty_disk import FaultyDisk
@@ -33,6 +33,9 @@ class FakeDriver:
     def __init__(self, cluster: Cluster, node_id: str) -> None:
         self.core = cluster[node_id]
         self.targets: list[Configuration] = []
+
+    def is_change_blocked(self) -> bool:
+        return False
 
     async def change(self, target: Configuration) -> None:
         self.targets.append(target)
@@ -365,3 +368,39 @@ async def test_a_voter_with_a_full_disk_is_no_spare() -> None:
     [member] = [each for each in listed.members if each.node_id == full]
     assert member.problem is not None
     assert ("behind", "disk_full", 0) == (member.state, member.problem.kind, listed.spare)
+
+
+@pytest.mark.parametrize("turns", [1, 2], ids=["queued", "appended"])
+async def test_a_change_waits_for_the_previous_one_and_keeps_its_result(turns: int) -> None:
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(1)
+    leader = await cluster.leader()
+    service = AdminService(leader, reach=leader.peers.reach_admin)
+    first = asyncio.create_task(service.revoke("web"))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    await service.revoke("batch")
+    await first
+    assert {"web", "batch"} == set(leader.driver.core.configuration.revoked)
+    await cluster.stop()
+
+
+async def test_a_change_is_refused_if_the_previous_one_does_not_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("liferaft.cluster.admin.service.QUESTION_TIMEOUT", 0.05)
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(1)
+    leader = await cluster.leader()
+    service = AdminService(leader, reach=leader.peers.reach_admin)
+    await service.revoke("old")
+    await cluster.stop(*(each for each in cluster.peers if each != leader.config.node_id))
+    first = asyncio.create_task(service.revoke("web"))
+    await asyncio.sleep(0)
+    with pytest.raises(ChangeRefused, match="another change"):
+        await service.revoke("batch")
+    await cluster.stop()
+    with pytest.raises(OutcomeUnknown):
+        await first

@@ -53,7 +53,8 @@ from liferaft.raft.events import (
     TimePassed,
     TransferAsked,
 )
-from liferaft.raft.state import Follower
+from liferaft.raft.membership import awaits_commit
+from liferaft.raft.state import Follower, Leader
 from liferaft.raft.types import Configuration, EntryId, NodeId, Snapshot
 from liferaft.storage.wal.log import WriteAheadLog
 
@@ -202,6 +203,13 @@ class Driver:
         self._proposals.lose_all(None)
         self._reads.reject_all()
         self._changes.lose_all()
+
+    def is_change_blocked(self) -> bool:
+        """Return whether this node leads, but would refuse a change until an entry is committed."""
+        state = self.core.state
+        if type(state.role) is not Leader:
+            return False
+        return self._changes.is_change_queued or awaits_commit(state, state.role)
 
     async def change(self, target: Configuration) -> None:
         """Change the configuration to `target`, and return when the change is committed.

@@ -188,6 +188,11 @@ class Changes:
         self._accepted: list[tuple[int, asyncio.Future[None]]] = []
         self._transfers: list[tuple[NodeId | None, asyncio.Future[None]]] = []
 
+    @property
+    def is_change_queued(self) -> bool:
+        """Whether the core has yet to accept or reject a membership change."""
+        return bool(self._asked)
+
     def ask_change(self) -> asyncio.Future[None]:
         """Return a future for the outcome of the next `ChangeAsked` event."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
