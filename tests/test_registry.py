@@ -2,6 +2,7 @@
 
 import asyncio
 import multiprocessing
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,13 +11,19 @@ from pathlib import Path
 import pytest
 
 import liferaft
+from liferaft import registry
+from liferaft.cli import main
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.recipes import Session
 from liferaft.recipes.coordination import Coordination
+from liferaft.recipes.todo import TodoList
 from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.server.access import add_token
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.testing.processes import free_addresses
+from tests.cli.recipes import LIFERAFT, line_of
 from tests.docs.pages import wait_until
+from tests.running import running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -77,17 +84,16 @@ async def test_a_stub_of_a_name_has_the_timeout_of_its_cluster(session: Session)
 async def test_a_stub_waits_for_the_first_server_and_ignores_other_members(
     session: Session, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for value in ("ready", "unix:/run/other.sock", "a,b:1", "[0::0]:1"):
-        session.register("model", value)
-        with pytest.raises(liferaft.Unreachable, match="no server is registered as 'model'"):
-            await liferaft.aconnect(Model, "name:model", timeout=1)
+    session.register("model", "127.0.0.1:1")
+    values = ("ready", "unix:/run/other.sock", "a,b:1", "[0::0]:1")
+    coordination = await liferaft.aconnect(Coordination)
+    for value in values:
+        await liferaft.acall(coordination.register_server, "model", value, value, 600)
+    await liferaft.aclose(coordination)
+    with pytest.raises(liferaft.Unreachable, match="no server is registered as 'model'"):
+        await liferaft.aconnect(Model, "name:model", timeout=2)
+    for value in values:
         assert f"the member {value!r} of 'model' is not" in caplog.text
-
-    with (
-        session.lock("other", value="127.0.0.1:1"),
-        pytest.raises(liferaft.Unreachable, match="no server is registered as 'other'"),
-    ):
-        await liferaft.aconnect(Model, "name:other", timeout=1)
 
     connecting = asyncio.ensure_future(liferaft.aconnect(Model, "name:model", timeout=None))
     async with await liferaft.aserve(Model("a"), ANY_PORT, register="model"):
@@ -123,6 +129,73 @@ def test_tls_checks_the_registered_host_or_the_given_name(session: Session, tmp_
 
         assert "a" == stub.name()
         liferaft.close(stub)
+
+
+def test_a_server_advertises_another_address_and_registers_again(
+    session: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(registry, "RENEWALS_PER_LEASE", 150)
+    with (
+        liferaft.serve(Model("a"), ANY_PORT, register="test", advertise="localhost") as first,
+        liferaft.serve(Model("b"), ANY_PORT, register="prod", advertise=first.address),
+    ):
+        (server,) = session.members("test")
+        assert first.address.replace("127.0.0.1", "localhost") == server.value
+        assert session.leader("test") is None
+        with pytest.raises(liferaft.Unreachable, match="not registered under the requested name"):
+            liferaft.connect(Model, "name:prod", timeout=2)
+
+        coordination = liferaft.connect(Coordination)
+        coordination.unregister_server("test", server.owner)
+        liferaft.close(coordination)
+        assert wait_until(lambda: bool(session.members("test")))
+
+
+def test_a_loopback_address_is_refused_for_a_cluster_on_the_network(tmp_path: Path) -> None:
+    (address,) = free_addresses(1)
+    options = ("--id=n1", "--peers=n1=192.0.2.1:7400", f"--listen={address}", f"--data={tmp_path}")
+    with running(*LIFERAFT, "node", *options, "--recipes", "--segment-bytes=65536"):
+        for cluster in ("192.0.2.1:7400", address):
+            with pytest.raises(liferaft.ConfigurationError, match="is on the network"):
+                liferaft.serve(Model(), ANY_PORT, register="model", cluster=cluster)
+
+
+def test_names_on_a_secure_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    address, http = free_addresses(2)
+    assert 0 == main.run(["init", f"n1={address}", "--worker=worker", f"--directory={tmp_path}"])
+    config = {each.name: each / "liferaft.toml" for each in tmp_path.iterdir()}
+    token = add_token(tmp_path / "n1" / "tokens.json", "reader", ["reader"])
+    client = liferaft.Client(config=config["client"], token=token)
+    admin = liferaft.Client(config=config["admin"])
+    node = ("node", f"--config={config['n1']}", f"--http-listen={http}", "--segment-bytes=65536")
+    serve = (
+        "serve",
+        "liferaft.recipes.todo:TodoList",
+        "--register=todo",
+        f"--config={config['worker']}",
+    )
+    with running(*LIFERAFT, *node), running(*LIFERAFT, *serve) as server:
+        *_, command, python = [line_of(server) for _ in range(4)]
+        assert 0 == main.run(shlex.split(command)[1:])
+        assert "TodoList" in capsys.readouterr().out
+        liferaft.close(eval(python, {"liferaft": liferaft, "TodoList": TodoList}))  # noqa: S307
+
+        with pytest.raises(liferaft.PermissionDenied, match="needs the role admin or worker"):
+            liferaft.serve(
+                Model(), ANY_PORT, register="model", advertise="localhost", cluster=client
+            )
+        with pytest.raises(liferaft.ConfigurationError, match="certs renew NAME --host other"):
+            liferaft.serve(Model(), ANY_PORT, register="model", advertise="other", cluster=admin)
+        with liferaft.serve(Model("a"), ANY_PORT, register="model", cluster=admin):
+            raw = client.connect(Coordination)
+            with pytest.raises(liferaft.PermissionDenied):
+                raw.unregister_server("model", raw.holders("model")[0].owner)
+            with pytest.raises(liferaft.InvalidArgument):
+                raw.claim(raw.open("me", 60), 1, "model", "server")  # type: ignore[arg-type]
+            liferaft.close(raw)
+            stub = liferaft.connect(Model, "name:model", cluster=client)
+            assert "a" == stub.name()
+            liferaft.close(stub)
 
 
 def test_a_server_that_cannot_register_frees_its_address() -> None:

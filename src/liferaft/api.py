@@ -51,6 +51,7 @@ def serve(
     *,
     name: str | None = None,
     register: str = "",
+    advertise: str = "",
     cluster: "str | Client" = "",
     threads: int = 8,
     is_serial: bool = False,
@@ -78,6 +79,7 @@ def serve(
         name: the name under which clients connect; by default the name of the interface.
         register: a name under which clients find this server, as in `connect(Model, "name:model")`.
             `serve` then waits until the cluster has recorded the address, and `stop` removes it.
+        advertise: the host, or host and port, that `register` enters in place of `address`.
         cluster: the cluster for `register`: its addresses, or a `Client`; by default the configured
             one.
         threads: number of threads for methods that are not `async def`. With 0 these methods run on
@@ -88,7 +90,8 @@ def serve(
             clients.
         limits: limits for connections, such as their number.
         memory: limits for stored replies, running calls and streams.
-        tls: certificates to encrypt TCP connections.
+        tls: certificates to encrypt TCP connections; with `register`, by default those of
+            `cluster`.
         tokens: the accepted tokens and their roles; by default clients need no token.
         is_insecure: allow an address that other machines can reach without `tls`.
         network: another transport, for tests.
@@ -102,8 +105,13 @@ def serve(
             `async def` in the object, or the reverse.
         AddressError: if the address is malformed, or the process cannot listen at it.
         ConfigurationError: if an option is invalid, or contradicts another one.
+        PermissionDenied: with `register`, if the credentials of `cluster` have neither the role
+            `worker` nor `admin`.
     """
     _check_instance(implementation, interface)
+    if register:
+        cluster = _client_of(cluster)
+        tls = _tls_for_name(cluster, tls, network)
     stub = CalleeStub(
         implementation,
         interface,
@@ -117,7 +125,8 @@ def serve(
         limits=limits,
         memory=memory,
         tokens=tokens,
-        announce=_registration(register, cluster),
+        announce=_registration(register, cluster, advertise, tls),
+        registered_as=register,
     )
     return stub.start()
 
@@ -129,6 +138,7 @@ async def aserve(
     *,
     name: str | None = None,
     register: str = "",
+    advertise: str = "",
     cluster: "str | Client" = "",
     threads: int = 8,
     is_serial: bool = False,
@@ -143,6 +153,9 @@ async def aserve(
 ) -> CalleeStub:
     """Serve an object on the running event loop until `astop` is called; see `serve`."""
     _check_instance(implementation, interface)
+    if register:
+        cluster = _client_of(cluster)
+        tls = _tls_for_name(cluster, tls, network)
     stub = CalleeStub(
         implementation,
         interface,
@@ -156,7 +169,8 @@ async def aserve(
         limits=limits,
         memory=memory,
         tokens=tokens,
-        announce=_registration(register, cluster),
+        announce=_registration(register, cluster, advertise, tls),
+        registered_as=register,
     )
     return await stub.astart()
 
@@ -169,15 +183,23 @@ def _check_instance(implementation: object, interface: object) -> None:
 
 
 def _registration(
-    name: str, cluster: "str | Client"
+    name: str, cluster: "str | Client", advertise: str, tls: Tls | None
 ) -> Callable[[str], AbstractAsyncContextManager[None]] | None:
     if not name:
-        if cluster:
-            raise ConfigurationError("cluster= has no effect without register=: give both or none")
+        if cluster or advertise:
+            option = "cluster=" if cluster else "advertise="
+            raise ConfigurationError(f"{option} has no effect without register=: give both or none")
         return None
     from liferaft import registry  # noqa: PLC0415 - see the module's docstring
 
-    return partial(registry.registered, name, _client_of(cluster))
+    return partial(registry.registered, name, _client_of(cluster), advertise, tls)
+
+
+def _tls_for_name(client: "Client", tls: Tls | None, network: Network | None) -> Tls | None:
+    """Return the TLS settings between the servers of a name and their clients."""
+    from liferaft.client.client import credentials_of  # noqa: PLC0415 - see the module's docstring
+
+    return credentials_of(client)[0] if tls is None and network is None else tls
 
 
 def _client_of(cluster: "str | Client") -> "Client":
@@ -250,7 +272,8 @@ def connect(
         interceptors: called around each call, the first one outermost.
         callback_interceptors: called around the calls that the server makes to objects of this
             client.
-        tls: certificates to encrypt TCP connections and to verify the server.
+        tls: certificates to encrypt TCP connections and to verify the server; with a name, by
+            default those of `cluster`.
         token: a secret that the server requires.
         is_insecure: allow sending the token to another machine without `tls`.
         network: another transport, for tests.
@@ -277,6 +300,7 @@ def connect(
     elif address.startswith(NAME_PREFIX):
         cluster = _client_of(cluster)
         default_timeout = cluster.timeout
+        tls = _tls_for_name(cluster, tls, network)
     elif cluster:
         raise ConfigurationError(_UNUSED_CLUSTER)
     if timeout == "auto":
@@ -286,6 +310,7 @@ def connect(
         name=name,
         timeout=timeout,
         balance=balance,
+        registered_as=address.removeprefix(NAME_PREFIX) if address.startswith(NAME_PREFIX) else "",
         reads=reads,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
@@ -331,6 +356,7 @@ async def aconnect(
     elif address.startswith(NAME_PREFIX):
         cluster = _client_of(cluster)
         default_timeout = cluster.timeout
+        tls = _tls_for_name(cluster, tls, network)
     elif cluster:
         raise ConfigurationError(_UNUSED_CLUSTER)
     if timeout == "auto":
@@ -340,6 +366,7 @@ async def aconnect(
         name=name,
         timeout=timeout,
         balance=balance,
+        registered_as=address.removeprefix(NAME_PREFIX) if address.startswith(NAME_PREFIX) else "",
         reads=reads,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,

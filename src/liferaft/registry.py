@@ -1,39 +1,155 @@
-"""Servers by name: `serve(register=...)` and `connect(..., "name:...")`, on the recipes' registry.
+"""Servers by name: `serve(register=...)` and `connect(..., "name:...")`, on `Coordination`.
 
-A server is a member of its name for as long as it serves, and its value is its address. A stub
-watches the members. Only `api` uses this module, and imports it only when a program uses a name.
+A server renews its registration for as long as it serves, and a stub watches the servers of its
+name. A registration outlives a killed server, whose port another one may take. So the handshake
+checks the name too. Only `api` uses this module, and imports it only when a program uses a name.
 """
 
+import asyncio
 import ipaddress
 import logging
+import re
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager, nullcontext
+from functools import partial
 from typing import Final
 
-from liferaft.client.client import Client
-from liferaft.errors import AddressError, ConfigurationError, DeadlineExceeded, Unreachable
-from liferaft.recipes.coordination import Claim
+from msgspec.structs import replace
+
+from liferaft.client.client import Client, credentials_of
+from liferaft.errors import (
+    AddressError,
+    ConfigurationError,
+    DeadlineExceeded,
+    LiferaftError,
+    PermissionDenied,
+    Unreachable,
+)
+from liferaft.recipes.coordination import Claim, Coordination
+from liferaft.recipes.helpers.base import AsyncHelper, persist
+from liferaft.recipes.helpers.grant import RENEWALS_PER_LEASE
 from liferaft.recipes.helpers.session import AsyncSession
 from liferaft.rpc.context.deadline import deadline, time_left
-from liferaft.transport.address import Address, parse_address
+from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.transport.address import Address, parse_address, parse_addresses
+from liferaft.transport.tls import Tls, verification_error
 
 _log: Final = logging.getLogger("liferaft.rpc")
 
+TTL: Final = 15.0
+"""Seconds after its last renewal at which a server leaves the registry."""
+
+_ADDRESS_ADVICE: Final = (
+    "Listen on the host name or IP address by which clients reach this machine (--listen), or"
+    " give it as advertise= (--advertise)"
+)
+
 
 @asynccontextmanager
-async def registered(name: str, cluster: Client, address: str) -> AsyncIterator[None]:
+async def registered(
+    name: str, cluster: Client, advertise: str, tls: Tls | None, listening: str
+) -> AsyncIterator[None]:
     """Keep a server's address in the registry during a block. It waits for the cluster.
 
-    Raises `ConfigurationError` for an address to which clients cannot connect.
+    Raises `ConfigurationError` for an address to which clients cannot connect, and
+    `PermissionDenied` if the credentials of `cluster` lack the role.
     """
-    if not _can_be_registered(parse_address(address)):
+    address = _advertised(advertise, parse_address(listening))
+    if not _can_be_registered(address):
+        raise ConfigurationError(f"{address} cannot be registered. {_ADDRESS_ADVICE}")
+    _check_loopback(address, cluster.address)
+    async with _Registration(cluster, name, address) as registration:
+        # This process may use loopback for a cluster that other machines reach too.
+        _check_loopback(address, await registration.nodes())
+        # With other TLS settings than the cluster's, it is unknown what the clients verify.
+        if tls is not None and tls == credentials_of(cluster)[0]:
+            _check_certificate(address, tls)
+        async with registration.kept():
+            yield
+
+
+def _advertised(text: str, listening: Address) -> Address:
+    """Return the address for HOST or HOST:PORT. Missing parts are those of `listening`."""
+    if not text:
+        return listening
+    has_port = re.search(r":[^\]]*$", text)
+    try:
+        address = parse_address(text if has_port else f"{text}:0")
+    except AddressError as error:
+        raise ConfigurationError(f"the address to advertise is invalid: {error}") from error
+    return replace(address, port=address.port or listening.port)
+
+
+def _check_loopback(address: Address, nodes: str) -> None:
+    if address.is_loopback and not all(each.is_loopback for each in parse_addresses(nodes)):
         raise ConfigurationError(
-            f"{address} cannot be registered: listen on the host name or IP address by which"
-            " clients reach this machine"
+            f"{address} cannot be registered: it is a loopback address, and the cluster at {nodes}"
+            f" is on the network. {_ADDRESS_ADVICE}"
         )
-    async with AsyncSession(cluster) as session:
-        await session.register(name, address)
-        yield
+
+
+def _check_certificate(address: Address, tls: Tls) -> None:
+    host = tls.name or address.host
+    if (reason := verification_error(tls, host)) is not None:
+        raise ConfigurationError(
+            f"{address} cannot be registered: clients would refuse {tls.certificate} ({reason}). A"
+            " server needs a certificate for its host, and the role worker or admin. For a folder"
+            f" of `liferaft init --worker NAME`, run `liferaft certs renew NAME --host {host}`"
+        )
+
+
+class _Registration(AsyncHelper[Coordination]):
+    """The entry of one server in the registry."""
+
+    def __init__(self, cluster: Client, name: str, address: Address) -> None:
+        super().__init__(Coordination, cluster)
+        self._name = name
+        self._address = str(address)
+        self._owner = cluster.process.new_name()
+
+    async def nodes(self) -> str:
+        """Wait for the cluster, and return the addresses of its nodes."""
+        stub = await self._connected(None)
+        # A node names the members after the handshake, and before it answers a call.
+        await persist(partial(acall, stub.quota))
+        return core_of(stub).connection.address_text
+
+    @asynccontextmanager
+    async def kept(self) -> AsyncIterator[None]:
+        """Register the server, and renew that until the block ends."""
+        stub = await self._connected(None)
+        try:
+            await persist(partial(self._register, stub))
+        except PermissionDenied as error:
+            raise PermissionDenied(
+                f"the server was not registered as {self._name!r}: {error}. Use the credentials"
+                " from `liferaft init --worker NAME`"
+            ) from error
+        renewing = self._start(self._renew(stub))
+        try:
+            yield
+        finally:
+            renewing.cancel()
+            await self._deliver(partial(acall, stub.unregister_server, self._name, self._owner), 0)
+
+    async def _register(self, stub: Coordination) -> None:
+        await acall(stub.register_server, self._name, self._owner, self._address, TTL)
+
+    async def _renew(self, stub: Coordination) -> None:
+        has_failed = False
+        while True:
+            await asyncio.sleep(TTL / RENEWALS_PER_LEASE)
+            try:
+                await self._register(stub)
+            except LiferaftError as error:
+                if not has_failed:
+                    _log.warning("the registration as %r is not renewed: %s", self._name, error)
+                has_failed = True
+            else:
+                if has_failed:
+                    _log.warning("the server is registered as %r again", self._name)
+                has_failed = False
 
 
 async def find(name: str, cluster: Client, timeout: float | None) -> str:  # noqa: ASYNC109 - as in `connect`
@@ -67,16 +183,16 @@ async def follow(name: str, cluster: Client) -> AsyncGenerator[str, None]:
 
 
 def _addresses_of(name: str, members: list[Claim]) -> str:
-    """Return the valid addresses, the oldest first. Any client of the cluster can register."""
-    # A restarted server is a member twice, until its old session ends.
-    values = dict.fromkeys(each.value for each in members if each.kind == "member")
+    """Return the valid addresses of the servers, the oldest first. Other claims need no role."""
+    # A restarted server is registered twice, until its old lease ends.
+    values = dict.fromkeys(each.value for each in members if each.kind == "server")
     found: dict[Address, None] = {}
     for value in values:
         try:
             address = parse_address(value)
         except AddressError:
             address = None
-        if address is not None and _can_be_registered(address) and "," not in value:
+        if address is not None and _can_be_registered(address):
             found[address] = None
         else:
             _log.warning("the member %a of %r is not a server's host and port", value, name)
@@ -85,7 +201,9 @@ def _addresses_of(name: str, members: list[Claim]) -> str:
 
 def _can_be_registered(address: Address) -> bool:
     # Only TCP has TLS, so another kind of address would avoid the check of the certificate.
+    if address.kind != "tcp" or not address.port or "," in address.host:
+        return False
     try:
-        return address.kind == "tcp" and not ipaddress.ip_address(address.host).is_unspecified
+        return not ipaddress.ip_address(address.host).is_unspecified
     except ValueError:  # It is a host name.
         return True

@@ -172,3 +172,31 @@ def test_trap_48_a_former_holder_cannot_change_the_protected_object(lab: Lab) ->
 
     with pytest.raises(StaleToken, match=f"token {paused} is older than token {token}"):
         fence.check(paused)
+
+
+def test_a_server_stays_while_it_renews_and_then_leaves_nothing(lab: Lab) -> None:
+    for owner in "ab":
+        lab.stub.register_server("name", owner, "host:1", 10)
+    lab.clock.advance(6)
+    lab.stub.register_server("name", "a", "host:1", 10)
+    assert ["a", "b"] == [each.owner for each in lab.stub.names()[0].holders]
+    lab.clock.advance(6)
+    assert "a" == lab.holders
+    lab.stub.unregister_server("name", "a")
+
+    assert ([], 0) == (lab.stub.names(), lab.stub.quota().used_bytes)
+
+
+def test_claims_neither_keep_out_nor_change_nor_remove_a_server(lab: Lab) -> None:
+    lab.claim("a")
+    lab.stub.register_server("name", "s", "host:1", 100)
+    server = lab.stub.holders("name")[-1]
+    with pytest.raises(LockLost):
+        lab.stub.proclaim(server.session, "name", server.token, "other:1")
+    lab.stub.release(server.session, server.number)
+    lab.stub.close(server.session)
+    assert ["a"] == [each.owner for each in lab.stub.revoke("name")]
+    lab.clock.advance(20)
+
+    assert [server] == lab.stub.holders("name")
+    assert lab.claim("b", "semaphore", 2)

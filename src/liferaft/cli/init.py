@@ -47,7 +47,8 @@ def init(
         repeated. A running cluster accepts it at once. The folder lists the nodes that `init`
         knows, also those that `liferaft member remove` has removed since: take these out.
     worker
-        Like --client, with the role worker: it may also run the methods of actors.
+        Like --client, with the role worker: it may also run the methods of actors, and register
+        servers.
     admin
         Like --client, with the role admin.
     cluster

@@ -131,7 +131,7 @@ def create_cluster(
     for name, address in machines.items():
         _write_node(directory, name, address, shared, peers)
     for name in CLIENTS:
-        _write_credentials(directory, name, name, "localhost")
+        _write_credentials(directory, name, name, _hosts_of_client(name))
         _write_settings(directory / name, _credential_settings(name), peers)
     _write_clients(directory, shared, peers)
 
@@ -171,7 +171,7 @@ def add_clients(directory: Path, roles: Mapping[str, str]) -> None:
     """Write a folder for each name, with its role. The nodes need no change."""
     peers = _recorded(directory)[1]
     for name, role in roles.items():
-        _write_credentials(directory, name, role, "localhost")
+        _write_credentials(directory, name, role, _hosts_of_client(role))
         _write_settings(directory / name, _credential_settings(name), peers)
 
 
@@ -261,7 +261,7 @@ def _write_node(
     directory: Path, name: str, address: Address, shared: dict[str, Any], peers: Mapping[str, str]
 ) -> None:
     folder = directory / name
-    _write_credentials(directory, name, "peer", address.host)
+    _write_credentials(directory, name, "peer", [address.host])
     # With this file, the node refuses a certificate that has no role, instead of allowing it all.
     _write(folder / "tokens.json", "[]")
     unit = _UNIT.format(node=name, cluster=shared["cluster"])
@@ -290,10 +290,13 @@ def _write_clients(directory: Path, shared: dict[str, Any], peers: Mapping[str, 
             _write_settings(directory / name, settings, peers)
 
 
-def _write_credentials(directory: Path, name: str, role: str, host: str) -> None:
-    issue_certificate(
-        directory / AUTHORITY, name, hosts=[host], days=CERTIFICATE_DAYS, roles=[role]
-    )
+def _hosts_of_client(role: str) -> list[str]:
+    # The other roles may register a server, which listens on 127.0.0.1 by default.
+    return ["localhost"] if role == "client" else ["localhost", "127.0.0.1"]
+
+
+def _write_credentials(directory: Path, name: str, role: str, hosts: Sequence[str]) -> None:
+    issue_certificate(directory / AUTHORITY, name, hosts=hosts, days=CERTIFICATE_DAYS, roles=[role])
     _install_credentials(directory, name)
 
 

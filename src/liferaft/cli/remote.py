@@ -92,7 +92,7 @@ class RemoteServer:
             cluster=dataclasses.replace(connection, address="").client() if is_name else "",
             timeout=connection.timeout,
             tls=connection.credentials(),
-            # Any client of the cluster can register a server, which must not get this token.
+            # A registered server must not get this token, which may have more roles than its own.
             token="" if is_name else connection.token(),
             is_insecure=connection.insecure,
         )

@@ -1,11 +1,14 @@
 """`liferaft serve`: one object of a class, in this process."""
 
 import logging
+import shlex
 import sys
 from contextlib import redirect_stdout, suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final, Literal, NoReturn
 
+import msgspec
 from cyclopts import Parameter
 from cyclopts.validators import Number
 
@@ -31,6 +34,7 @@ def serve(
     *,
     listen: str = "",
     register: str = "",
+    advertise: str = "",
     concurrent: bool = False,
     drain: Annotated[float, Parameter(validator=Number(gte=0))] = 25.0,
     tokens: str = "",
@@ -55,7 +59,11 @@ def serve(
         clients need no address. With --register it is a free port of 127.0.0.1.
     register
         Enter the server into the registry of the cluster at --address, so that clients reach it as
-        name:NAME. Several servers can have one name.
+        name:NAME. Several servers can have one name. On a secured cluster, this needs the role
+        worker or admin.
+    advertise
+        HOST or HOST:PORT that --register enters in place of --listen, such as the address of a
+        container's host.
     concurrent
         Execute several calls at a time, `def` methods in 8 threads. The class must allow that.
     drain
@@ -67,6 +75,8 @@ def serve(
     log_level
         Lowest level of log messages on stderr.
     """
+    if advertise and not (register and listen):
+        raise ConfigurationError("--advertise needs --register, and --listen such as 0.0.0.0:7600")
     file = find_config(connection.config)
     tokens = read_sources(file, {"tokens": tokens or None}, {"tokens": str}).get("tokens", "")
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
@@ -83,6 +93,7 @@ def serve(
                 implementation,
                 listen or default,
                 register=register,
+                advertise=advertise,
                 cluster=connection.client() if register else "",
                 is_serial=not concurrent,
                 tls=connection.credentials(),
@@ -92,11 +103,9 @@ def serve(
         except AddressError as error:
             raise AddressError(f"{str(error).rstrip('.')}. --listen sets the address") from error
         with server:
-            address = NAME_PREFIX + register if register else server.address
-            is_found = address in read_client_settings(file)["address"].split(",")
             name = type(implementation).__name__
             with suppress(KeyboardInterrupt):
-                text = _announcement(name, server.address, "" if is_found else address, concurrent)
+                text = _announcement(name, server.address, register, connection, concurrent)
                 report(json, {"address": server.address, "object": name}, text)
                 server.wait()
             _log.info("stopping after the running calls; a second signal interrupts them")
@@ -117,18 +126,48 @@ def _make(path: str) -> object:
         ) from error
 
 
-def _announcement(name: str, listening: str, address: str, is_concurrent: bool) -> str:
-    """Return the text for the terminal. `address` is empty if clients need none."""
+def _announcement(
+    name: str, listening: str, register: str, connection: ConnectionOptions, is_concurrent: bool
+) -> str:
+    """Return the text for the terminal, whose examples repeat the given connection options."""
+    configured = ConnectionOptions(**read_client_settings(find_config(connection.config)))
+    given = {
+        key: value for key, value in asdict(connection).items() if value != getattr(configured, key)
+    }
+    cluster = given.pop("address", None)
+    options = [
+        f"--{key.replace('_', '-')}{'' if value is True else f'={value}'}"
+        for key, value in given.items()
+    ]
+    variable = ""
+    command = ["liferaft", "describe"]
+    arguments = [name]
+    if register:
+        command.append(NAME_PREFIX + register)
+        arguments += [_literal(NAME_PREFIX + register), 'balance="least-pending"']
+        if cluster is not None:
+            variable = f"LIFERAFT_ADDRESS={shlex.quote(cluster)} "
+            given["address"] = cluster
+    elif listening not in configured.address.split(","):
+        command.append(listening)
+        if given or connection.credentials():
+            given["address"] = listening  # With a plain address, `connect` reads no settings.
+        else:
+            arguments.append(_literal(listening))
+    if given:
+        settings = ", ".join(f"{key}={_literal(value)}" for key, value in given.items())
+        arguments.append(f"cluster=liferaft.Client({settings})")
     calls = "several calls" if is_concurrent else "one call"
-    arguments = f'{name}, "{address}"' if address else name
-    if address.startswith(NAME_PREFIX):
-        arguments += ', balance="least-pending"'
     return (
         f"{name} is ready at {listening}\n"
         f"It executes {calls} at a time, and Ctrl-C stops it. In another terminal, try:\n"
-        f"  {f'liferaft describe {address}'.rstrip()}\n"
-        f"  liferaft.connect({arguments})  # in Python"
+        f"  {variable}{shlex.join(command + options)}\n"
+        f"  liferaft.connect({', '.join(arguments)})  # in Python"
     )
+
+
+def _literal(value: object) -> str:
+    return msgspec.json.encode(value).decode() if isinstance(value, str) else repr(value)
 
 
 def _interrupt(_count: int) -> NoReturn:

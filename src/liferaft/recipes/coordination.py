@@ -8,6 +8,10 @@ in time, a timer removes it with all its claims.
 A client may be paused for longer than its session lasts, continue, and still act as the holder. No
 lock can prevent that, but the protected resource can: it rejects a token that is smaller than one
 that it has seen (`Fence`). See Burrows, "The Chubby lock service" (2006), section 2.4.
+
+A name also has *servers*, to which stubs of "name:NAME" send their calls. Registering one needs a
+role. Any client can use any session, so a server has its own lease instead. No method without a
+role adds, changes or removes a server, and no claim to its name keeps it out.
 """
 
 from dataclasses import dataclass
@@ -59,11 +63,14 @@ _CLAIM_BYTES: Final = 1000
 
 
 class Claim(Struct, frozen=True, gc=False):
-    """A claim to a name. `owner` describes the client, and `token` is 0 while the claim waits."""
+    """A claim to a name. `owner` describes the client, and `token` is 0 while the claim waits.
+
+    The `value` of a "server" is its address. It has no session: `session` and `number` are 0.
+    """
 
     session: int
     number: int
-    kind: Kind
+    kind: Literal[Kind, "server"]
     owner: str
     value: str
     token: int = 0
@@ -79,13 +86,14 @@ class Claims(Struct, frozen=True):
 
 
 class _Name(Struct):
-    """A name that has claims. They are stored by session and number."""
+    """A name that has claims. They are stored by session and number, and servers by owner."""
 
     key: str
     kind: Kind
     size: int
     holders: dict[tuple[int, int], Claim] = {}
     waiters: dict[tuple[int, int], Claim] = {}
+    servers: dict[str, Claim] = {}
 
 
 class _SessionRecord(Struct):
@@ -99,7 +107,7 @@ class _SessionRecord(Struct):
 class Coordination:
     """Sessions and their claims. `session` is the result of `open`."""
 
-    liferaft_version = 2
+    liferaft_version = 3
 
     def __init__(self) -> None:
         self._sessions: dict[int, _SessionRecord] = {}
@@ -166,6 +174,8 @@ class Coordination:
         # Readers and writers use the same name, so both count as a lock.
         wanted = _Name(name, "lock" if kind == "read" else kind, size)
         found = table.find(self._names, name) or wanted
+        if not (found.holders or found.waiters):
+            found = replace(wanted, servers=found.servers)  # Servers do not decide the kind.
         if (found.kind, found.size) != (wanted.kind, wanted.size):
             raise BadInput(
                 f"{name!r} is in use as {_describe(found)}, not as {_describe(wanted)}. Nothing was"
@@ -212,7 +222,7 @@ class Coordination:
         does not, a timer removes the claim when the holder's last renewal before this call has run
         out. So even a forced release never makes two holders.
         """
-        holders = self.holders(name)
+        holders = [each for each in self.holders(name) if each.kind != "server"]
         for claim in holders:
             owner = self._sessions[claim.session]
             if claim.number not in owner.revoked:
@@ -221,6 +231,34 @@ class Coordination:
                 after(owner.ttl, self.release, claim.session, claim.number)
                 owner.revoked.append(claim.number)
         return holders
+
+    @role("worker", "admin")
+    @raises(BadInput, LimitReached, QuotaExceeded)
+    def register_server(self, name: str, owner: str, address: str, ttl: float) -> None:
+        """Register a server for `ttl` seconds. A further call of this owner only renews it."""
+        check_name("the name", name)
+        check_name("the owner", owner)
+        check_range("the length of the address", len(address), 1, VALUE_CHARACTERS_MAX)
+        check_seconds("ttl", ttl, TTL_MIN)
+        found = table.find(self._names, name) or _Name(name, "member", 1)
+        if owner not in found.servers:
+            check_room(f"servers of {name!r}", len(found.servers), NAME_CLAIMS_MAX)
+            claim = Claim(0, 0, "server", owner, address)
+            self._use(claim_bytes(name, claim))
+            found.servers[owner] = replace(claim, token=self._next_token())
+            table.store(self._names, found)
+            changed(name)
+        after(ttl, self.unregister_server, name, owner)
+
+    @role("worker", "admin")
+    def unregister_server(self, name: str, owner: str) -> None:
+        """Remove a server, if it is registered."""
+        found = table.find(self._names, name)
+        if found and (claim := found.servers.pop(owner, None)):
+            cancel_timer(self.unregister_server, name, owner)
+            self._use(-claim_bytes(name, claim))
+            self._forget_if_unused(found)
+            changed(name)
 
     @query
     @raises(LockLost)
@@ -235,10 +273,10 @@ class Coordination:
 
     @query
     def holders(self, name: str) -> list[Claim]:
-        """Return the granted claims to a name, the oldest first."""
+        """Return the granted claims to a name and then its servers, each the oldest first."""
         depends_on(name)
         found = table.find(self._names, name)
-        return list(found.holders.values()) if found else []
+        return [*found.holders.values(), *found.servers.values()] if found else []
 
     @query
     def is_held(self, name: str, token: int) -> bool:
@@ -251,9 +289,10 @@ class Coordination:
         page: list[Claims] = []
         room = NAME_CLAIMS_MAX
         for each in islice(table.rows(self._names, after_name + "\0"), NAMES_PER_PAGE):
-            holders, waiters = list(each.holders.values()), list(each.waiters.values())
+            holders = [*each.holders.values(), *each.servers.values()]
+            waiters = list(each.waiters.values())
             room -= len(holders) + len(waiters)
-            if room < 0:
+            if room < 0 and page:
                 break
             page.append(Claims(each.key, each.size, holders, waiters))
         return page
@@ -305,8 +344,11 @@ class Coordination:
         self._use(-claim_bytes(found.key, claim))
         changed((session, number))
         self._grant(found)
-        if not (found.holders or found.waiters):
-            table.remove(self._names, found.key)
+        self._forget_if_unused(found)
+
+    def _forget_if_unused(self, name: _Name) -> None:
+        if not (name.holders or name.waiters or name.servers):
+            table.remove(self._names, name.key)
 
     def _grant(self, name: _Name) -> None:
         """Grant the first waiting claims that fit.

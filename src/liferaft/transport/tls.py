@@ -8,6 +8,7 @@ existing connections continue. `rpc.server.access` decides which calls a client 
 import asyncio
 import logging
 import ssl
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -133,6 +134,26 @@ class Credentials:
         names = ", ".join(name for name in (tls.certificate, tls.key, tls.authority) if name)
         reason = error.strerror if isinstance(error, OSError) and error.strerror else error
         return f"cannot use the certificates in {names}: {reason}"
+
+
+def verification_error(tls: Tls, host: str) -> str | None:
+    """Return why a client would refuse a server at `host` if both have these settings, or None."""
+    to_client = ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    client = Credentials(tls, is_server=False).context.wrap_bio(
+        to_client, to_server, server_hostname=host
+    )
+    server = Credentials(tls, is_server=True).context.wrap_bio(
+        to_server, to_client, server_side=True
+    )
+    try:
+        # In TLS 1.3, the client has the certificate after one round trip.
+        for end in (client, server, client):
+            with suppress(ssl.SSLWantReadError):  # It is the turn of the other end.
+                end.do_handshake()
+    except ssl.SSLCertVerificationError as error:
+        return error.verify_message.rstrip(".")
+    return None
 
 
 def _new_context(tls: Tls, *, is_server: bool) -> ssl.SSLContext:

@@ -476,3 +476,143 @@ async def test_closing_a_stub_twice_lets_its_updates_end_in_order() -> None:
         await asyncio.sleep(0.06)
 
         assert updates.has_ended
+
+
+# The choice of a server.
+
+BALANCING = pytest.mark.parametrize("balance", ["round-robin", "least-pending"])
+ANY_POLICY = pytest.mark.parametrize("balance", ["failover", "least-pending"])
+
+
+@BALANCING
+async def test_the_first_calls_of_new_stubs_go_to_all_servers(balance: Balance) -> None:
+    seen: set[str] = set()
+    async with Service() as service, asyncio.timeout(10):
+        while seen != set("abc"):
+            stub = await liferaft.aconnect(
+                Worker, ADDRESSES, balance=balance, network=service.network
+            )
+            await asyncio.sleep(0.1)
+            seen.add(await stub.name())
+            await liferaft.aclose(stub)
+
+
+@BALANCING
+async def test_a_stuck_server_gets_one_call_after_each_pause_until_it_answers(
+    balance: Balance, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def burst() -> Tally[str]:
+        with liferaft.deadline(1):
+            found = await asyncio.gather(*(stub.hold() for _ in range(6)), return_exceptions=True)
+        return Tally(each if isinstance(each, str) else "timeout" for each in found)
+
+    async with Service() as service, await Updates().connect(service, ADDRESSES, balance) as stub:
+        await until_all_are_bound(stub)
+        service.workers["b"].go.set()
+        service.workers["c"].go.set()
+        assert {"timeout": 2, "b": 2, "c": 2} == await burst()
+        assert {"b": 3, "c": 3} == await burst()
+        for expected in (1, 0):
+            await asyncio.sleep(11)
+            assert expected == (await burst())["timeout"]
+
+        service.workers["a"].go.set()
+        await asyncio.sleep(11)
+        assert [1, 2] == [(await burst())["a"] for _ in range(2)]
+
+    text = "Worker.hold timed out at memory:a; the stub prefers its other servers for"
+    assert [f"{text} 10 s", f"{text} 20 s"] == caplog.messages
+
+
+async def test_a_stream_that_times_out_counts_but_a_deadline_before_the_call_does_not() -> None:
+    async def hold_streams(invocation: Invocation, proceed: Proceed) -> Any:
+        if invocation.arguments:
+            await asyncio.Event().wait()
+        return await proceed(invocation)
+
+    async with Service() as service:
+        stuck = CalleeStub(
+            WorkerObject("d"),
+            Worker,
+            "memory:d",
+            network=service.network,
+            interceptors=[hold_streams],
+        )
+        async with (
+            stuck,
+            await Updates().connect(service, "memory:a,memory:d", "round-robin") as stub,
+        ):
+            await asyncio.sleep(1)
+            with pytest.raises(liferaft.DeadlineExceeded), liferaft.deadline(0):
+                await stub.name()
+            assert "ad" == await names_of(stub)
+
+            with pytest.raises(liferaft.DeadlineExceeded), liferaft.deadline(1):
+                await asyncio.gather(anext(stub.count(1)), anext(stub.count(1)))
+            assert "a" == await names_of(stub)
+
+            await service.servers["a"].astop(drain=1)
+            assert "d" == await stub.name(), "an avoided server is better than none"
+
+
+class Stranger:
+    async def nothing(self) -> None: ...
+
+
+def registered(service: Service, at: str, name: str, served: object = None) -> CalleeStub:
+    served = served or service.workers[at]
+    return CalleeStub(served, f"memory:{at}", network=service.network, registered_as=name)
+
+
+@ANY_POLICY
+@pytest.mark.parametrize("other", ["test", ""])
+async def test_a_stub_never_calls_a_server_of_another_name_that_has_taken_the_address(
+    balance: Balance, other: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    service = Service()
+    updates = Updates()
+    async with registered(service, "a", "prod"):
+        stub = await updates.connect(service, "memory:a", balance, registered_as="prod")
+    async with stub, registered(service, "a", other), registered(service, "b", "prod"):
+        await asyncio.sleep(1)
+        with pytest.raises(Unreachable, match="not registered under"), liferaft.deadline(3):
+            await stub.name()
+        waiting = asyncio.ensure_future(stub.name())
+        await updates.send("memory:a,memory:b")
+
+        assert ("b", "b") == (await waiting, await names_of(stub))
+    assert 1 == caplog.text.count("the Worker stub skips the server at memory:a")
+
+
+@ANY_POLICY
+async def test_a_server_of_another_class_is_skipped_unless_all_are(balance: Balance) -> None:
+    service = Service()
+    creator = liferaft.CallerStubCreator(
+        Worker, balance=balance, network=service.network, registered_as="prod", timeout=None
+    )
+    async with (
+        registered(service, "a", "prod", Stranger()),
+        registered(service, "b", "prod", Stranger()),
+        asyncio.timeout(10),
+    ):
+        with pytest.raises(InterfaceMismatch):
+            await creator.aconnect("memory:a,memory:b")
+
+        connecting = asyncio.ensure_future(creator.aconnect(ADDRESSES))
+        await asyncio.sleep(1)
+        async with registered(service, "c", "prod"):
+            stub = await connecting
+            assert "c" == await names_of(stub)
+            await liferaft.aclose(stub)
+
+
+async def test_an_idempotent_call_leaves_a_drained_server_whose_address_is_taken() -> None:
+    service = Service()
+    service.workers["b"].go.set()
+    async with registered(service, "a", "prod") as old, registered(service, "b", "prod"):
+        stub = await Updates().connect(service, ADDRESSES, "failover", registered_as="prod")
+        call = asyncio.ensure_future(stub.hold_again())
+        await asyncio.sleep(0.1)
+        await old.astop(drain=1)
+        async with stub, registered(service, "a", "test"):
+            assert "b" == await call

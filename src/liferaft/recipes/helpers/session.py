@@ -289,7 +289,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         Raises:
             BadInput: if the name is empty, or has more than 256 characters.
         """
-        return next(iter(await self.members(name)), None)
+        return next((each for each in await self.members(name) if each.kind != "server"), None)
 
     async def proclaim(self, grant: Grant, value: str) -> None:
         """Change the value that other clients see for a grant.
@@ -363,7 +363,8 @@ class AsyncSession(AsyncHelper[Coordination]):
             name: the name of a registry, a lock, a semaphore or an election.
 
         Returns:
-            Their claims, the oldest first. Waiting clients are left out.
+            Their claims, the oldest first. Waiting clients are left out. Servers that are
+            registered under the name come last, with the `kind` "server".
 
         Raises:
             BadInput: if the name is empty, or has more than 256 characters.

@@ -2,6 +2,7 @@
 
 - `stub_creator`: `CallerStubCreator` makes connected stubs; `liferaft.connect` uses it
 - `router`: `Router` decides which connection takes a call: failover and load balancing
+- `avoidance`: keeps balanced calls away from servers at which calls time out
 - `connection`: `ClientConnection` connects to one of several addresses and reconnects
 - `thread_calls`: starts the calls of blocking stubs, which a thread may also send itself
 - `addresses`: which address to try next, and when

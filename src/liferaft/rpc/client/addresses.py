@@ -44,6 +44,7 @@ class _Server:
     # Until this time, the client ignores redirects to this address.
     gone_until: float = 0.0
     failure: LiferaftError | None = None  # why the last attempt failed
+    is_unfit: bool = False  # whether it has refused the client for a lasting reason
 
 
 class AddressBook:
@@ -96,6 +97,17 @@ class AddressBook:
     def has_failed(self) -> bool:
         """Whether `failed` has been called since a server last accepted the client."""
         return any(server.failure for server in self._servers)
+
+    @property
+    def has_alternative(self) -> bool:
+        """Whether a server other than the current one may still accept the client."""
+        return any(not each.is_unfit for each in self._servers if each is not self._current)
+
+    def mark_unfit(self) -> bool:
+        """Record that the current server is of no use to the client; return whether that is new."""
+        was_unfit = self._current.is_unfit
+        self._current.is_unfit = True
+        return not was_unfit
 
     def connected(self, address: Address) -> None:
         """Make one of `addresses` the current one, because an attempt to connect has succeeded."""
@@ -153,6 +165,7 @@ class AddressBook:
         """Forget the reasons of earlier failures, because a server has accepted the client."""
         for server in self._servers:
             server.failure = None
+            server.is_unfit = False
 
     def failed(self, reason: LiferaftError, *, is_guess: bool = False) -> LiferaftError:
         """Record why the current server cannot be used, and return a combined error.
@@ -162,7 +175,8 @@ class AddressBook:
         Pass `is_guess=True` while the attempt to connect is still running. `reason` is then
         provisional, and does not replace an error that the server sent earlier.
         """
-        if not is_guess or type(self._current.failure) in (type(None), Unreachable):
+        was_silent = type(self._current.failure) in (type(None), Unreachable)
+        if not is_guess or (was_silent and not self._current.is_unfit):
             self._current.failure = reason
         order = self._others_first()
         failures = {each.address: each.failure for each in order if each.failure is not None}

@@ -107,6 +107,7 @@ class ClientConnection(CallDriver):
         is_balanced: bool = False,
         session_id: bytes = b"",
         token: str = "",
+        registered_as: str = "",
         metadata: dict[str, str] | None = None,
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
@@ -118,7 +119,8 @@ class ClientConnection(CallDriver):
         current server is gone. `token` authenticates the client. `metadata` is sent with every
         call. `interceptors` wrap the calls to objects that the server passed by reference.
         `callback_interceptors` wrap the server's calls to objects of this client. With
-        `session_id`, each session of this connection has that id instead of a random one.
+        `session_id`, each session of this connection has that id instead of a random one. With
+        `registered_as`, it skips servers that have another name in the registry, or refuse it.
         """
         self._book = AddressBook(addresses, random)
         self._random = random
@@ -126,7 +128,7 @@ class ClientConnection(CallDriver):
         self._warned_at = float("-inf")
         self._owner: Owner | None = None
         calls: OutgoingCalls[Waiter] = OutgoingCalls(
-            Handshake(interface, object, token),
+            Handshake(interface, object, token, registered_as),
             new_session_id=lambda: session_id or random.randbytes(wire.SESSION_BYTES),
             timing=timing,
             is_balanced=is_balanced,
@@ -285,6 +287,14 @@ class ClientConnection(CallDriver):
     def set_addresses(self, addresses: Sequence[Address]) -> None:
         """Connect only to these addresses from now on. A connection that works stays open."""
         self._book.replace(addresses)
+        self._note_alternatives()
+
+    def _note_alternatives(self) -> None:
+        # The nodes of a cluster all give the same answer, but the servers of a name may differ.
+        calls = self._calls
+        calls.has_alternative = bool(calls.handshake.registered_as) and self._book.has_alternative
+        if calls.has_alternative:
+            calls.is_failure_permanent = False
 
     def fail_calls(self, error: LiferaftError) -> None:
         """Let all unanswered calls raise `error`. The connection stays open for further calls."""
@@ -405,6 +415,13 @@ class ClientConnection(CallDriver):
             self._finish_wait_bound(copy_error(disconnect.reason))
         if self._events is None or self._events.ended.done():
             return
+        if disconnect.is_skipped or disconnect.is_permanent:
+            self._events.is_unfit = True
+            if self._book.mark_unfit() and (disconnect.is_skipped or self._is_balanced):
+                text = "the %s stub skips the server at %s: %a"
+                logger.warning(
+                    text, self.interface.name, self._book.current, str(disconnect.reason)
+                )
         if disconnect.address is not None:
             self._redirected(disconnect.address)
         if disconnect.is_graceful and self.transport is not None:
@@ -455,10 +472,13 @@ class ClientConnection(CallDriver):
                 self.on_refused(error)
         else:
             self._book.connected(address)
+            self._note_alternatives()
             events = await self._use(transport)
+            if events.is_unfit:
+                self._hand_over(is_refused=True)
             is_gone = events.is_gone
             stays = events.stays
-        stays |= self._calls.is_failure_permanent
+        stays |= self._calls.is_failure_permanent and not self._calls.handshake.registered_as
         return self._book.choose_next(self._loop.time(), is_gone=is_gone, stays=stays)
 
     # Methods that move the client away from a server that is shutting down.
@@ -628,6 +648,7 @@ class _ConnectionEvents:
         self._loop = asyncio.get_running_loop()
         self.ended: Final[asyncio.Future[LiferaftError | None]] = self._loop.create_future()
         self.is_gone, self.stays = True, False
+        self.is_unfit = False
         # The transport calls `on_frames` directly, because it runs for every socket read.
         self.frames_received = on_frames
         self._calls, self._flush = calls, flush

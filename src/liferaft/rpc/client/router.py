@@ -12,24 +12,31 @@ import contextlib
 import contextvars
 import logging
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Literal
+from random import SystemRandom
+from typing import Any, Final, Literal
 
 from typing_extensions import override
 
-from liferaft.errors import OutcomeUnknown, ProtocolError, Refused, Unreachable
+from liferaft.errors import DeadlineExceeded, OutcomeUnknown, ProtocolError, Refused, Unreachable
+from liferaft.rpc.client.avoidance import Avoidance
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.client.thread_calls import ThreadCall
 from liferaft.rpc.context import call_chain
 from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.protocol.effects import Outcome
 from liferaft.rpc.protocol.outgoing import Reassignable, unsent_error
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection
-from liferaft.rpc.runtime.streams import Follow, StartedStream, Tasks, start_deferred
+from liferaft.rpc.runtime.streams import Follow, StartedStream, StreamedCall, Tasks, start_deferred
 from liferaft.rpc.runtime.stub import IN_USE_INTERVAL
+from liferaft.rpc.wire import frames as wire
 from liferaft.transport.address import Address
 
 logger = logging.getLogger("liferaft.rpc")
+
+_random: Final = SystemRandom()
+"""Unlike the default generator, it differs between programs that call `random.seed`."""
 
 Balance = Literal["failover", "round-robin", "least-pending"]
 """How a stub uses several addresses: "failover" uses one at a time, the other modes use all."""
@@ -60,7 +67,9 @@ class Router(Connection):
         self.timeout = self.connections[0].timeout
         self.make = make
         self._balance = balance
-        self._turn = 0
+        # With a fixed start, all clients that make only one call would use the same server.
+        self._turn = _random.getrandbits(24)
+        self._avoidance = Avoidance[ClientConnection]()
         self._draining: dict[ClientConnection, None] = {}
         # The tasks of streaming calls that were started while no server was connected.
         self._tasks: Tasks = {}
@@ -76,12 +85,14 @@ class Router(Connection):
         """Return the connection for the next call, preferably one whose handshake is done."""
         if not self._is_balanced:
             return self.connections[0]
-        self._turn = turn = (self._turn + 1) % len(self.connections)
-        in_turn = self.connections[turn:] + self.connections[:turn]
-        usable = [connection for connection in in_turn if connection.is_bound] or in_turn
+        usable = [each for each in self.connections if each.is_bound] or self.connections
+        if self._avoidance.suspects:
+            usable = self._avoidance.preferred(usable, usable[0].clock())
+        self._turn += 1
+        turn = self._turn % len(usable)
         if self._balance == "least-pending":
-            return min(usable, key=lambda connection: connection.pending_count)
-        return usable[0]
+            return min(usable[turn:] + usable[:turn], key=lambda each: each.pending_count)
+        return usable[turn]
 
     async def _pick_bound(self, request: CallRequest) -> ClientConnection:
         """Wait for a connected server, and take the time from `request`; see `wait_bound`."""
@@ -108,7 +119,7 @@ class Router(Connection):
 
     async def _call_balanced(self, request: CallRequest) -> Any:
         if request.method.has_streams:  # Such a call never moves to another server.
-            return await (await self._pick_bound(request)).call(request)
+            return await self._call_at(await self._pick_bound(request), request)
         clock, left = asyncio.get_running_loop().time, request.time_left
         if left is None and (left := ambient.time_left()) is None:
             left = self.timeout
@@ -119,7 +130,7 @@ class Router(Connection):
                 request.time_left = None if until is None else until - clock()
                 connection = await self._pick_bound(request)
                 try:
-                    return await connection.call(request)
+                    return await self._call_at(connection, request)
                 except Reassignable as error:
                     given_back = error
                 except Unreachable:
@@ -130,6 +141,32 @@ class Router(Connection):
                 raise
             # The last server did not execute the call, but an earlier server may have executed it.
             raise OutcomeUnknown(f"{given_back}; the next server failed too: {error}") from error
+
+    async def _call_at(self, connection: ClientConnection, request: CallRequest) -> Any:
+        # A deadline that has passed before the call says nothing about the server.
+        connection.check_callable(request)
+        self._avoidance.chosen(connection, connection.clock())
+        try:
+            result = await connection.call(request)
+        except DeadlineExceeded:
+            self._timed_out(connection, request)
+            raise
+        self._avoidance.forget(connection)
+        return result
+
+    def _timed_out(self, connection: ClientConnection, request: CallRequest) -> None:
+        # At a node of a cluster, a query may wait for a change until its deadline.
+        if connection.is_durable or connection not in self.connections:
+            return
+        pause = self._avoidance.timed_out(connection, connection.clock())
+        if pause is not None and len(self.connections) > 1:
+            logger.warning(
+                "%s.%s timed out at %s; the stub prefers its other servers for %g s",
+                self.interface.name,
+                request.method.name,
+                connection.address_text,
+                pause,
+            )
 
     @override
     def call_blocking(self, request: CallRequest, runner: LoopRunner) -> Any:
@@ -163,14 +200,29 @@ class Router(Connection):
     def start_streaming(self, request: CallRequest) -> StartedStream:
         """Start a call with streams as soon as a server is available. It stays on that server."""
         connection = self._pick()
-        if not self._is_balanced or connection.is_bound or self.is_closed:
+        if not self._is_balanced or self.is_closed:
             return connection.start_streaming(request)
+        if connection.is_bound:
+            return self._stream_at(connection, request)
 
         async def begin(follow: Follow) -> None:
             connection = await self._pick_bound(request)
-            await follow(lambda: connection.start_streaming(request))
+            await follow(lambda: self._stream_at(connection, request))
 
         return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
+
+    def _stream_at(self, connection: ClientConnection, request: CallRequest) -> StreamedCall:
+        def ended(future: asyncio.Future[Outcome]) -> None:
+            match None if future.cancelled() else future.result():
+                case DeadlineExceeded() | wire.Failure(type_name="DeadlineExceeded"):
+                    self._timed_out(connection, request)
+                case wire.Reply():
+                    self._avoidance.forget(connection)
+
+        streamed = connection.start_streaming(request)
+        self._avoidance.chosen(connection, connection.clock())
+        streamed.outcome.add_done_callback(ended)
+        return streamed
 
     @override
     def notify(self, request: CallRequest) -> None:
@@ -196,7 +248,8 @@ class Router(Connection):
 
     @override
     def open(self) -> None:
-        for connection in self.connections:
+        # The first call often follows the first handshake, before the other ones are done.
+        for connection in _random.sample(self.connections, len(self.connections)):
             connection.open(None if self._is_balanced else self)
         if self._follow is not None:
             # The deadline of `connect` must not apply to this task.
@@ -221,17 +274,16 @@ class Router(Connection):
         changed: asyncio.Task[Any] = asyncio.ensure_future(self._changed.wait())
         waits = [changed, *left]
         try:
-            while True:
+            # One server that refuses the client must not keep it from the others.
+            while left:
                 done, _ = await asyncio.wait([changed, *left], return_when=asyncio.FIRST_COMPLETED)
                 if changed in done:
                     return False
-                left = [each for each in left if each not in done]
-                errors = [each.exception() for each in done]
-                if None in errors:
+                if any(each.exception() is None for each in done):
                     return True
-                lasting = [each for each in errors if not isinstance(each, Unreachable)]
-                if lasting or not left:
-                    raise (lasting or errors)[0]  # type: ignore[misc] # none of them is None here
+                left = [each for each in left if each not in done]
+            errors = [error for each in waits[1:] if (error := each.exception())]
+            raise next((each for each in errors if not isinstance(each, Unreachable)), errors[0])
         finally:
             for each in waits:
                 each.cancel()
@@ -266,6 +318,7 @@ class Router(Connection):
         }
         self.connections = list(self._by_address.values())
         for connection in old.values():
+            self._avoidance.forget(connection)
             self._draining[connection] = None
             asyncio.get_running_loop().call_later(IN_USE_INTERVAL, self._retire, connection)
         self._changed.set()

@@ -43,6 +43,8 @@ class CallerStubCreator(Generic[InterfaceT]):
             means no limit.
         balance: with several addresses, "failover" uses one server until it fails. "round-robin"
             uses them in turn, and "least-pending" uses the one with the fewest unanswered calls.
+        registered_as: the name of the servers in a registry. The stub then skips each server that
+            has another name or class.
         reads: how to read a replicated object. See docs/explanation/reads.md.
         interceptors: called around each call, the first one outermost.
         callback_interceptors: called around the calls that the server makes to objects of this
@@ -75,6 +77,7 @@ class CallerStubCreator(Generic[InterfaceT]):
         name: str = "",
         timeout: float | None = 10.0,
         balance: Balance = "failover",
+        registered_as: str = "",
         reads: Reads = "linearizable",
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
@@ -99,6 +102,7 @@ class CallerStubCreator(Generic[InterfaceT]):
             timeout=timeout,
             is_balanced=balance != "failover",
             token=token,
+            registered_as=registered_as,
             metadata=read_mode_metadata(reads),
             interceptors=interceptors,
             callback_interceptors=callback_interceptors,

@@ -56,6 +56,7 @@ class Disconnect(msgspec.Struct, frozen=True):
     would fail in the same way, so unsent calls fail at once. `is_graceful` means that the driver
     must flush a queued `Goodbye` before it closes the socket. `stays` means that the same server
     must be tried again, because only that server can answer the calls that it got.
+    `is_skipped` means that this server is of no use to the client, but another one may be.
     """
 
     reason: LiferaftError
@@ -63,6 +64,7 @@ class Disconnect(msgspec.Struct, frozen=True):
     is_permanent: bool = False
     is_graceful: bool = False
     stays: bool = False
+    is_skipped: bool = False
 
 
 ConnectionChange = Connected | ServerLeaving | MembersChanged | Disconnect

@@ -31,13 +31,17 @@ class Handshake:
     """Makes the frames of the handshake, and remembers what the servers have answered.
 
     `asked` is the name of the object. `token` authenticates the client. Raises `ConfigurationError`
-    if a server would close the connection because of either.
+    if a server would close the connection because of either. With `registered_as`, only a server
+    with this name in a registry accepts the client.
     """
 
-    def __init__(self, interface: Interface, asked: str, token: str = "") -> None:
+    def __init__(
+        self, interface: Interface, asked: str, token: str = "", registered_as: str = ""
+    ) -> None:
         _check_text("the name of the object", asked, wire.NAME_CHARACTERS_MAX)
         _check_text("the token", token, _TOKEN_CHARACTERS_MAX)
         self.asked: Final = asked
+        self.registered_as: Final = registered_as
         self.object_name = asked
         """The full name of the object, once a server has answered."""
         self.is_durable: bool | None = None
@@ -67,7 +71,13 @@ class Handshake:
 
     def bind(self, *, is_resumed: bool) -> wire.Bind:
         """Return the frame that selects the object."""
-        return wire.Bind(self.asked, self._interface.signatures, is_resumed, self._interface.name)
+        return wire.Bind(
+            self.asked,
+            self._interface.signatures,
+            is_resumed,
+            self._interface.name,
+            self.registered_as,
+        )
 
     def begin_step(self, interval: float) -> None:
         """Repeat the next frame after `interval` seconds at first, and then less and less often."""
@@ -129,6 +139,9 @@ def check_version(frame: wire.Welcome) -> Disconnect | None:
 
 def refusal_of(frame: wire.Unbound) -> Disconnect:
     """Return the effect for a server that refuses to bind the object."""
+    if frame.code == wire.OTHER_SERVER:
+        # The client's server is gone, as if nothing listened. Calls wait for the next one.
+        return Disconnect(Unreachable(frame.message), is_skipped=True)
     if frame.code == "mismatch":
         return Disconnect(InterfaceMismatch(frame.message), is_permanent=True)
     if frame.code == "missing":

@@ -193,6 +193,8 @@ class OutgoingCalls(Generic[WaiterT]):
         self.failure: LiferaftError = Unreachable("no connection was made yet")
         """Why there is no connection."""
         self.is_failure_permanent = False
+        self.has_alternative = False
+        """Set by the driver while another server may accept a client that this one refuses."""
         self.due = math.inf
         """When `time_passed` must be called next, or infinity. It may be earlier than needed."""
         self.frame_bytes_max = FRAME_BYTES_MAX
@@ -948,6 +950,8 @@ class OutgoingCalls(Generic[WaiterT]):
             self._disconnect(Disconnect(ConnectionLost("the server stops"), is_graceful=True))
 
     def _disconnect(self, effect: Disconnect) -> None:
+        if effect.is_permanent and self.has_alternative:
+            effect = Disconnect(effect.reason, is_skipped=True)
         self.failure, self.is_failure_permanent = effect.reason, effect.is_permanent
         if effect.is_permanent:
             for call in list(self.session.pending.values()):

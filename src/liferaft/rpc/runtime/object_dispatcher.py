@@ -50,6 +50,7 @@ from liferaft.rpc.runtime.callbacks import SessionReferences
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, chained, invocation_of
 from liferaft.rpc.runtime.references import ReferenceTable, Target
 from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
+from liferaft.rpc.runtime.stuck_calls import Occupant, StuckCalls
 from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import Interface, MethodSignature
@@ -195,6 +196,8 @@ class ObjectDispatcher:
         self._execution_count = 0
         self._execution_bytes = 0
         self._stream_count = 0
+        self._places = 1 if is_serial else threads
+        self._stuck = StuckCalls(self._places, self._occupants)
 
     @property
     def is_durable(self) -> bool:
@@ -287,9 +290,24 @@ class ObjectDispatcher:
 
     def cancel(self, session: bytes, number: int) -> None:
         """See `SessionDispatcher`."""
+        self._stuck.given_up()
         execution = self._running(session, number)
         if execution is not None:
             self._interrupt(execution, DeadlineExceeded("the client gave up the call"))
+
+    def _occupants(self) -> list[Occupant]:
+        found = []
+        for job in self.workers.occupants():
+            if isinstance(job, _Execution):
+                # With several places, a stream has an additional thread, and may wait for ever.
+                if job.is_counted or (job.signature.result_items and self._places > 1):
+                    continue
+                text = f"{job.signature.function.__qualname__} (called from {job.request.peer})"
+            else:
+                assert isinstance(job, _Notification)
+                text = f"{self._name}.{job.name}"
+            found.append(Occupant(job.id, text, is_given_up=job.interruption is not None))
+        return found
 
     def stream(self, session: bytes, frame: Chunk | Credit) -> None:
         """See `SessionDispatcher`."""
@@ -411,6 +429,7 @@ class ObjectDispatcher:
             if execution.streams is not None:
                 execution.streams.fail(OutcomeUnknown(STOPPING))
         self.references.stop()
+        self._stuck.reset()
         await self.workers.stop()
 
     def _execute(self, request: Request, session: IncomingSession[_Execution]) -> None:

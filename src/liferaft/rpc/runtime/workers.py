@@ -122,7 +122,7 @@ class Workers:
         self._id_prefix = call_chain.new_id()
         self._id_numbers = itertools.count()
         self._nested: set[Job] = set()
-        self._part_count = 0
+        self._parts: dict[futures.Future[Any], Job] = {}
         self._idle: asyncio.Future[None] | None = None
         # Cache the loop, because `get_running_loop` makes a system call in Python 3.11.
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -139,7 +139,7 @@ class Workers:
     @property
     def has_idle_threads(self) -> bool:
         """Whether blocking methods run on threads, and no method is running."""
-        return self._threads > 0 and not self._jobs and not self._part_count
+        return self._threads > 0 and not self._jobs and not self._parts
 
     @property
     def additional_count(self) -> int:
@@ -150,6 +150,16 @@ class Workers:
     def is_own_call(self) -> bool:
         """Whether one of the running blocking methods has caused the current code to run."""
         return self._is_nested(call_chain.current.get())
+
+    def occupants(self) -> list[Job]:
+        """Return the jobs that hold a thread now, or with `is_serial` the whole object."""
+        found = [job for part, job in self._parts.items() if part.running()]
+        found += [
+            job
+            for job in self._jobs
+            if self._is_serial or (isinstance(job.handle, futures.Future) and job.handle.running())
+        ]
+        return list(dict.fromkeys(found))
 
     def start(self, job: Job, *, is_async: bool) -> None:
         """Run a job, now or when its turn comes, unless its deadline has passed by then."""
@@ -203,8 +213,8 @@ class Workers:
 
         def submit(function: Callable[[], ResultT]) -> futures.Future[ResultT]:
             part = pool.submit(function)
-            self._part_count += 1
-            part.add_done_callback(lambda _: _call_on_loop(loop, self._part_ended))
+            self._parts[part] = job
+            part.add_done_callback(lambda _: _call_on_loop(loop, self._part_ended, part))
             return part
 
         return CallThread(submit, None if pool is self._pool else pool.close)
@@ -236,7 +246,7 @@ class Workers:
             self.interrupt(job, reason)
         for job in list(self._jobs):
             self.interrupt(job, reason)
-        if (self._jobs or self._part_count) and not is_own_call:
+        if (self._jobs or self._parts) and not is_own_call:
             self._idle = asyncio.get_running_loop().create_future()
             await self._idle
         pools = [self._pool, *self._additional]
@@ -332,12 +342,12 @@ class Workers:
         if self._idle is not None:
             self._wake_stop()
 
-    def _part_ended(self) -> None:
-        self._part_count -= 1
+    def _part_ended(self, part: futures.Future[Any]) -> None:
+        del self._parts[part]
         self._wake_stop()
 
     def _wake_stop(self) -> None:
-        is_idle = not self._jobs and not self._part_count
+        is_idle = not self._jobs and not self._parts
         if is_idle and self._idle is not None and not self._idle.done():
             self._idle.set_result(None)
 

@@ -61,6 +61,8 @@ class CalleeStub:
         tokens: the accepted tokens and their roles; by default clients need no token.
         announce: takes the address, and returns a context that tells clients where the server is.
             The server enters it when it listens, and leaves it before it drains and stops.
+        registered_as: the name of this server in a registry. It refuses clients that ask for
+            another one.
 
     Raises:
         InterfaceError: if the class cannot be an interface, or the object lacks one of its methods.
@@ -97,11 +99,13 @@ class CalleeStub:
         memory: MemoryLimits | None = None,
         tokens: Tokens | None = None,
         announce: Callable[[str], AbstractAsyncContextManager[object]] | None = None,
+        registered_as: str = "",
     ) -> None:
         declared: object = interface
         if isinstance(interface, str) and not address:
             declared, address = None, interface
         self._tokens = tokens
+        self._registered_as = registered_as
         self._announce, self._announcement = announce, AsyncExitStack()
         self._lock = threading.Lock()
         self._stopped = threading.Event()
@@ -209,6 +213,7 @@ class CalleeStub:
             random=self._random,
             limits=self._limits,
             tokens=self._tokens,
+            registered_as=self._registered_as,
         )
         serve_directory(server)
         for name, dispatcher in list(self._dispatchers.items()):

@@ -128,6 +128,7 @@ class Server:
         redirect_reason: Callable[[], str] = str,
         cluster: Callable[[], str] = str,
         on_refused: Callable[[str, str], None] | None = None,
+        registered_as: str = "",
     ) -> None:
         """Create the server. With `tokens`, only clients that have one of them are accepted.
 
@@ -135,7 +136,9 @@ class Server:
         but knows no address, for example because there is no leader. `cluster` returns the identity
         of the cluster that this server is a node of. `on_refused` gets the address of each client
         whose credentials are refused, and the reason; by default the server logs them.
+        `registered_as` is the server's name in a registry.
         """
+        self.registered_as: Final = registered_as
         self.cluster = cluster
         self.members = b""
         """The encoded `Members` frame, if the server is a node of a cluster."""
@@ -687,6 +690,12 @@ class ServedConnection:
     def _bind(self, frame: wire.Bind) -> None:
         if len(frame.object) > wire.NAME_CHARACTERS_MAX:
             raise ProtocolError(f"the name of an object with {len(frame.object)} characters")
+        if frame.registered_as not in ("", self._server.registered_as):
+            # This comes before the credentials, whose refusal would end the client's search. So the
+            # answer does not reveal the server's own name.
+            text = "the server at this address is not registered under the requested name"
+            self.send(encode(wire.Unbound(frame.object, wire.OTHER_SERVER, text)))
+            return
         if frame.object in self._binding:
             return  # a duplicate `Bind`; the original is still being processed
         self._binding.add(frame.object)

@@ -69,13 +69,15 @@ class Bind(msgspec.Struct, frozen=True, array_like=True, tag=3):
     signatures. `signatures` maps each method that the client may use to its signature as text.
     `is_resumed` is True if the session was bound to this object before, over an earlier connection.
     A server that does not know the session then answers `Unbound` with code "expired". If the
-    server opened a new session instead, it might execute a call twice.
+    server opened a new session instead, it might execute a call twice. `registered_as` is the name
+    under which the client has found the server in a registry.
     """
 
     object: str
     signatures: dict[str, str]
     is_resumed: bool
     interface: str = ""
+    registered_as: str = ""
 
 
 class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -106,9 +108,12 @@ class Members(msgspec.Struct, frozen=True, array_like=True, tag=17):
 EXPIRED: Final = "expired"
 """The value of `Unbound.code` or `Failure.kind` if the server no longer knows the session."""
 
+OTHER_SERVER: Final = "other"
+"""The value of `Unbound.code` if the server does not have the name in `Bind.registered_as`."""
+
 
 class Unbound(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The object cannot be used: `code` is "missing", "mismatch", "expired", or a refusal.
+    """The object cannot be used: `code` is "missing", "mismatch", "other", "expired", or a refusal.
 
     For a refusal, `code` is the name of a class in liferaft.errors: "NoLeader", "Overloaded",
     "Refused".

@@ -33,5 +33,5 @@ def _item_sizes(instance: object, state: Mapping[str, Any]) -> Iterator[int]:
             yield from (counter.count_bytes(each.key) for each in chain(*state["_counts"]))
         case Coordination():
             for name in chain(*state["_names"]):
-                for claim in (name.holders | name.waiters).values():
+                for claim in (name.holders | name.waiters | name.servers).values():
                     yield coordination.claim_bytes(name.key, claim)
