@@ -12,7 +12,7 @@ export PYTHONDONTWRITEBYTECODE :=
 export DENO_NO_UPDATE_CHECK := 1
 
 .NOTPARALLEL:
-.PHONY: help demo test test-slow lint lint-quick fix docs bench soak release-check setup clean
+.PHONY: help demo test test-slow test-windows lint lint-quick fix docs bench soak release-check setup clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' Makefile
@@ -32,6 +32,10 @@ test: lint-quick ## Quick static checks, the fast tests, and a sample of the slo
 # Many slow tests wait for real processes, so two cores need three workers to stay busy.
 test-slow: setup ## All other tests; .ci/run lists the programs that they need
 	@$(PYTEST) -n 3 -m 'slow and not sample' $(ARGS)
+
+test-windows: $(VENV)/.test ## The README, the demo and Ctrl-C with Windows' Python under Wine; needs Linux
+	@tests/windows/install $(VENV)/wine
+	@WINE_RUN=$(abspath $(VENV))/wine/run $(BIN)/python -m pytest -v tests/windows/under_wine.py $(ARGS)
 
 lint-quick: $(VENV)/.test
 	@$(BIN)/ruff check --quiet .

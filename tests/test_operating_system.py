@@ -10,7 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.operating_system import allocate, suspended_seconds, sync_all, sync_data
+import liferaft
+from liferaft.operating_system import (
+    allocate,
+    is_broken_pipe,
+    may_be_killed,
+    suspended_seconds,
+    sync_all,
+    sync_data,
+)
+from liferaft.transport.tcp import reason_of
 
 # Each text runs as sitecustomize, so that it also applies to the processes that liferaft starts.
 WITHOUT_LINUX = """
@@ -36,14 +45,34 @@ fcntl.F_FULLFSYNC, fcntl.fcntl = 51, control
 imitate("darwin")
 """
 WINDOWS = f"""{WITHOUT_LINUX}
-import functools, multiprocessing.connection, signal, socket
+import ctypes, functools, multiprocessing.connection, signal, socket
 sys.modules.update(fcntl=None, resource=None, termios=None, uvloop=None)
 socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Windows emulates it
 del os.fork, os.register_at_fork, os.pread, os.pwrite, os.statvfs, os.geteuid, os.setpgrp
 del os.O_CLOEXEC, os.O_DIRECTORY, socket.AF_UNIX
 del signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGALRM, signal.setitimer
 os.execve = lambda *_: os._exit(0)  # its parent sees this, whatever the new program returns
+del signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGVTALRM
+del os.sched_yield, os.EX_SOFTWARE, asyncio.SelectorEventLoop.add_signal_handler
 imitate("win32")
+"""
+WINDOWS_WITH_FILES = f"""import fcntl, subprocess
+{WINDOWS}
+def locking(descriptor, mode, length):
+    try:
+        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise PermissionError from None
+def create_file(path, access, sharing, security, creation, *_):
+    return os.open(path, os.O_RDWR | (os.O_CREAT if creation == 4 else 0))
+sys.modules["msvcrt"] = types.SimpleNamespace(
+    locking=locking, LK_NBLCK=fcntl.LOCK_EX, LK_UNLCK=fcntl.LOCK_UN, open_osfhandle=lambda h, _: h
+)
+liferaft.operating_system._kernel32 = lambda: types.SimpleNamespace(
+    CreateFileW=create_file, K32GetProcessMemoryInfo=lambda *_: True
+)
+os.O_NOINHERIT = 0
+subprocess.Popen.kill = lambda process: process.send_signal(9)
 """
 
 COUNTER = """
@@ -151,41 +180,146 @@ def test_the_simulator_on_windows_fails_if_an_invariant_is_violated(tmp_path: Pa
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.parametrize(
-    "command",
-    [
-        "node --id n1 --peers n1=127.0.0.1:1 --data data --object counter:Counter",
-        "demo",
-        "wal verify .",
-    ],
-)
-def test_a_node_on_windows_refuses_with_one_sentence(command: str, tmp_path: Path) -> None:
-    done = run_on(WINDOWS, tmp_path, "-m", "liferaft", *command.split())
+def test_a_node_on_windows_survives_a_kill_and_stops_cleanly(tmp_path: Path) -> None:
+    program = """
+import asyncio
+from liferaft.storage.disk import is_locked
+from liferaft.testing.processes import LocalCluster
+async def add(cluster):
+    counter = await liferaft.aconnect(Counter, cluster.address)
+    print(await liferaft.acall(counter.add))
+    await liferaft.aclose(counter)
+async def main():
+    async with LocalCluster(1, objects=["counter:Counter"]) as cluster:
+        await add(cluster)
+        await cluster.kill("n1")
+        await cluster.start("n1")
+        await cluster.heal("n1")
+        await add(cluster)
+        try:
+            cluster.pause("n1")
+        except liferaft.ConfigurationError as error:
+            print("SIGSTOP" in str(error))
+        print(is_locked(str(cluster.data("n1") / "lock")), await cluster.stop_node("n1"))
+asyncio.run(main())
+"""
+    assert "1\n2\nTrue\nTrue 0\n" == output_on(WINDOWS_WITH_FILES, tmp_path, program)
 
-    (line,) = done.stderr.splitlines()
-    assert "need Linux or macOS" in line
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_commands_that_windows_cannot_run_give_the_reason(tmp_path: Path) -> None:
+    node = "node --id n1 --data data --insecure --peers"
+    reasons = {
+        f"{node} n1=10.0.0.1:1": "cannot sync a directory",
+        f"{node} n1=127.0.0.1:1 --listen 0.0.0.0:1": "cannot sync a directory",
+        f"{node} n1=127.0.0.1:1 --http-listen 0.0.0.0:2": "cannot sync a directory",
+        "up --etcd --data data": "file descriptor",
+        "lock a -- true": "uses signals",
+    }
+    program = f"""
+import sys
+from liferaft.cli.main import run
+sys.stderr = sys.stdout
+for command in {list(reasons)}:
+    assert 2 == run(command.split())
+"""
+    lines = output_on(WINDOWS, tmp_path, program).splitlines()
+
+    for reason, line in zip(reasons.values(), lines, strict=True):
+        assert reason in line
     assert not (tmp_path / "data").exists()
 
 
 @pytest.mark.processes
 def test_windows_refuses_an_embedded_node_and_unix_sockets(tmp_path: Path) -> None:
     program = """
-from liferaft.testing.processes import LocalCluster
-for use in (
-    lambda: liferaft.Node(Counter),
-    lambda: LocalCluster(objects=["counter:Counter"]),
-    lambda: liferaft.serve(Counter(), Counter, "unix:/a"),
-):
+for use in lambda: liferaft.Node(Counter), lambda: liferaft.serve(Counter(), Counter, "unix:/a"):
     try:
         use()
     except liferaft.LiferaftError as error:
         print(error)
 """
-    node, cluster, socket = output_on(WINDOWS, tmp_path, program).splitlines()
+    node, socket = output_on(WINDOWS, tmp_path, program).splitlines()
 
-    assert "need Linux or macOS" in node
-    assert node == cluster
+    assert "needs Linux or macOS (or WSL), because it uses Unix sockets" in node
     assert "use host:port" in socket
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_ctrl_c_ends_each_blocking_wait_on_windows(tmp_path: Path) -> None:
+    # Like Ctrl-C on Windows, `interrupt_main` does not wake a thread that waits for a lock.
+    program = """
+import _thread, asyncio, os, signal, sys, threading, time
+from liferaft.rpc.runtime.bridge import BackgroundLoop
+signal.signal(signal.SIGINT, signal.default_int_handler)
+class Stuck:
+    def stay(self) -> None:
+        threading.Event().wait()
+def interrupt_in(name):
+    while sys._current_frames()[threading.main_thread().ident].f_code.co_name != name:
+        time.sleep(0.01)
+    _thread.interrupt_main()
+server = liferaft.serve(Stuck(), Stuck, "127.0.0.1:0")
+stub, loop = liferaft.connect(Stuck, server.address, timeout=None), BackgroundLoop()
+sleep = lambda: loop.run(asyncio.sleep(3600))
+for block, name in (stub.stay, "wait"), (sleep, "_take"), (server.wait, "wait"):
+    try:
+        _thread.start_new_thread(interrupt_in, (name,))
+        block()
+    except KeyboardInterrupt:
+        print("interrupted", flush=True)
+os._exit(0)
+"""
+    assert 3 * "interrupted\n" == output_on(WINDOWS, tmp_path, program)
+
+
+@pytest.mark.processes
+def test_the_background_loop_on_windows_leaves_signals_to_the_main_loop(tmp_path: Path) -> None:
+    program = """
+import asyncio, signal
+from liferaft.rpc.runtime.bridge import BackgroundLoop
+def new_loop():  # as ProactorEventLoop
+    loop = asyncio.SelectorEventLoop()
+    signal.set_wakeup_fd(loop._csock.fileno())
+    return loop
+asyncio.new_event_loop = new_loop
+main = new_loop()
+BackgroundLoop()
+print(main._csock.fileno() == signal.set_wakeup_fd(-1))
+"""
+    assert "True\n" == output_on(WINDOWS, tmp_path, program)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_command_writes_utf_8_to_a_pipe_with_a_code_page() -> None:
+    class Atlas:
+        def country(self) -> str:
+            return "日本"
+
+    with liferaft.serve(Atlas(), Atlas, "127.0.0.1:0") as server:
+        command = [sys.executable, "-m", "liferaft", "call", str(server.address), "country"]
+        output = subprocess.check_output(command, env=os.environ | {"PYTHONIOENCODING": "cp1252"})
+
+    assert '"日本"\n' == output.decode()
+
+
+def test_a_refused_connection_is_recognized_by_its_class() -> None:
+    assert "connection refused" == reason_of(ConnectionRefusedError(errno.EINVAL, "as on Windows"))
+
+
+@pytest.mark.parametrize("is_windows", [False, True])
+def test_windows_has_its_own_numbers_for_a_broken_pipe_and_a_kill(
+    is_windows: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.operating_system.IS_WINDOWS", is_windows)
+
+    assert is_windows == is_broken_pipe(OSError(errno.EINVAL, ""))
+    assert not is_broken_pipe(OSError(errno.EINVAL, "", "name?"))
+    assert is_windows == may_be_killed(1) == may_be_killed(0xFFFF_FFFF)
+    assert not may_be_killed(70)
 
 
 @pytest.mark.parametrize(

@@ -1,19 +1,22 @@
 """The system calls that differ between Linux, macOS and Windows.
 
-Linux and macOS run everything. Windows runs clients, `serve` and the simulator, but no node: a node
-needs file locks, Unix sockets and the sync of a directory. Every module of liferaft can be imported
-on all three systems.
+Linux and macOS run everything. On Windows, a node is only for development, and a few features call
+`refuse_on_windows`. Every module of liferaft can be imported on all three systems.
 
 The tests run on Linux, and imitate the other systems by removing the names that they lack.
+`make test-windows` uses Windows' Python under Wine. See docs/reference/platforms.md.
 """
 
 import asyncio
 import atexit
 import contextlib
 import errno
+import faulthandler
+import functools
 import os
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import threading
@@ -22,7 +25,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import BinaryIO, Final, NoReturn
+from typing import Any, BinaryIO, Final, NoReturn
 
 from liferaft.errors import ConfigurationError
 
@@ -30,6 +33,7 @@ if sys.platform != "win32":
     import fcntl
     import resource
 
+IS_WINDOWS: Final = sys.platform == "win32"
 CAN_FORK: Final = hasattr(os, "fork")
 HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
 CAN_LEND_SOCKETS: Final = sys.platform != "win32"
@@ -38,6 +42,17 @@ TCP_NOTSENT_LOWAT: Final[int | None] = getattr(
     socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None
 )
 """The socket option that limits unsent bytes. Some builds of Python for Linux lack its name."""
+OWN_PROCESS_GROUP: Final[dict[str, Any]] = (
+    {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
+    if hasattr(subprocess, "CREATE_NEW_PROCESS_GROUP")
+    else {"process_group": 0}
+)
+"""The options of `Popen` for a child that Ctrl-C in the terminal does not reach."""
+WAIT_SLICE: Final = 0.1 if IS_WINDOWS else None
+"""The timeout of each step of a long wait for a lock, an event, a queue or a thread.
+
+On Windows, Ctrl-C does not interrupt such a wait, and Python handles it only afterwards.
+"""
 
 _PIDFD_OPEN: Final = 434
 """The number of this system call of Linux, on x86, Arm, PowerPC, RISC-V and s390."""
@@ -47,14 +62,86 @@ _EXIT_PAUSE: Final = 0.05
 _EXIT_WAIT_MAX: Final = 1.0
 """The seconds that the exit waits for those pauses to begin. User code may block a loop."""
 
+_LOCKED_BYTE: Final = 2**30
+"""Windows lets no other process read a locked range, so the range lies after the file's content."""
+_seeking: Final = threading.Lock()
+"""Windows lacks pread and pwrite, and threads share the position in a file."""
 
-def check_can_run_node() -> None:
-    """Raise `ConfigurationError` if this system cannot run a node or open a node's files."""
-    if sys.platform == "win32":
+
+def refuse_on_windows(subject: str, reason: str, advice: str) -> None:
+    """On Windows, raise a `ConfigurationError` that says why `subject` cannot run there."""
+    if IS_WINDOWS:
         raise ConfigurationError(
-            "a node and its files need Linux or macOS (or WSL): on Windows, liferaft supports only"
-            " clients, liferaft.serve and the simulator"
+            f"{subject} needs Linux or macOS (or WSL), because {reason}. On Windows, {advice}"
         )
+
+
+if sys.platform == "win32":
+    import ctypes
+
+    @functools.cache
+    def _kernel32() -> Any:
+        """Return the functions of Windows. A handle must be passed as a `c_void_p`."""
+        library = ctypes.WinDLL("kernel32", use_last_error=True)
+        library.CreateFileW.restype = ctypes.c_ssize_t
+        return library
+
+
+# Errors.
+
+
+def error_text(error: OSError) -> str:
+    """Return the system's text for an error that has a number."""
+    if isinstance(error, ConnectionRefusedError):
+        return "Connection refused"  # On Windows, its number is that of "invalid argument".
+    assert error.errno is not None
+    number = getattr(error, "winerror", None)
+    # `socket.create_server` keeps only the `errno`, which for sockets is the number of Windows.
+    if sys.platform == "win32" and (number or error.errno >= 10_000):
+        return ctypes.FormatError(number or error.errno).rstrip(".")
+    return os.strerror(error.errno)
+
+
+def is_broken_pipe(error: BaseException | None) -> bool:
+    """Return whether a write has failed because the reader of the pipe has closed it."""
+    if IS_WINDOWS and isinstance(error, OSError) and error.errno == errno.EINVAL:
+        # Other errors with this number have a file's name, or a more exact number.
+        return error.filename is None and getattr(error, "winerror", None) is None
+    return isinstance(error, BrokenPipeError)
+
+
+# Signals.
+
+
+def existing_signals(*names: str) -> list[signal.Signals]:
+    """Return those of the named signals that this system has."""
+    return [getattr(signal, name) for name in names if hasattr(signal, name)]
+
+
+def on_signal(number: int, callback: Callable[..., object], *arguments: object) -> None:
+    """Call `callback` at each such signal, on the running event loop of the main thread."""
+    loop = asyncio.get_running_loop()
+
+    def pass_to_loop(*_: object) -> None:
+        if not loop.is_closed():
+            loop.call_soon_threadsafe(callback, *arguments)
+
+    if IS_WINDOWS:
+        signal.signal(number, pass_to_loop)
+    else:
+        loop.add_signal_handler(number, callback, *arguments)
+
+
+def dump_stacks_at(name: str, descriptor: int, *, chain: bool = False) -> None:
+    """Write the stacks of all threads at the named signal, except on Windows."""
+    if sys.platform != "win32":
+        faulthandler.register(signal.Signals[name], descriptor, chain=chain)
+
+
+def set_cpu_timer(seconds: float) -> None:
+    """Have SIGVTALRM sent after this CPU time, except on Windows. 0 stops the timer."""
+    if sys.platform != "win32":
+        signal.setitimer(signal.ITIMER_VIRTUAL, seconds)
 
 
 # Processes and time.
@@ -78,6 +165,32 @@ def block_during_fork(number: int) -> None:
 
     if CAN_FORK:
         os.register_at_fork(before=block, after_in_parent=restore, after_in_child=restore)
+
+
+def yield_core() -> None:
+    """Let the processes that wait for this core run first, except on Windows."""
+    if sys.platform != "win32":
+        os.sched_yield()
+
+
+def has_ended(pid: int) -> bool:
+    """Return whether a process has certainly ended. On Windows, the result is always False."""
+    if IS_WINDOWS:
+        return False  # There, signal 0 is Ctrl-C.
+    try:
+        os.kill(pid, 0)
+    except (OSError, OverflowError) as error:
+        return isinstance(error, ProcessLookupError)
+    return False
+
+
+def may_be_killed(status: int) -> bool:
+    """Return whether a killed process can have this exit status.
+
+    On Windows, the killer chooses it: 1 for taskkill and the Task Manager, the signal's number for
+    `os.kill`, and 2**32 - 1 for Stop-Process. A crash gives a status from 2**31 on.
+    """
+    return status < 0 or (IS_WINDOWS and (status in (1, 9, 15) or status >= 2**31))
 
 
 def is_root() -> bool:
@@ -213,6 +326,13 @@ def _kill_descendants() -> None:
 
 def resident_bytes() -> int:
     """Return the memory that this process uses. macOS knows only the highest value so far."""
+    if sys.platform == "win32":
+        layout = struct.Struct("2I8N")  # PROCESS_MEMORY_COUNTERS
+        counters = ctypes.create_string_buffer(layout.size)
+        this_process = ctypes.c_void_p(-1)
+        if not _kernel32().K32GetProcessMemoryInfo(this_process, counters, layout.size):
+            raise ctypes.WinError(ctypes.get_last_error())
+        return int(layout.unpack(counters)[3])  # WorkingSetSize
     try:
         return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
     except OSError:
@@ -251,9 +371,67 @@ def raise_open_files_max(wanted: int) -> None:
 
 
 def create_private(path: Path) -> BinaryIO:
-    """Open an empty file for writing. From its creation on, only its owner can read it."""
+    """Open an empty file for writing. From its creation on, only its owner can read it.
+
+    On Windows, the file gets the rights of its directory.
+    """
     path.unlink(missing_ok=True)
     return open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600))
+
+
+def open_file(path: str, flags: int) -> int:
+    """Open a binary file, which can be renamed and removed while it is open.
+
+    `flags` are `O_RDONLY` or `O_RDWR`, and optionally `O_CREAT`.
+    """
+    if sys.platform == "win32":
+        import msvcrt  # noqa: PLC0415 - only Windows has it
+
+        access = 0xC000_0000 if flags & os.O_RDWR else 0x8000_0000  # GENERIC_READ, GENERIC_WRITE
+        sharing = 7  # FILE_SHARE_READ, _WRITE and _DELETE; `os.open` leaves out the last
+        creation = 4 if flags & os.O_CREAT else 3  # OPEN_ALWAYS, OPEN_EXISTING
+        handle = _kernel32().CreateFileW(path, access, sharing, None, creation, 0, None)
+        if handle == -1:
+            error = ctypes.WinError(ctypes.get_last_error())
+            error.filename = path
+            raise error
+        return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)
+    return os.open(path, flags, 0o600)
+
+
+def read_at(descriptor: int, length: int, offset: int) -> bytes:
+    """Read as pread(2) does."""
+    if sys.platform == "win32":
+        with _seeking:
+            os.lseek(descriptor, offset, os.SEEK_SET)
+            return os.read(descriptor, length)
+    return os.pread(descriptor, length, offset)
+
+
+def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
+    """Write as pwrite(2) does."""
+    if sys.platform == "win32":
+        with _seeking:
+            os.lseek(descriptor, offset, os.SEEK_SET)
+            return os.write(descriptor, data)
+    return os.pwrite(descriptor, data, offset)
+
+
+def replace_path(source: Path, target: Path) -> None:
+    """Rename as rename(2) does: a file replaces a file, and a directory an empty directory."""
+    if IS_WINDOWS and source.is_dir() and target.is_dir():
+        target.rmdir()
+    source.replace(target)
+
+
+def sync_names(directory: str) -> None:
+    """Return when the names in a directory are on stable storage. Windows cannot do this."""
+    if sys.platform != "win32":
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            sync_all(descriptor)
+        finally:
+            os.close(descriptor)
 
 
 def sync_data(descriptor: int) -> None:
@@ -293,12 +471,30 @@ def allocate(descriptor: int, size_bytes: int) -> None:
 
 
 def lock_file(descriptor: int, *, is_shared: bool = False) -> None:
-    """Lock a file without waiting; raises `BlockingIOError` if another lock prevents that."""
+    """Lock a file without waiting; raises `BlockingIOError` if another lock prevents that.
+
+    On Windows, no lock is shared.
+    """
+    if sys.platform == "win32":
+        import msvcrt  # noqa: PLC0415 - only Windows has it
+
+        os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
+        try:
+            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+        except PermissionError as error:
+            raise BlockingIOError(errno.EAGAIN, "the file is locked") from error
+        return
     fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
 
 def unlock_file(descriptor: int) -> None:
     """Release the lock on a file, also for the forked children that have the file open."""
+    if sys.platform == "win32":
+        import msvcrt  # noqa: PLC0415 - only Windows has it
+
+        os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
+        msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+        return
     fcntl.flock(descriptor, fcntl.LOCK_UN)
 
 
@@ -323,6 +519,19 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     if _is_exiting.is_set():
         loop.call_soon(_pause, loop, threading.Event())
     return loop
+
+
+def new_background_loop() -> asyncio.AbstractEventLoop:
+    """Return a `new_event_loop` that another thread will run."""
+    if not IS_WINDOWS or threading.current_thread() is not threading.main_thread():
+        return new_event_loop()
+    # On Windows, a signal wakes only the last loop that the main thread has made. The loop that
+    # runs on the main thread would then sleep through Ctrl-C.
+    wakeup = signal.set_wakeup_fd(-1)
+    try:
+        return new_event_loop()
+    finally:
+        signal.set_wakeup_fd(wakeup)
 
 
 class _ExitGuard:

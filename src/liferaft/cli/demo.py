@@ -12,7 +12,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.up import optional_dashboard
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, SilentDisplay
 from liferaft.demo.scenario import OBJECT, Demo, DemoOptions, Summary
-from liferaft.operating_system import check_can_run_node
+from liferaft.operating_system import on_signal
 from liferaft.testing.processes import LocalCluster
 
 _DEFAULTS = DemoOptions()
@@ -52,7 +52,6 @@ def demo(
     json
         Print only the result, as a JSON object.
     """
-    check_can_run_node()
     options = DemoOptions(nodes=nodes, loss=loss, delay_max=delay_max, seconds=seconds, seed=seed)
     options.check()
     try:
@@ -65,7 +64,7 @@ def demo(
 async def _run(options: DemoOptions, *, is_kept: bool, is_json: bool, is_shown: bool) -> Summary:
     task = asyncio.current_task()
     assert task is not None
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    on_signal(signal.SIGTERM, task.cancel)
     cluster = LocalCluster(options.nodes, objects=[OBJECT], leak=options.leak, seed=options.seed)
     with contextlib.closing(_display(is_json=is_json)) as display:
         async with optional_dashboard(cluster.address, is_wanted=is_shown) as url, cluster:

@@ -18,7 +18,13 @@ from typing_extensions import override
 from liferaft.cli import guard
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.operating_system import adopt_orphans, descendants, lease_clock, signal_all
+from liferaft.operating_system import (
+    adopt_orphans,
+    descendants,
+    lease_clock,
+    refuse_on_windows,
+    signal_all,
+)
 from liferaft.recipes.helpers.grant import Grant
 from liferaft.recipes.helpers.worker import TERMINATED
 
@@ -44,8 +50,11 @@ class Runner:
     def __init__(
         self, command: Sequence[str], lease: float | None = None, *, may_leave: bool = False
     ) -> None:
-        if sys.platform == "win32":
-            raise ConfigurationError("this command needs Linux or macOS: use liferaft.recipes")
+        refuse_on_windows(
+            "this command",
+            "it uses signals to stop a program that has lost its lock or its job",
+            "use liferaft.recipes in Python",
+        )
         if not command:
             raise ConfigurationError("the command to run is missing: write it after --")
         self._command = command

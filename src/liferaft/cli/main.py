@@ -8,6 +8,7 @@ module and the function have the name of the subcommand, unless `MODULES` names 
 """
 
 import difflib
+import io
 import os
 import sys
 import traceback
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
 from liferaft.errors import LiferaftError
+from liferaft.operating_system import is_broken_pipe
 
 if TYPE_CHECKING:
     from cyclopts import App, ArgumentCollection, CycloptsError
@@ -98,19 +100,33 @@ interrupted, 141 output closed."""
 
 def main() -> NoReturn:
     """Run the command line of this process and exit."""
+    _set_encodings()
     try:
         status = run(sys.argv[1:])
         # Output to a pipe is buffered, so a short output raises BrokenPipeError only at this flush.
         print(end="", flush=True)
-    except (BrokenPipeError, SystemExit) as error:
+    except (OSError, SystemExit) as error:
         # rich converts BrokenPipeError to SystemExit.
-        if isinstance(error, SystemExit) and not isinstance(error.__context__, BrokenPipeError):
+        if not is_broken_pipe(error.__context__ if isinstance(error, SystemExit) else error):
             raise
         # Without this redirection, the interpreter would fail again when it flushes at exit.
         for stream in (sys.stdout, sys.stderr):
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
         status = ExitStatus.OUTPUT_CLOSED
     sys.exit(status)
+
+
+def _set_encodings() -> None:
+    """Let no character fail a command, which may already have had its effect.
+
+    Pipes and files get UTF-8, as JSON requires. Windows would use a code page such as cp1252.
+    """
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper) and stream.encoding != "utf-8":
+            if not stream.isatty():
+                stream.reconfigure(encoding="utf-8", errors=stream.errors)
+            elif stream.writable():
+                stream.reconfigure(errors="backslashreplace")
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -129,10 +145,9 @@ def run(arguments: Sequence[str]) -> int:
             return _crash(error, is_node=is_node)
         advice = f"pip install 'liferaft[{EXTRAS[package]}]'"
         return _fail(f"this command needs the package {package}: {advice}", ExitStatus.USAGE)
-    # This is an `OSError`, but `main` must handle it: printing a message could fail too.
-    except BrokenPipeError:
-        raise
     except OSError as error:
+        if is_broken_pipe(error):
+            raise  # `main` must handle it: printing a message could fail too.
         return _fail(message_of(error), node_status_of(error) if is_node else ExitStatus.USAGE)
     except KeyboardInterrupt:
         return ExitStatus.INTERRUPTED

@@ -1,6 +1,7 @@
 """`liferaft node`: run one node of a cluster."""
 
 import asyncio
+import logging
 import sys
 from contextlib import redirect_stdout
 from pathlib import Path
@@ -14,9 +15,9 @@ from liferaft.node.child import watch_stdin
 from liferaft.node.loader import load_objects
 from liferaft.node.log_format import log_to_stderr
 from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
-from liferaft.node.settings import NodeSettings
+from liferaft.node.settings import FOR_DEVELOPMENT, NodeSettings
 from liferaft.node.watchdog import Watchdog
-from liferaft.operating_system import check_can_run_node, notify_service_manager
+from liferaft.operating_system import IS_WINDOWS, notify_service_manager
 from liferaft.transport.descriptors import raise_limit
 
 node = App(name="node")
@@ -40,7 +41,6 @@ def run(
         Configuration file (TOML), whose keys are the names of these options; by default
         liferaft.toml. See docs/reference/configuration.md.
     """
-    check_can_run_node()
     log_to_stderr(settings.log_level.upper(), settings.log_format, settings.id)
     raise_limit()
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
@@ -50,6 +50,9 @@ def run(
     # that prints while it is imported must not come first.
     with redirect_stdout(sys.stderr):
         options = NodeOptions.of(settings, load_objects(settings.object or (), recipes))
+    # A parent process, such as `liferaft up`, says this once for all its nodes.
+    if IS_WINDOWS and not stop_with_stdin:
+        logging.getLogger("liferaft.node").warning(FOR_DEVELOPMENT)
 
     def announce(text: str) -> None:
         # The log has the same facts, and collectors of JSON merge the two streams.

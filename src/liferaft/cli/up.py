@@ -27,10 +27,10 @@ from liferaft.cli.reloading import changed_files
 from liferaft.client.client import local_client
 from liferaft.client.monitor import astatus
 from liferaft.errors import ConfigurationError
-from liferaft.node.etcd_process import check_extra
+from liferaft.node.etcd_process import check_available
 from liferaft.node.loader import load_objects
-from liferaft.node.settings import read_settings
-from liferaft.operating_system import check_can_run_node
+from liferaft.node.settings import FOR_DEVELOPMENT, read_settings
+from liferaft.operating_system import IS_WINDOWS, existing_signals, may_be_killed, on_signal
 from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk
@@ -103,7 +103,6 @@ def up(
         Print the whole log of the nodes with their process ids, and not only warnings and errors.
         The short form is -v.
     """
-    check_can_run_node()
     file = find_config(config)
     configured = read_client_settings(file)["address"]
     addresses = _addresses(address or configured, nodes)
@@ -120,7 +119,7 @@ def up(
     names = list(load_objects(classes, RECIPES if has_recipes else {}))
     endpoints = _addresses(etcd_listen, len(addresses)) if etcd_listen else {}
     if endpoints:
-        check_extra()
+        check_available()
     if reset:
         _delete_nodes(data)
     existing = [each.name for each in _node_directories(data)]
@@ -146,7 +145,8 @@ def up(
         facts = {"address": contacts, "objects": names, "data": str(data), "pids": pids}
         steps = [] if is_found else [f"export LIFERAFT_ADDRESS={contacts}"]
         steps += ["liferaft status"]
-        steps += ["liferaft lock deploy -- sleep 5", "liferaft kv put color blue"] * has_recipes
+        steps += ["liferaft lock deploy -- sleep 5"] * (has_recipes and not IS_WINDOWS)
+        steps += ["liferaft kv put color blue"] * has_recipes
         steps += [f"liferaft describe {names[0]}"] * bool(classes)
         lines = [f"The cluster is ready at {contacts}", f"It hosts {', '.join(names)}."]
         if endpoints:
@@ -164,6 +164,8 @@ def up(
             terminal = _Terminal(cluster, reloads=reload, is_verbose=verbose)
             await terminal.run(partial(announce, url))
 
+    if IS_WINDOWS:
+        print(FOR_DEVELOPMENT, file=sys.stderr)
     asyncio.run(run())
     return ExitStatus.OK
 
@@ -187,6 +189,8 @@ def _delete_nodes(data: Path) -> None:
     with ExitStack() as locks:
         for directory in directories:
             locks.callback(lock_directory(SystemDisk(), str(directory)))
+        if IS_WINDOWS:
+            locks.close()  # There, a directory with an open file cannot be deleted.
         for directory in directories:
             shutil.rmtree(directory)
 
@@ -218,9 +222,9 @@ class _Terminal:
 
     async def run(self, announce: Callable[[], None]) -> None:
         """Run the nodes until a signal arrives. Raises `ConfigurationError` if one fails."""
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for number in existing_signals("SIGINT", "SIGTERM", "SIGHUP"):
             if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
-                asyncio.get_running_loop().add_signal_handler(number, self._end)
+                on_signal(number, self._end)
         watching = asyncio.create_task(self._watch() if self._reloads else self._stop.wait())
         watching.add_done_callback(self._stop_if_failed)
         try:
@@ -280,7 +284,8 @@ class _Terminal:
             status = await child.wait()
             if self._is_ending.is_set():
                 return
-            if status <= 0:
+            # On Windows, a node that fails at its start can have the status of a killed one.
+            if status <= 0 or (line and may_be_killed(status)):
                 self._print(node, f"ended; it starts again in {RESTART_PAUSE:g} s", "WARNING")
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._is_ending.wait(), RESTART_PAUSE)

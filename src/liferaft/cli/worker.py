@@ -28,7 +28,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.node.child import ChildProcess
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
-from liferaft.operating_system import CAN_FORK, exit_with_descendants
+from liferaft.operating_system import exit_with_descendants, on_signal
 from liferaft.recipes.helpers.worker import TERMINATED
 from liferaft.rpc.context.django import set_up_django
 
@@ -75,8 +75,6 @@ def worker(
     if not classes:
         raise ConfigurationError("name a class, as in `liferaft worker shop:Cart`")
     if processes or reload:
-        if not CAN_FORK:
-            raise ConfigurationError("--processes and --reload need Linux or macOS (or WSL)")
         log_to_stderr(log_level.upper(), "text", "")
         options = {"concurrency": concurrency, "time_limit": time_limit, "log_level": log_level}
         command = _command(classes, options | asdict(connection), reload=reload)
@@ -142,7 +140,7 @@ class _Supervisor:
     async def run(self) -> int:
         """Run until a signal arrives or the processes cannot start; return the exit status."""
         for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, self._handle_signal, number)
+            on_signal(number, self._handle_signal, number)
         watching = asyncio.create_task(self._watch() if self._reloads else self._is_stopping.wait())
         watching.add_done_callback(lambda _: self._stop())
         while not self._is_stopping.is_set():

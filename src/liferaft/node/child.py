@@ -15,7 +15,6 @@ import asyncio
 import contextlib
 import os
 import signal
-import sys
 import threading
 import time
 import weakref
@@ -24,6 +23,13 @@ from concurrent.futures import Future
 from pathlib import Path
 from subprocess import PIPE, Popen
 from typing import IO, Any, Final, Self
+
+from liferaft.operating_system import (
+    IS_WINDOWS,
+    OWN_PROCESS_GROUP,
+    is_broken_pipe,
+    refuse_on_windows,
+)
 
 PAUSE_TIMEOUT = 2.0
 """Seconds to wait until a paused process has stopped."""
@@ -39,7 +45,7 @@ class ChildProcess:
     """Starts a process, which `stop` or `kill` ends. `options` are those of `subprocess.Popen`."""
 
     def __init__(self, arguments: Sequence[str], *, stdin: int = PIPE, **options: Any) -> None:
-        self._process = Popen(arguments, stdin=stdin, bufsize=0, process_group=0, **options)  # noqa: S603 - our own programs
+        self._process = Popen(arguments, stdin=stdin, bufsize=0, **OWN_PROCESS_GROUP, **options)  # noqa: S603 - our own programs
         self.pid: Final = self._process.pid
         self.stdin: Final = self._process.stdin
         if self.stdin is not None:
@@ -94,11 +100,16 @@ class ChildProcess:
         """Send a signal, if the process still runs."""
         self._process.send_signal(number)
 
+    def send_kill(self) -> None:
+        """Kill the process, if it still runs, without waiting for its end."""
+        self._process.kill()
+
     def pause(self) -> None:
         """Freeze the process with SIGSTOP, and wait until all its threads have stopped.
 
         One thread gets the signal, and the others continue until that one has had a CPU.
         """
+        _check_can_pause()
         self.send_signal(signal.SIGSTOP)
         if not hasattr(os, "waitid"):
             return  # macOS has it from Python 3.13 on.
@@ -109,13 +120,20 @@ class ChildProcess:
             while os.waitid(os.P_PID, self.pid, flags) is None and time.monotonic() < until:
                 time.sleep(0.0005)
 
+    def resume(self) -> None:
+        """Continue a paused process."""
+        _check_can_pause()
+        self.send_signal(signal.SIGCONT)
+
     def write_line(self, line: str) -> bool:
         """Write a line to the child's standard input; return whether the pipe took all of it."""
         assert self.stdin is not None
         data = f"{line}\n".encode()
         try:
             return self.stdin.write(data) == len(data)
-        except BrokenPipeError:
+        except OSError as error:
+            if not is_broken_pipe(error):
+                raise
             return False
 
     def close_stdin(self) -> None:
@@ -131,19 +149,25 @@ class ChildProcess:
 
     async def kill(self) -> int:
         """Kill the process with SIGKILL, and wait for its end."""
-        self.send_signal(signal.SIGKILL)
+        self.send_kill()
         return await self.wait()
 
     async def stop(self, timeout: float = TERMINATE_TIMEOUT) -> int:  # noqa: ASYNC109 - then killed
         """End the process with SIGTERM, even if it is paused, and with SIGKILL after `timeout`."""
-        self.send_signal(signal.SIGTERM)
-        # A paused process handles SIGTERM only after it continues.
-        self.send_signal(signal.SIGCONT)
+        if IS_WINDOWS:
+            self.close_stdin()  # There, SIGTERM kills the process.
+        else:
+            self.send_signal(signal.SIGTERM)
+            self.resume()  # A paused process handles SIGTERM only after it continues.
         try:
             async with asyncio.timeout(timeout):
                 return await self.wait()
         except TimeoutError:
             return await self.kill()
+
+
+def _check_can_pause() -> None:
+    refuse_on_windows("pausing a node", "Windows has no SIGSTOP", "use `cut` or `kill`")
 
 
 def _in_thread(work: Callable[[], object]) -> None:
@@ -165,7 +189,7 @@ def _reader_of(pipe: IO[bytes]) -> asyncio.StreamReader:
 
 
 def _text(line: bytes) -> str:
-    return line.decode(errors="replace").rstrip("\n")
+    return line.decode(errors="replace").rstrip("\r\n")
 
 
 async def finish_children(
@@ -191,21 +215,38 @@ async def finish_children(
 
 def watch_stdin(closed: asyncio.Event) -> None:
     """In a child with a running event loop, set `closed` when standard input ends."""
-    loop, stdin = asyncio.get_running_loop(), sys.stdin.fileno()
+    loop = asyncio.get_running_loop()
 
-    def read() -> None:
-        if not os.read(stdin, 4096):
-            loop.remove_reader(stdin)
-            closed.set()
+    def report() -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(closed.set)
 
-    loop.add_reader(stdin, read)
+    _after_stdin(report)
 
 
 def watch_stdin_in_thread(closed: threading.Event) -> None:
     """In a child without an event loop, set `closed` when standard input ends."""
+    _after_stdin(closed.set)
+
+
+def take_stdin() -> int:
+    """Return a descriptor of the pipe from the parent, and make standard input empty.
+
+    A program that the child starts inherits standard input, and must not take the parent's lines.
+    On Windows, a thread that waits for standard input would also block the loading of libraries.
+    """
+    pipe = os.dup(0)
+    with Path(os.devnull).open("rb") as empty:
+        os.dup2(empty.fileno(), 0)
+    return pipe
+
+
+def _after_stdin(callback: Callable[[], None]) -> None:
+    pipe = take_stdin()
 
     def read() -> None:
-        sys.stdin.read()
-        closed.set()
+        while os.read(pipe, 4096):
+            pass
+        callback()
 
     _in_thread(read)

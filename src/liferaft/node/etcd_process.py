@@ -25,6 +25,7 @@ from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.child import ChildProcess
+from liferaft.operating_system import refuse_on_windows
 from liferaft.settings import ClientSettings
 from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import close_on_fork
@@ -62,8 +63,13 @@ class FrontSettings(msgspec.Struct, frozen=True):
     revoked: frozenset[str]
 
 
-def check_extra() -> None:
-    """Raise `ConfigurationError` unless the packages of the extra `etcd` are installed."""
+def check_available() -> None:
+    """Raise `ConfigurationError` on Windows, and if a package of the extra `etcd` is missing."""
+    refuse_on_windows(
+        "the etcd API",
+        "its process inherits the node's socket as a file descriptor",
+        "use `liferaft kv` or liferaft.recipes",
+    )
     for package in _PACKAGES:
         if importlib.util.find_spec(package) is None:
             raise ConfigurationError(
@@ -75,7 +81,7 @@ class EtcdProcess:
     """Listens at `address` until `close`. Raises `ConfigurationError` and `AddressError`."""
 
     def __init__(self, address: str, config: NodeConfig, objects: Mapping[str, object]) -> None:
-        check_extra()
+        check_available()
         at, own = parse_address(address), parse_address(config.peers[config.node_id])
         if at.kind != "tcp" or not at.port:
             raise AddressError(f"--etcd-listen is {address}: give host:port")

@@ -40,7 +40,7 @@ from liferaft.node.settings import NodeSettings
 from liferaft.node.shared_core import SharedCore
 from liferaft.node.tls_log import watch_handshakes
 from liferaft.node.watchdog import Watchdog, guarding
-from liferaft.operating_system import new_event_loop
+from liferaft.operating_system import dump_stacks_at, existing_signals, new_event_loop
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.replicated.state_tree import STATE_OBJECT, StateSource, StateTree
@@ -378,14 +378,14 @@ class NodeThread(threading.Thread):
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, self._signalled)
         # Tools send these to ask a service to reload or to reopen its log. A node needs neither.
-        for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM):
+        for number in existing_signals("SIGHUP", "SIGUSR1", "SIGUSR2", "SIGALRM"):
             if signal.getsignal(number) == signal.SIG_DFL:
                 # In a terminal, SIGHUP means that its window was closed.
                 is_hang_up = number == signal.SIGHUP and os.isatty(_STDERR)
                 signal.signal(number, self._hung_up if is_hang_up else self._ignored)
         # SIGQUIT and crashes, such as SIGSEGV, still end the process at once, but leave the stacks.
         faulthandler.enable(_STDERR)
-        faulthandler.register(signal.SIGQUIT, _STDERR, chain=True)
+        dump_stacks_at("SIGQUIT", _STDERR, chain=True)
 
     @override
     def run(self) -> None:

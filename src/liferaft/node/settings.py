@@ -3,19 +3,26 @@
 import re
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from msgspec.structs import replace
 
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT, WAIT_DEFAULT, NodeConfig, checked
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
-from liferaft.errors import ConfigurationError
+from liferaft.errors import AddressError, ConfigurationError
+from liferaft.operating_system import IS_WINDOWS
 from liferaft.raft.config import PROFILES, RaftConfig
 from liferaft.settings import ConfigPath, parse_peers, read_sources
 from liferaft.storage.wal.log import SEGMENT_BYTES
+from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak
 from liferaft.transport.tls import tls_from
+
+FOR_DEVELOPMENT: Final = (
+    "On Windows, a node is only for development: it cannot sync a directory, so a power failure can"
+    " lose its data."
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -181,6 +188,8 @@ class NodeSettings:
             raise ConfigurationError("--backup-interval and --backup-keep must be at least 1")
         if self.replaces and not self.auto_join:
             raise ConfigurationError("--replaces needs --auto-join")
+        if IS_WINDOWS:
+            self._check_loopback()
         former_names = dict.fromkeys(self.remove_object or (), "")
         for each in self.rename_object or ():
             old, _, former_names[old] = each.partition("=")
@@ -214,6 +223,15 @@ class NodeSettings:
             skipped_entry=self.skip_entry,
         )
         return checked(config)
+
+    def _check_loopback(self) -> None:
+        own = self.listen or dict(parse_peers(self.peers)).get(self.id)
+        for address in filter(None, (own, self.http_listen)):
+            if not parse_address(address).is_loopback:
+                raise AddressError(
+                    f"{address} can be reached from other machines. {FOR_DEVELOPMENT} Listen on"
+                    " 127.0.0.1, or run the node on Linux or macOS"
+                )
 
     def leak(self) -> Leak:
         """Return the faults for the frames that the node sends."""

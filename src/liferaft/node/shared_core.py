@@ -6,9 +6,10 @@ With three nodes on two cores, yielding between the two steps raised the rate of
 10 to 15 %. If no other process waits for the core, the system call returns at once.
 """
 
-import os
 import time
 from typing import Final
+
+from liferaft.operating_system import yield_core
 
 YIELD_MAX: Final = 0.002
 """If a yield takes more than this many seconds, a busy program has used a whole time slice.
@@ -28,6 +29,6 @@ class SharedCore:
         """Let the processes that wait for the core run first, unless they recently kept it."""
         began = time.perf_counter()
         if began >= self._paused_until:
-            os.sched_yield()
+            yield_core()
             if (now := time.perf_counter()) > began + YIELD_MAX:
                 self._paused_until = now + PAUSE

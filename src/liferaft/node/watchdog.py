@@ -16,7 +16,6 @@ import asyncio
 import contextlib
 import faulthandler
 import logging
-import signal
 import sys
 import threading
 import time
@@ -25,6 +24,7 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Final
 
+from liferaft.operating_system import dump_stacks_at, set_cpu_timer
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
@@ -59,8 +59,8 @@ class Watchdog:
             target=self._watch, args=[threading.get_ident()], name="liferaft-watchdog", daemon=True
         )
         self._turn()
-        faulthandler.register(signal.SIGVTALRM, file=_STDERR)
-        signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_AFTER)
+        dump_stacks_at("SIGVTALRM", _STDERR)
+        set_cpu_timer(STUCK_AFTER)
         thread.start()
         try:
             yield
@@ -68,7 +68,7 @@ class Watchdog:
             self._timer.cancel()
             self._is_over.set()
             thread.join()
-            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            set_cpu_timer(0)
 
     def _turn(self) -> None:
         self.is_stuck = False
@@ -81,7 +81,7 @@ class Watchdog:
         missed = 0
         while not self._is_over.wait(STUCK_AFTER / _CHECKS):
             # Postpone the timer, so that it expires only if this thread cannot get the GIL.
-            signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_AFTER)
+            set_cpu_timer(STUCK_AFTER)
             missed = 0 if self._has_turned.is_set() else missed + 1
             self._has_turned.clear()
             # Not `>=`: one report is enough for each time that the loop is stuck.

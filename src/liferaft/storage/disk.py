@@ -28,11 +28,15 @@ from liferaft.errors import DataDirectoryError, DiskFailed
 from liferaft.operating_system import (
     CAN_FORK,
     allocate,
-    check_can_run_node,
+    has_ended,
     lock_file,
-    sync_all,
+    open_file,
+    read_at,
+    replace_path,
     sync_data,
+    sync_names,
     unlock_file,
+    write_at,
 )
 from liferaft.storage.fork import (
     STALL_TIMEOUT,
@@ -281,7 +285,7 @@ class SystemFile(File):
 
     @override
     def read(self, offset: int, length: int) -> bytes:
-        return read_fully(partial(os.pread, self._descriptor), offset, length)
+        return read_fully(partial(read_at, self._descriptor), offset, length)
 
     @override
     def write(self, offset: int, data: bytes) -> None:
@@ -293,10 +297,10 @@ class SystemFile(File):
         self._write_all(offset, data)
 
     def _write_all(self, offset: int, data: bytes) -> None:
-        written = os.pwrite(self._descriptor, data, offset)
+        written = write_at(self._descriptor, data, offset)
         while written < len(data):
             # When the disk becomes full, the system writes a part and reports ENOSPC for the rest.
-            written += os.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
+            written += write_at(self._descriptor, memoryview(data)[written:], offset + written)
 
     @override
     def truncate(self, size: int) -> None:
@@ -324,11 +328,9 @@ class SystemDisk(Disk):
     """The operating system's files. One thread, which ends with `close`, does the work of `run`.
 
     With `is_read_only`, files are opened for reading only, so the system refuses every write.
-    Raises `ConfigurationError` on Windows.
     """
 
     def __init__(self, *, is_read_only: bool = False) -> None:
-        check_can_run_node()
         self.is_read_only: Final = is_read_only
         self._access = os.O_RDONLY if is_read_only else os.O_RDWR
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -418,8 +420,8 @@ class SystemDisk(Disk):
 
     @override
     def open(self, path: str, *, create: bool = False) -> File:
-        flags = self._access | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return SystemFile(os.open(path, flags, 0o600))
+        flags = self._access | (os.O_CREAT if create else 0)
+        return SystemFile(open_file(path, flags))
 
     @override
     def exists(self, path: str) -> bool:
@@ -450,7 +452,7 @@ class SystemDisk(Disk):
 
     @override
     def rename(self, source: str, target: str) -> None:
-        Path(source).replace(target)
+        replace_path(Path(source), Path(target))
 
     @override
     def remove(self, path: str) -> None:
@@ -458,11 +460,7 @@ class SystemDisk(Disk):
 
     @override
     def sync_directory(self, path: str) -> None:
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            sync_all(descriptor)
-        finally:
-            os.close(descriptor)
+        sync_names(path)
 
     @override
     def free_bytes(self, path: str) -> int:
@@ -470,7 +468,7 @@ class SystemDisk(Disk):
 
     @override
     def lock(self, path: str) -> Callable[[], None]:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = open_file(path, os.O_RDWR | os.O_CREAT)
         try:
             _wait_for_lock(descriptor)
         except BlockingIOError as error:
@@ -487,7 +485,7 @@ class SystemDisk(Disk):
             os.close(descriptor)
             raise
         os.ftruncate(descriptor, 0)
-        os.pwrite(descriptor, b"%d\n" % os.getpid(), 0)
+        write_at(descriptor, b"%d\n" % os.getpid(), 0)
         return partial(_unlock, descriptor)
 
 
@@ -515,7 +513,8 @@ def _wait_for_lock(descriptor: int) -> None:
         try:
             lock_file(descriptor)
         except BlockingIOError:
-            if not _has_ended(_lock_holder(descriptor)) or time.monotonic() >= until:
+            holder = _lock_holder(descriptor)
+            if not (holder.isdecimal() and has_ended(int(holder))) or time.monotonic() >= until:
                 raise
             time.sleep(_LOCK_POLL_INTERVAL)
         else:
@@ -524,18 +523,7 @@ def _wait_for_lock(descriptor: int) -> None:
 
 def _lock_holder(descriptor: int) -> str:
     """Return the process id that the owner wrote into the lock file, or an empty string."""
-    return os.pread(descriptor, 20, 0).decode(errors="replace").strip()
-
-
-def _has_ended(process_id: str) -> bool:
-    """Return whether the process has certainly ended."""
-    if not process_id.isdecimal():
-        return False
-    try:
-        os.kill(int(process_id), 0)
-    except (OSError, OverflowError) as error:
-        return isinstance(error, ProcessLookupError)
-    return False
+    return read_at(descriptor, 20, 0).decode(errors="replace").strip()
 
 
 def is_locked(path: str) -> bool:
@@ -545,7 +533,7 @@ def is_locked(path: str) -> bool:
     the file at the same moment is refused.
     """
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = open_file(path, os.O_RDONLY)
     except (FileNotFoundError, NotADirectoryError):
         return False
     try:

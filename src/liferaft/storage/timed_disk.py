@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from typing_extensions import override
 
+from liferaft.operating_system import open_file
 from liferaft.storage.directory import NEW_SUFFIX, segment_numbers
 from liferaft.storage.disk import File, SystemDisk, SystemFile
 
@@ -22,8 +23,8 @@ class TimedDisk(SystemDisk):
         # A segment stays open when it is renamed from its temporary name.
         if not segment_numbers([path.rpartition("/")[2].removesuffix(NEW_SUFFIX)]):
             return super().open(path, create=create)
-        flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return _TimedFile(os.open(path, flags, 0o600), self._on_sync)
+        flags = os.O_RDWR | (os.O_CREAT if create else 0)
+        return _TimedFile(open_file(path, flags), self._on_sync)
 
 
 class _TimedFile(SystemFile):

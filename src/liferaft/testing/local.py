@@ -111,7 +111,7 @@ class RunningCluster:
         self._run(self.local.start(node))
 
     def pause(self, node: NodeId) -> None:
-        """Pause a node with SIGSTOP."""
+        """Pause a node with SIGSTOP. Raises `ConfigurationError` on Windows."""
         self.local.pause(node)
 
     def resume(self, node: NodeId) -> None:

@@ -6,10 +6,8 @@ also if this process is killed (see `liferaft.node.child`).
 """
 
 import asyncio
-import os
 import random as random_module
 import shutil
-import signal
 import socket
 import sys
 import tempfile
@@ -34,7 +32,7 @@ from liferaft.errors import (
 )
 from liferaft.node.child import TERMINATE_TIMEOUT, ChildProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
-from liferaft.operating_system import check_can_run_node
+from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from liferaft.settings import environment_without_settings
@@ -51,6 +49,9 @@ POLL_INTERVAL: Final = 0.05
 """Seconds between two requests for the status, for example to find the leader."""
 
 STATUS_TIMEOUT: Final = 1.0
+
+_CRASHED: Final = 70
+"""The exit status of a node after an unexpected error."""
 
 PORTS: Final = range(10_000, 32_000)
 """Ports for the nodes, below the system's ephemeral range. If a node used an ephemeral port, an
@@ -91,7 +92,6 @@ class LocalCluster:
         has_faults: bool = True,
         is_checked: bool = False,
     ) -> None:
-        check_can_run_node()
         if size < 1:
             raise ConfigurationError(f"a cluster of {size} nodes: give 1 or more")
         self.nodes: tuple[NodeId, ...] = tuple(f"n{n}" for n in range(1, size + 1))
@@ -115,6 +115,7 @@ class LocalCluster:
         self._scratch = Path(tempfile.gettempdir()) / name
         self.directory: Final = directory or self._scratch
         self._is_kept = False
+        self._tcp_controls: dict[NodeId, str] = {}
         self._children: dict[NodeId, ChildProcess] = {}
         self._admins: dict[NodeId, NodeAdmin] = {}
         self._left: list[NodeAdmin] = []
@@ -208,7 +209,7 @@ class LocalCluster:
         """Kill nodes with SIGKILL. All signals are sent before the first process is waited for."""
         await self._note_problems(nodes)
         for node in nodes:
-            self._children[node].send_signal(signal.SIGKILL)
+            self._children[node].send_kill()
         for node in nodes:
             await self._children[node].wait()
 
@@ -251,7 +252,7 @@ class LocalCluster:
 
     def resume(self, node: NodeId) -> None:
         """Continue a paused node."""
-        self._children[node].send_signal(signal.SIGCONT)
+        self._children[node].resume()
 
     async def cut(
         self,
@@ -343,7 +344,7 @@ class LocalCluster:
     def _note_crash(self, node: NodeId) -> None:
         """Remember if the node's last process has ended with an unexpected error."""
         child = self._children.get(node)
-        if self._is_checked and child is not None and child.returncode == os.EX_SOFTWARE:
+        if self._is_checked and child is not None and child.returncode == _CRASHED:
             self._mistakes.append(f"node {node} has crashed: {self.last_log_line(node)}")
 
     async def _note_problems(self, nodes: Sequence[NodeId]) -> None:
@@ -397,7 +398,14 @@ class LocalCluster:
         return [*command, *self._options, *self._node_options.get(node, ())]
 
     def _control(self, node: NodeId) -> str:
-        return f"unix:{self._scratch / node}.sock"
+        if HAS_UNIX_SOCKETS:
+            return f"unix:{self._scratch / node}.sock"
+        while node not in self._tcp_controls:
+            (address,) = free_addresses(1)
+            # The ports of a node that is down are free too.
+            if address not in (*self.addresses.values(), *self._tcp_controls.values()):
+                self._tcp_controls[node] = address
+        return self._tcp_controls[node]
 
     async def _wait_listening(self, node: NodeId) -> None:
         child = self._children[node]
@@ -453,5 +461,5 @@ def free_addresses(count: int) -> list[str]:
 
 
 def _last_line(log: Path) -> str:
-    lines = log.read_text(errors="replace").splitlines() if log.exists() else []
+    lines = log.read_text("utf-8", errors="replace").splitlines() if log.exists() else []
     return lines[-1] if lines else "its log is empty"

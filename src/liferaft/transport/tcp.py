@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Callable
 
 from liferaft.errors import AddressError, TlsFailed, Unreachable
-from liferaft.operating_system import TCP_NOTSENT_LOWAT
+from liferaft.operating_system import TCP_NOTSENT_LOWAT, error_text
 from liferaft.transport.address import Address
 from liferaft.transport.base import NothingListens, Transport
 from liferaft.transport.exposure import Exposure, check_exposure
@@ -174,7 +174,7 @@ def _bind(address: Address, ips: list[str]) -> list[socket.socket]:
                 break  # with port 0, each further address would get a different port
         on_error.pop_all()
     if not sockets:
-        raise OSError(errno.EADDRNOTAVAIL, os_reason(errno.EADDRNOTAVAIL))
+        raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
     return sockets
 
 
@@ -208,14 +208,9 @@ def reason_of(error: Exception) -> str:
     if isinstance(error, socket.gaierror):
         return "unknown host name"
     if isinstance(error, OSError) and error.errno is not None:
-        return os_reason(error.errno)
+        words = error_text(error)
+        return words[:1].lower() + words[1:]
     return str(error)
-
-
-def os_reason(number: int) -> str:
-    """Return the operating system's text for an error number, in lower case."""
-    words = os.strerror(number)
-    return words[:1].lower() + words[1:]
 
 
 def _tls_reason(error: ssl.SSLError) -> str:

@@ -20,7 +20,7 @@ from liferaft.errors import (
     ConfigurationError,
     UsageError,
 )
-from liferaft.operating_system import new_event_loop
+from liferaft.operating_system import WAIT_SLICE, new_event_loop
 from liferaft.recipes.errors import check_range, check_seconds
 from liferaft.replicated.object_api import actor_context
 from liferaft.rpc.context import deadline
@@ -119,7 +119,8 @@ class Worker:
 
     def __exit__(self, *_: object) -> None:
         self.stop()
-        self._thread.join()
+        while self._thread.is_alive():
+            self._thread.join(WAIT_SLICE)
         self._ended.result()
 
     async def __aenter__(self) -> None:

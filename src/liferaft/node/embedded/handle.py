@@ -14,7 +14,7 @@ from liferaft.node.embedded.classes import source_of
 from liferaft.node.embedded.messages import Start
 from liferaft.node.embedded.process import NodeProcess, new_socket_path
 from liferaft.node.settings import NodeSettings, read_settings
-from liferaft.operating_system import check_can_run_node
+from liferaft.operating_system import refuse_on_windows
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
@@ -59,7 +59,11 @@ class Node:
         data: str | os.PathLike[str] | None = None,
         **settings: object,
     ) -> None:
-        check_can_run_node()
+        refuse_on_windows(
+            "liferaft.Node",
+            "it uses Unix sockets and fork",
+            "start `liferaft up`, and call liferaft.connect",
+        )
         if isinstance(objects, Mapping):
             self._classes = {name: source_of(cls) for name, cls in objects.items()}
         else:

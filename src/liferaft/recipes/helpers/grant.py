@@ -8,6 +8,7 @@ import asyncio
 import math
 import os
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final, Literal
@@ -21,6 +22,9 @@ VALID_PART: Final = 0.9
 chrony corrects one of them."""
 
 RENEWALS_PER_LEASE: Final = 4
+
+_WAIT_SLICE: Final = 0.25
+"""On Windows, Ctrl-C does not interrupt the wait for an event, so a long wait has such steps."""
 
 
 class Renewal:
@@ -156,7 +160,9 @@ class Grant:
             Whether the grant is lost.
         """
         if self.seconds_left:
-            self._lost.wait(timeout)
+            end = math.inf if timeout is None else time.monotonic() + timeout
+            while not self._lost.is_set() and (left := end - time.monotonic()) > 0:
+                self._lost.wait(min(left, _WAIT_SLICE))
         return self.is_lost
 
     def _lose(self) -> None:

@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.errors import LiferaftError, ProtocolError
+from liferaft.operating_system import WAIT_SLICE
 from liferaft.rpc.context import call_chain
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.session import PendingCall
@@ -71,7 +72,8 @@ class ThreadCall:
 
     def wait(self) -> None:
         """Wait for the outcome."""
-        self._lock.acquire()
+        while not self._lock.acquire(True, WAIT_SLICE or -1):
+            pass
 
     def end_loan(self) -> None:
         """Let the loop take over the call, if the thread has tried to send it itself."""

@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Final, TypeVar
 from typing_extensions import override
 
 from liferaft.errors import ConfigurationError, LiferaftError, StubClosed, UsageError
-from liferaft.operating_system import after_fork, new_event_loop
+from liferaft.operating_system import WAIT_SLICE, after_fork, new_background_loop
 from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.threads import complete
 
@@ -135,7 +135,7 @@ class LoopRunner:
             raise StubClosed(_CLOSED) from refusal
         try:
             self._check_not_ending()
-            task = ended.get()
+            task = _take(ended)
         except BaseException:
             with contextlib.suppress(RuntimeError):  # The loop is closed.
                 self.loop.call_soon_threadsafe(lambda: started[0].cancel())  # noqa: PLW0108
@@ -206,6 +206,14 @@ class LoopRunner:
             raise StubClosed(_CLOSED)
 
 
+def _take(items: queue.SimpleQueue[ResultT]) -> ResultT:
+    while True:
+        try:
+            return items.get(timeout=WAIT_SLICE)
+        except queue.Empty:
+            continue
+
+
 class Raised(Exception):
     """Wraps an exception, such as `SystemExit`, that tasks or futures do not pass on normally."""
 
@@ -238,7 +246,7 @@ class Bridge(LoopRunner):
     _inherited: ClassVar[list["Bridge | None"]] = []
 
     def __init__(self) -> None:
-        super().__init__(new_event_loop())
+        super().__init__(new_background_loop())
         self._users = 0
         self._released: asyncio.Future[None] = self.loop.create_future()
         self._thread = threading.Thread(target=self._run, name="liferaft-loop", daemon=True)

@@ -16,6 +16,7 @@ from typing import Final, Self
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError
+from liferaft.operating_system import WAIT_SLICE
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.bridge import Bridge, LoopRunner, check_process
 from liferaft.rpc.runtime.interception import Interceptor
@@ -331,7 +332,8 @@ class CalleeStub:
         runner = self._runner
         if runner is not None and not runner.is_gone:
             runner.check()
-            self._stopped.wait()
+            while not self._stopped.wait(WAIT_SLICE):
+                pass
 
     def __enter__(self) -> Self:
         return self if self.is_running else self.start()
