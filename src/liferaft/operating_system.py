@@ -313,6 +313,14 @@ def exit_with_descendants(status: int) -> NoReturn:
     raise AssertionError("the process has ended")
 
 
+def kill_process(pid: int) -> None:
+    """End a process at once, so that it cannot clean up."""
+    if sys.platform == "win32":
+        os.kill(pid, signal.SIGTERM)  # This calls TerminateProcess.
+    else:
+        os.kill(pid, signal.SIGKILL)
+
+
 def _kill_descendants() -> None:
     # Pause them first. Otherwise the end of one lets its parent continue, and start another.
     paused: list[int] = []

@@ -2,9 +2,12 @@
 
 import asyncio
 import json
+import re
 import signal
 import sys
+from itertools import takewhile
 from pathlib import Path
+from subprocess import STDOUT
 from typing import Protocol
 
 import pytest
@@ -12,11 +15,13 @@ import pytest
 import liferaft
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, line_of
+from tests.running import output_of, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 SOURCE = """
-import asyncio
+import asyncio, resource, sqlite3, threading
+import liferaft
 print("a module may print")
 
 
@@ -40,7 +45,55 @@ class Room:
         await asyncio.sleep(0.5)
         self._count -= 1
         return self._count + 1
+
+
+class Table:
+    def __init__(self) -> None:
+        self._db = sqlite3.connect(":memory:")
+
+    def get(self) -> int:
+        return self._db.execute("select 1").fetchone()[0]
+
+
+class Batcher:
+    def __init__(self) -> None:
+        self._task = asyncio.create_task(asyncio.sleep(0, 1))
+        liferaft.serve(model, "127.0.0.1:0").stop()  # The blocking functions work too.
+
+    async def get(self) -> int:
+        return await self._task
+
+
+def table():
+    return Table()
+
+
+async def batcher():
+    return Batcher()
+
+
+class Stuck:
+    async def get(self) -> int:
+        print("blocked", flush=True)
+        threading.Event().wait()
+
+
+class Files:
+    def get(self) -> int:
+        return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 """
+
+
+class Source(Protocol):
+    def get(self) -> int: ...
+
+
+def get(up: Up, name: str) -> int:
+    stub = liferaft.connect(Source, up.address, name=name, timeout=DEADLINE)
+    try:
+        return stub.get()
+    finally:
+        liferaft.close(stub)
 
 
 class Room(Protocol):
@@ -97,3 +150,51 @@ async def test_calls_run_one_at_a_time_by_default(up: Up, options: list[str], mo
 
         assert most == max(await asyncio.gather(room.enter(), room.enter()))
         await liferaft.aclose(room)
+
+
+@pytest.mark.parametrize("name", ["Table", "table", "Batcher", "batcher"])
+def test_the_object_is_made_where_its_methods_run(up: Up, name: str) -> None:
+    with up.start(*LIFERAFT, "serve", f"model:{name}") as server:
+        assert "is ready" in line_of(server)
+        assert 1 == get(up, name.title())
+
+
+def test_a_signal_names_the_running_call_and_a_second_one_stops_even_a_blocked_loop(up: Up) -> None:
+    command = (*LIFERAFT, "serve", "model:Stuck")
+    with running(*command, stderr=STDOUT, env=up.env, cwd=up.directory) as server:
+        lines = iter(output_of(server))
+        assert any("in Python" in line for line in lines)
+        with up.start(*LIFERAFT, "call", "get"):
+            assert "blocked\n" == next(lines)
+            server.terminate()
+            assert next(lines).startswith("Waiting for Stuck.get.")
+            server.terminate()
+
+            assert 130 == server.wait(DEADLINE)
+
+
+def test_reload_shows_where_the_constructor_fails_and_serves_the_corrected_class(up: Up) -> None:
+    def save(source: str) -> None:
+        # One rename is one change. After two, the server would restart during the call.
+        (up.directory / "draft").write_text(source)
+        (up.directory / "draft").replace(up.directory / "model.py")
+
+    command = (*LIFERAFT, "serve", "model:Table", "--reload")
+    with running(*command, stderr=STDOUT, env=up.env, cwd=up.directory) as server:
+        lines = iter(output_of(server))
+        assert any("Table is ready" in line for line in lines)
+        save(SOURCE.replace('":memory:"', "1 / 0"))
+        failure = "".join(takewhile(lambda line: "waiting for a change" not in line, lines))
+        assert re.search(r'last\):\n  File ".*model.py", line \d+, in __init__', failure)
+        save(SOURCE.replace("select 1", "select 2"))
+        assert any("Table is ready" in line for line in lines)
+        assert 2 == get(up, "Table")
+        server.terminate()
+
+        assert 0 == server.wait(DEADLINE)
+
+
+def test_the_limit_of_open_files_is_raised(up: Up) -> None:
+    with up.start("bash", "-c", "ulimit -Sn 256; exec liferaft serve model:Files") as server:
+        assert "is ready" in line_of(server)
+        assert get(up, "Files") > 256

@@ -1,7 +1,6 @@
 """`liferaft up`, and the configuration that all commands share."""
 
 import json
-import os
 import signal
 import subprocess
 from pathlib import Path
@@ -21,27 +20,35 @@ TODO = "liferaft.recipes.todo:TodoList"
 def test_up_restarts_a_killed_node_stops_on_ctrl_c_and_keeps_its_data(tmp_path: Path) -> None:
     up = Up(tmp_path, nodes=3)
     with up.cluster(TODO, "--recipes") as process:
-        os.kill(up.pids["n1"], signal.SIGKILL)
+        killed = json.loads(up.run("kill", "leader", "--json").stdout)
+        assert up.pids[killed["node"]] == killed["pid"]
+        assert wait_until(lambda: not is_alive(killed["pid"]))
         assert 0 == up.run("kv", "put", "color", "blue").returncode
         assert 0 == up.run("call", "TodoList.add", "milk").returncode
         assert wait_until(lambda: up.run("status").returncode == 0)
         process.send_signal(signal.SIGINT)
         assert 0 == process.wait(DEADLINE)
     assert not any(map(is_alive, up.pids.values()))
-    assert "has the data of 3 nodes" in up.run("up", "--nodes", "1").stderr
+    assert "no cluster runs in liferaft-data" in up.run("kill", "n1").stderr
+    assert (
+        f"liferaft: liferaft-data holds the data of 3 nodes with {TODO} and the recipes. To keep"
+        f" using it, add `{TODO} --recipes` to this command. For a new cluster, add --reset to"
+        " delete the data, or --data FOLDER to use another folder\n"
+    ) == up.run("up").stderr
 
     with up.cluster(TODO, "--recipes"):
         assert "blue\n" == up.run("kv", "get", "color").stdout
 
 
-def test_up_ends_if_a_node_cannot_start_and_its_nodes_end_with_it(tmp_path: Path) -> None:
+def test_up_refuses_a_port_in_use_and_its_nodes_end_with_it(tmp_path: Path) -> None:
     up = Up(tmp_path)
     with up.start("liferaft", "up", TODO, "--json") as process:
         pid = json.loads(line_of(process))["pids"]["n1"]
         second = up.run("up", "--data", "other")
         assert "Start the nodes with --recipes" in up.run("kv", "list").stderr
 
-    assert (2, True) == (second.returncode, "n1 ended with status 75" in second.stderr)
+    assert (2, True) == (second.returncode, f"{up.address} is in use" in second.stderr)
+    assert not (tmp_path / "other").exists()
     assert wait_until(lambda: not is_alive(pid))
 
 
@@ -98,7 +105,7 @@ def test_up_is_quiet_reloads_its_classes_and_resets_its_data(tmp_path: Path) -> 
         lines = iter(output_of(process))
         assert next(lines).startswith("The cluster is ready at")
         assert "1\n" == up.run("call", "add").stdout
-        assert "is in use by process" in up.run("up", "--reset").stderr
+        assert "a cluster already runs" in up.run("up", "--reset").stderr
 
         file.write_text("class Shop(")
         assert any("waiting for a change" in line for line in lines)

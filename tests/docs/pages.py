@@ -9,7 +9,7 @@
 In an output, `...` matches any text. A line `<!-- test: NOTE -->` before a block changes the rules:
 
 - `own terminal`: the command keeps running, like one with `&`. With `own terminal, after Ctrl-C`,
-  the previous such command is stopped first.
+  all earlier such commands are stopped first.
 - `numbers vary`: any number matches any other. `any order`: the lines may be mixed.
 - The name of a test function or `make TARGET`: the block is checked there, and skipped here.
 """
@@ -82,6 +82,7 @@ class Shell:
         self._bash = bash
         self._directory = directory
         self._count = 0
+        self._terminals: list[str] = []  # the shell's variables with the process ids
 
     def follow(self, page: str) -> None:
         ports = sorted(set(re.findall(r"127\.0\.0\.1:(\d{4})\b", page)))
@@ -127,11 +128,15 @@ class Shell:
             is_expected = status == (int(expected[1]) if expected else 0)
             return is_expected and matches(shown, output.read_text(), note)
 
-        if note.endswith("after Ctrl-C"):
+        while note.endswith("after Ctrl-C") and self._terminals:
+            pid = self._terminals.pop()
             # The background jobs of a shell ignore SIGINT.
-            assert 0 == self._execute("kill $!; wait $!")
+            assert 0 == self._execute(f"kill ${pid}; wait ${pid}")
         if command.endswith("&") or note.startswith("own terminal"):
             self._execute(f"<>.keyboard >{output} {command.removesuffix('&')} &")
+            if note.startswith("own terminal"):
+                self._terminals.append(f"terminal_{self._count}")
+                self._execute(f"{self._terminals[-1]}=$!")
             is_ok = wait_until(has_started)
         elif command.startswith(
             (

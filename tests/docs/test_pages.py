@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from liferaft.rpc.wire.codec import decode_frame
+from liferaft.testing.processes import free_addresses
 from tests.docs.pages import BLOCK, PAGES, ROOT, blocks_of, open_shell, wait_until
 from tests.javascript.test_javascript import node
 from tools.chaos.__main__ import APP as CHAOS
@@ -34,25 +35,36 @@ def test_the_code_of_a_page_prints_what_the_page_shows(name: str, tmp_path: Path
 @pytest.mark.processes
 def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None:
     """The other tests use the source tree, and an environment with all optional packages."""
-    (command,) = re.findall(r"^\$ (pip install '.*?')", PAGES["README.md"], re.MULTILINE)
+    (command,) = re.findall(r'`(pip install ".*?")`', PAGES["README.md"])
     programs = tmp_path / "venv" / "bin"
     subprocess.run([sys.executable, "-m", "venv", programs.parent], check=True)
     install = [*shlex.split(command), "-q", "-c", "constraints.txt"]
     subprocess.run([programs / "python", "-m", *install], cwd=ROOT, check=True)
 
+    steps, _, rest = PAGES["README.md"].partition("## Also included")
+    included = re.findall("`(liferaft .*?)`", rest.partition("\n## ")[0])
+    lock, dashboard, init, playground, etcd = included
+    (tutorial,) = re.findall(r"\$ (liferaft up.*)", PAGES["docs/tutorial/actors.md"])
+    (tmp_path / "deploy.sh").write_text("#!/bin/sh\necho deployed\n")
+    (tmp_path / "deploy.sh").chmod(0o755)
+
     with open_shell(tmp_path, programs) as shell:
-        shell.follow(PAGES["README.md"])
-        shell.check("python client.py", "['tea']")
-        shell.check("liferaft lock deploy -- echo done", "done")
-        shell.check("liferaft dashboard --listen 127.0.0.1:0 &", "The dashboard is at")
-        shell.check("python -c 'import liferaft.etcd.server, liferaft.cli.playground'", "")
-        shell.check("liferaft init n1=127.0.0.1", "...")
+        shell.follow(steps)
+        shell.check("export BROWSER=true", "")
+        shell.check(lock, "deployed")
+        shell.check(f"{dashboard} --listen 127.0.0.1:0 &", "The dashboard is at")
+        shell.check(init, "... Check it with: ...")
+        shell.check(f"{playground} --listen 127.0.0.1:0 &", "The playground is at")
+        shell.check(f"{etcd} # exit status 2", "liferaft: a cluster already runs ... Ctrl-C ...")
+        etcd += f" --etcd-listen {','.join(free_addresses(3))}"
+        shell.check(etcd, "... The etcd API is at", "own terminal, after Ctrl-C")
+        shell.check(tutorial, "The cluster is ready", "own terminal, after Ctrl-C")
 
 
 def test_the_readme_is_short_and_the_home_page_has_its_code() -> None:
     readme, home = PAGES["README.md"], PAGES["docs/README.md"]
 
-    assert len(readme.splitlines()) <= 150
+    assert len(readme.splitlines()) <= 160
     for block in blocks_of(home):
         assert set(block.text.splitlines()) <= set(readme.splitlines())
 

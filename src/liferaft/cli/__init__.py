@@ -6,7 +6,8 @@
     worker, actors                 run and manage actors
     serve                          serves one object
     call, describe, shell, http    work with any server, without its interface
-    up, run_node, member, demo     run and change clusters; `transfer` is in member
+    up, up_data, kill              run a cluster for development, and kill its nodes
+    run_node, member, demo         run and change clusters; `transfer` is in member
     init, provisioning             write the configuration and the secrets of a cluster
     status, dashboard              show the health of a cluster
     upgrade, upgrade_check         show the version of the classes, and test a new class
@@ -21,7 +22,8 @@ Several commands share `connection` (the options for address, TLS and token), `o
 `guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
 `dead_letters` has the arguments and output that `queue` and `actors` share.
 `http_server` serves all commands that speak HTTP. `etcd_front` is the process that a node starts to
-serve etcd's API. `reloading` watches the source files for --reload.
+serve etcd's API. `reloading` watches the source files for --reload, and `supervisor` runs the
+processes of `worker` and `serve`.
 
 The docstring of a command is its `--help`, and the source of docs/reference/cli.md. The package
 needs `liferaft[cli]`; importing it does not import cyclopts or rich.

@@ -1,6 +1,7 @@
 """The exit statuses of `liferaft`, and the status for each exception.
 
-An expected error is printed as one line to stderr. A traceback means a bug in liferaft.
+An expected error is printed as one line to stderr. If the user's code has raised it, the traceback
+of that code comes first. Any other traceback means a bug in liferaft.
 """
 
 from enum import IntEnum

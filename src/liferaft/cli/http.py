@@ -10,6 +10,7 @@ from liferaft.cli.http_server import HttpServer
 from liferaft.cli.remote import ACTOR_STORE, RemoteServer
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
+from liferaft.transport.descriptors import raise_limit
 from liferaft.transport.exposure import Exposure
 
 
@@ -51,6 +52,7 @@ def http(
         allows_plaintext=allow_unauthenticated,
         allows_anyone=allow_unauthenticated,
     )
+    raise_limit()
     title = f"liferaft at {connection.address}"
     gateway = Gateway(title=title, hosts=allow_host, origins=allow_origin)
     # Listen first, so that a wrong address is reported without a wait for the server.

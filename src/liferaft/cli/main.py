@@ -17,7 +17,7 @@ from importlib.metadata import version
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
-from liferaft.errors import LiferaftError
+from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.operating_system import is_broken_pipe
 
 if TYPE_CHECKING:
@@ -33,6 +33,7 @@ OTHER: Final = "Other"
 
 COMMANDS: Final = {
     "up": (CLUSTERS, "Run a cluster on this machine."),
+    "kill": (CLUSTERS, "Kill a node of `liferaft up`, to try a failure."),
     "lock": (RECIPES, "Run a command while holding a lock."),
     "elect": (RECIPES, "Keep a command running on one of several machines."),
     "cron": (RECIPES, "Run a command on a schedule, on one of several machines."),
@@ -136,6 +137,9 @@ def run(arguments: Sequence[str]) -> int:
     try:
         return _run(arguments)
     except LiferaftError as error:
+        if isinstance(error, ConfigurationError):
+            for note in getattr(error, "__notes__", ()):  # the traceback of the user's code
+                print(note, file=sys.stderr)
         return _fail(message_of(error), node_status_of(error) if is_node else status_of(error))
     except ImportError as error:
         # cyclopts wraps the error if it occurs while a subcommand is imported.

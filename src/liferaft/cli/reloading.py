@@ -1,4 +1,4 @@
-"""The changes of source files, for `--reload` of `liferaft up` and `liferaft worker`."""
+"""The changes of source files, for `--reload` of `liferaft up`, `serve` and `worker`."""
 
 import asyncio
 import logging

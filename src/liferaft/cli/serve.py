@@ -1,10 +1,15 @@
 """`liferaft serve`: one object of a class, in this process."""
 
-import logging
+import asyncio
+import inspect
 import shlex
 import sys
-from contextlib import redirect_stdout, suppress
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import Future, wait
+from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, Literal, NoReturn
 
@@ -16,16 +21,29 @@ from liferaft import api
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
+from liferaft.cli.supervisor import Supervisor, follow_supervisor, supervised_command
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
-from liferaft.rpc.context.django import set_up_django
+from liferaft.operating_system import WAIT_SLICE
+from liferaft.rpc.context.django import call_like_a_request, set_up_django
+from liferaft.rpc.context.user_code import failed_to_load
+from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.threads import CallThread, ThreadPool
+from liferaft.rpc.runtime.workers import runs_on_loop
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
+from liferaft.rpc.server.callee_stub import CalleeStub, WithThreads, running_methods
 from liferaft.settings import find_config, read_client_settings, read_sources
 from liferaft.transport.address import NAME_PREFIX
+from liferaft.transport.descriptors import raise_limit
 
-_log: Final = logging.getLogger("liferaft.rpc")
+THREADS: Final = 8
+"""The number of threads with --concurrent."""
+
+CANCEL_TIMEOUT: Final = 2.0
+"""Seconds for the `finally` blocks of interrupted tasks. User code may block the loop for ever."""
 
 
 def serve(
@@ -36,11 +54,13 @@ def serve(
     register: str = "",
     advertise: str = "",
     concurrent: bool = False,
+    reload: bool = False,
     drain: Annotated[float, Parameter(validator=Number(gte=0))] = 25.0,
     tokens: str = "",
     log_level: Literal["debug", "info", "warning", "error"] = "warning",
     connection: ConnectionOptions = UNSET,
     json: Json = False,
+    supervised: Annotated[bool, Parameter(show=False)] = False,
 ) -> int:
     """Serve one object until SIGTERM or Ctrl-C: `liferaft serve shop:Cart`.
 
@@ -52,8 +72,8 @@ def serve(
     Parameters
     ----------
     served
-        The class, as module:Class, or an object that the module has made, as module:name. Modules
-        are also found in the current directory.
+        The class, as module:Class. module:name is a function that returns the object, or the
+        object itself. Modules are also found in the current directory.
     listen
         Address to listen on. By default it is the first configured address, 127.0.0.1:7401, where
         clients need no address. With --register it is a free port of 127.0.0.1.
@@ -66,6 +86,9 @@ def serve(
         container's host.
     concurrent
         Execute several calls at a time, `def` methods in 8 threads. The class must allow that.
+    reload
+        For development: when a Python file below the current directory changes, answer the running
+        calls and start again, with a new object.
     drain
         Seconds for which running calls may continue after a signal. Then their clients get an
         error, and the process ends when its `def` methods have returned.
@@ -77,24 +100,44 @@ def serve(
     """
     if advertise and not (register and listen):
         raise ConfigurationError("--advertise needs --register, and --listen such as 0.0.0.0:7600")
+    if reload:
+        log_to_stderr("INFO", "text", "")
+        options = asdict(connection) | {
+            "listen": listen,
+            "register": register,
+            "advertise": advertise,
+            "concurrent": concurrent,
+            "drain": drain,
+            "tokens": tokens,
+            "log_level": log_level,
+            "json": json,
+        }
+        command = supervised_command(["serve", served], options, reload=True)
+        supervisor = Supervisor(command, 1, reload=True, status_after_ctrl_c=ExitStatus.OK)
+        return asyncio.run(supervisor.run())
+    stop = follow_supervisor() if supervised else Future[None]()
+    raise_limit()
     file = find_config(connection.config)
     tokens = read_sources(file, {"tokens": tokens or None}, {"tokens": str}).get("tokens", "")
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     with redirect_stdout(sys.stderr):  # The first line of stdout says that the server is ready.
         set_up_django()
-        implementation = _make(served)
-    # This comes after the import, so that a module's own configuration of the log has priority.
-    log_to_stderr(log_level.upper(), "text", "")
+        found = find_named(served)
     default = "127.0.0.1:0" if register else connection.address.partition(",")[0]
 
-    with catching_sigterm(_interrupt):
+    async def start() -> tuple[CalleeStub, str]:
+        pool = ThreadPool(THREADS if concurrent else 1, "liferaft-worker")
+        implementation = await _make(found, pool)
+        # This comes after the user's code, whose own configuration of the log has priority.
+        log_to_stderr(log_level.upper(), "text", "")
         try:
-            server = api.serve(
-                implementation,
+            server = await api.aserve(
+                WithThreads(implementation, pool),
                 listen or default,
                 register=register,
                 advertise=advertise,
                 cluster=connection.client() if register else "",
+                threads=THREADS,
                 is_serial=not concurrent,
                 tls=connection.credentials(),
                 tokens=Tokens.from_file(tokens) if tokens else None,
@@ -102,28 +145,60 @@ def serve(
             )
         except AddressError as error:
             raise AddressError(f"{str(error).rstrip('.')}. --listen sets the address") from error
-        with server:
-            name = type(implementation).__name__
-            with suppress(KeyboardInterrupt):
-                text = _announcement(name, server.address, register, connection, concurrent)
-                report(json, {"address": server.address, "object": name}, text)
-                server.wait()
-            _log.info("stopping after the running calls; a second signal interrupts them")
-            server.stop(drain=drain)
+        return server, type(implementation).__name__
+
+    with catching_sigterm(_interrupt), _own_loop() as loop:
+        server, name = loop.run(start())
+        with suppress(KeyboardInterrupt):
+            text = _announcement(name, server.address, register, connection, concurrent)
+            report(json, {"address": server.address, "object": name}, text)
+            while not stop.done():
+                wait([stop], WAIT_SLICE)
+        _say_what_runs(server)
+        loop.run(server.astop(drain=drain))
     return ExitStatus.OK
 
 
-def _make(path: str) -> object:
-    found = find_named(path)
-    if not isinstance(found, type):
+@contextmanager
+def _own_loop() -> Iterator[Bridge]:
+    """Yield a new loop. On the shared one, a constructor could not use a blocking stub."""
+    loop = Bridge()
+    try:
+        yield loop
+    except BaseException:
+        loop.end(CANCEL_TIMEOUT)
+        raise
+    loop.end()
+
+
+async def _make(found: object, pool: ThreadPool) -> object:
+    """Make the object where its methods run: on this loop if one is async, else on the pool."""
+    if isinstance(found, type):
+        methods = Interface.of(found).methods.values()
+        is_async = any(runs_on_loop(e.function, is_declared_async=e.is_async) for e in methods)
+    elif inspect.isfunction(found):
+        is_async = inspect.iscoroutinefunction(found)
+    else:
         return found
     try:
-        return found()
-    except Exception as error:
-        raise ConfigurationError(
-            f"{found.__name__}() raised {type(error).__name__}: {error}. If the class needs"
-            " arguments, make the object in its module, and serve it as module:name"
-        ) from error
+        with redirect_stdout(sys.stderr):
+            if not is_async:
+                return await CallThread(pool.submit).run(partial(call_like_a_request, found))
+            return found() if isinstance(found, type) else await found()
+    except (Exception, SystemExit) as error:
+        text = f"{found.__name__}() raised {type(error).__name__}: {error}"
+        if isinstance(error, TypeError):
+            text += (
+                ". If it needs arguments, write a function that returns the object, and serve it as"
+                " module:name"
+            )
+        raise failed_to_load(text, error) from error
+
+
+def _say_what_runs(server: CalleeStub) -> None:
+    if counts := Counter(running_methods(server)):
+        calls = (name if n == 1 else f"{name} ({n} calls)" for name, n in counts.items())
+        print(f"Waiting for {', '.join(calls)}. A second Ctrl-C stops at once.", file=sys.stderr)
 
 
 def _announcement(

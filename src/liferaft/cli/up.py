@@ -1,14 +1,14 @@
 """`liferaft up`: a cluster on this machine, in one terminal."""
 
 import asyncio
+import errno
 import os
 import re
-import shutil
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from itertools import cycle
 from pathlib import Path
@@ -24,19 +24,19 @@ from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.reloading import changed_files
+from liferaft.cli.up_data import DATA_DEFAULT, START_ANEW, Contents, UpData
 from liferaft.client.client import local_client
 from liferaft.client.monitor import astatus
-from liferaft.errors import ConfigurationError
+from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.etcd_process import check_available
 from liferaft.node.loader import load_objects
 from liferaft.node.settings import FOR_DEVELOPMENT, read_settings
 from liferaft.operating_system import IS_WINDOWS, existing_signals, may_be_killed, on_signal
 from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
-from liferaft.storage.directory import lock_directory
-from liferaft.storage.disk import SystemDisk
 from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
-from liferaft.transport.address import parse_addresses
+from liferaft.transport.address import parse_address, parse_addresses
 from liferaft.transport.exposure import Exposure, check_exposure
+from liferaft.transport.tcp import open_listener
 
 RESTART_PAUSE: Final = 5.0
 """Seconds before a killed node is started again, so that the user can watch the failover."""
@@ -54,7 +54,7 @@ def up(
     *classes: str,
     nodes: Annotated[int | None, Parameter(validator=Number(gte=1, lte=9))] = None,
     recipes: bool = False,
-    data: Path = Path("liferaft-data"),
+    data: Path = DATA_DEFAULT,
     address: str = "",
     config: str = "",
     reload: bool = False,
@@ -68,7 +68,8 @@ def up(
     """Run a cluster on this machine until Ctrl-C, for development.
 
     The other commands and the recipes' helpers find this cluster without options. It keeps its data
-    for the next start. If you kill a node, it is started again after 5 seconds.
+    for the next start. A node that you kill, as with `liferaft kill leader`, is started again after
+    5 seconds.
 
     Parameters
     ----------
@@ -120,15 +121,22 @@ def up(
     endpoints = _addresses(etcd_listen, len(addresses)) if etcd_listen else {}
     if endpoints:
         check_available()
-    if reset:
-        _delete_nodes(data)
-    existing = [each.name for each in _node_directories(data)]
-    # The members are stored in the data, so another number of nodes does not change them.
-    if existing and existing != list(addresses):
+    folder = UpData(data)
+    if folder.processes():
         raise ConfigurationError(
-            f"{data} has the data of {len(existing)} nodes: pass --nodes {len(existing)}, or start"
-            " a new cluster with --reset or another --data"
+            f"a cluster already runs in {data}. Stop it with Ctrl-C in its terminal, or start a"
+            " second one with another --data and --address"
         )
+    _check_free(addresses.values(), "--address")
+    _check_free(endpoints.values(), "--etcd-listen")
+    if reset:
+        folder.reset()
+    folder.check_fits(len(addresses), names)
+    # The recipes follow the user's classes in `names`.
+    own = dict(zip(names, classes, strict=False))
+    contents = Contents(list(addresses.values()), own, has_recipes)
+    # The classes are noted when the cluster is ready, because the nodes may refuse them.
+    folder.write(replace(folder.read(), addresses=contents.addresses))
     cluster = LocalCluster(
         len(addresses),
         objects=classes,
@@ -141,10 +149,12 @@ def up(
     is_found, contacts = addresses["n1"] in configured.split(","), cluster.address
 
     def announce(url: str) -> None:
+        folder.write(contents)
         pids = {node: cluster.pid(node) for node in cluster.nodes}
         facts = {"address": contacts, "objects": names, "data": str(data), "pids": pids}
         steps = [] if is_found else [f"export LIFERAFT_ADDRESS={contacts}"]
         steps += ["liferaft status"]
+        steps += ["liferaft kill leader"] * (data == DATA_DEFAULT)
         steps += ["liferaft lock deploy -- sleep 5"] * (has_recipes and not IS_WINDOWS)
         steps += ["liferaft kv put color blue"] * has_recipes
         steps += [f"liferaft describe {names[0]}"] * bool(classes)
@@ -179,20 +189,17 @@ def optional_dashboard(address: str, *, is_wanted: bool) -> AbstractAsyncContext
     return for_local_cluster(address)
 
 
-def _node_directories(data: Path) -> list[Path]:
-    return sorted(each.parent for each in data.glob("n[1-9]/identity"))
-
-
-def _delete_nodes(data: Path) -> None:
-    """Delete the nodes' directories, and no other file; raises `DataDirectoryError` if one runs."""
-    directories = _node_directories(data)
-    with ExitStack() as locks:
-        for directory in directories:
-            locks.callback(lock_directory(SystemDisk(), str(directory)))
-        if IS_WINDOWS:
-            locks.close()  # There, a directory with an open file cannot be deleted.
-        for directory in directories:
-            shutil.rmtree(directory)
+def _check_free(addresses: Iterable[str], option: str) -> None:
+    for address in addresses:
+        try:
+            open_listener(parse_address(address), Exposure(name="the cluster", advice="")).close()
+        except AddressError as error:
+            if getattr(error.__cause__, "errno", None) != errno.EADDRINUSE:
+                raise
+            raise AddressError(
+                f"{address} is in use. If `liferaft serve` or `liferaft up` runs in another"
+                f" terminal, stop it with Ctrl-C. Or choose other ports with {option}"
+            ) from error
 
 
 def _addresses(text: str, count: int | None) -> dict[str, str]:
@@ -297,9 +304,8 @@ class _Terminal:
                 return
             else:  # It was not killed, and would fail again.
                 raise ConfigurationError(
-                    f"{node} ended with status {status}: see its last lines above. Stop a server or"
-                    " cluster that already runs, or use other addresses and another --data. Data"
-                    " of an earlier start needs the same classes and --recipes; --reset deletes it"
+                    f"{node} ended with status {status}: see its last lines above. If the classes"
+                    f" no longer fit the data in {self._cluster.directory}, {START_ANEW}"
                 )
 
     def _say(self, text: str) -> None:

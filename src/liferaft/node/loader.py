@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.context import replica
+from liferaft.rpc.context.user_code import failed_to_load
 
 
 def load_objects(
@@ -53,13 +54,14 @@ def find_named(path: str) -> object:
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
-        raise ConfigurationError(
-            f"{path!r}: there is no module {error.name!r} in the current directory or installed"
+        raise failed_to_load(
+            f"{path!r}: there is no module {error.name!r} in the current directory or installed",
+            error,
         ) from error
     except (Exception, SystemExit) as error:
         # The user's module may raise anything; the message shows it.
-        raise ConfigurationError(
-            f"{path!r}: importing {module_name} raised {type(error).__name__}: {error}"
+        raise failed_to_load(
+            f"{path!r}: importing {module_name} raised {type(error).__name__}: {error}", error
         ) from error
     if not hasattr(module, name):
         raise ConfigurationError(f"{path!r}: module {module_name} has no {name!r}")
@@ -82,7 +84,8 @@ def _make(found: type) -> object:
         with replica.in_hook():
             return found()
     except Exception as error:
-        raise ConfigurationError(
+        raise failed_to_load(
             f"{found.__name__}() raised {type(error).__name__}: {error}; "
-            "a replicated class is made without arguments, the same on every node"
+            "a replicated class is made without arguments, the same on every node",
+            error,
         ) from error

@@ -545,6 +545,15 @@ def is_locked(path: str) -> bool:
     return False
 
 
+def lock_holder(path: str) -> int | None:
+    """Return the id of the process that has locked the file, or None; see `is_locked`."""
+    if not is_locked(path):
+        return None
+    with Path(path).open("rb", buffering=0) as file:
+        holder = _lock_holder(file.fileno())
+    return int(holder) if holder.isdecimal() else None
+
+
 def read_fully(read: Callable[[int, int], bytes], offset: int, length: int) -> bytes:
     """Return `length` bytes from `offset`; fewer only at the end of the file.
 

@@ -24,6 +24,7 @@ from liferaft.operating_system import WAIT_SLICE, new_event_loop
 from liferaft.recipes.errors import check_range, check_seconds
 from liferaft.replicated.object_api import actor_context
 from liferaft.rpc.context import deadline
+from liferaft.rpc.context.user_code import failed_to_load
 from liferaft.rpc.runtime.threads import complete
 
 CONCURRENCY: Final = 64
@@ -165,9 +166,10 @@ def _checked(cls: type) -> ActorClass:
     try:
         instance = cls()
     except Exception as error:
-        raise ConfigurationError(
+        raise failed_to_load(
             f"{getattr(cls, '__name__', cls)}() raised {type(error).__name__}: {error}. An actor is"
-            ' made without arguments, and once with the key "" when its worker starts'
+            ' made without arguments, and once with the key "" when its worker starts',
+            error,
         ) from error
     return ActorClass(instance)
 

@@ -179,7 +179,7 @@ class ProblemKind(Enum):
 
     NO_NODE_ANSWERS = _Wording(
         "no node answers",
-        "check the address, and that the nodes run",
+        "check the address, and that the nodes run. `liferaft up` starts a cluster on this machine",
         "no-node-answers",
     )
     NOT_FOUNDED = _Wording(

@@ -50,10 +50,6 @@ QUIET_WAIT: Final = 3.0
 inherited: Final[list[object]] = []
 """The state of the parent's helpers. Collecting it would run the cleanup of their tasks here."""
 
-_ADVICE: Final = (
-    "Start a cluster with `liferaft up`, or check the address in LIFERAFT_ADDRESS or liferaft.toml"
-)
-
 
 class AsyncHelper(Generic[ObjectT]):
     """Base class of the async helpers. It connects at the first call.
@@ -137,7 +133,10 @@ class AsyncHelper(Generic[ObjectT]):
         clock, ambient = asyncio.get_running_loop().time, time_left()
         limits = [each for each in (timeout or None, ambient) if each is not None]
         end = clock() + min(limits, default=math.inf if timeout is None else self._client.timeout)
-        error: Exception = Unreachable(f"no leader answers at {self._client.address}")
+        error: Exception = Unreachable(
+            f"no leader answers at {self._client.address}. Start a cluster with `liferaft up`"
+            " if none runs"
+        )
         while True:
             left, is_quiet = end - clock(), timeout != 0 and not self._has_warned
             # Concurrent calls share one attempt, but each leaves at its own time.
@@ -235,8 +234,6 @@ def describe(error: Exception) -> str:
 
 
 def _with_advice(error: Exception) -> Exception:
-    if type(error) is Unreachable:
-        return Unreachable(f"{str(error).rstrip('.')}. {_ADVICE}")
     if isinstance(error, NoSuchObject):
         return NoSuchObject(f"{error}. Start the nodes with --recipes")
     return error

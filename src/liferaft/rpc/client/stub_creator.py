@@ -2,14 +2,15 @@
 
 import contextlib
 import functools
+import inspect
 import logging
 import random as random_module
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from typing import Generic, TypeVar, get_args
 
 from typing_extensions import TypeForm
 
-from liferaft.errors import AddressError, ConfigurationError
+from liferaft.errors import AddressError, ConfigurationError, Unreachable
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.client.router import Balance, Router
 from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
@@ -129,13 +130,15 @@ class CallerStubCreator(Generic[InterfaceT]):
             InterfaceMismatch: if the server's object has none of the methods of the interface.
             UsageError: in a replicated class, and while the interpreter exits.
         """
-        core = StubCore.connect(self._connector(address, updates))
+        with self._advising(updates):
+            core = StubCore.connect(self._connector(address, updates))
         stub: InterfaceT = new_stub(core, is_async=False)
         return stub
 
     async def aconnect(self, address: str, *, updates: Updates | None = None) -> InterfaceT:
         """Do the same as `connect` on the running event loop. The stub's methods are awaited."""
-        core = await StubCore.aconnect(self._connector(address, updates))
+        with self._advising(updates):
+            core = await StubCore.aconnect(self._connector(address, updates))
         stub: InterfaceT = new_stub(core, is_async=True)
         return stub
 
@@ -157,6 +160,18 @@ class CallerStubCreator(Generic[InterfaceT]):
     async def aconnect_in_background(self, address: str) -> InterfaceT:
         """Return a stub for the running event loop at once; see `connect_in_background`."""
         return self._in_background(address, is_async=True)
+
+    @contextlib.contextmanager
+    def _advising(self, updates: Updates | None) -> Iterator[None]:
+        """If no server answers, name the commands that start one."""
+        try:
+            yield
+        except Unreachable as error:
+            # After `TlsFailed`, and for addresses from the registry, a server was started.
+            if type(error) is not Unreachable or updates is not None:
+                raise
+            advice = _how_to_start(self._interface.cls)
+            raise Unreachable(f"{str(error).rstrip('.')}. {advice}") from None
 
     def _in_background(self, address: str, *, is_async: bool) -> InterfaceT:
         core = StubCore.connect_in_background(self._connector(address), is_async=is_async)
@@ -192,3 +207,16 @@ class CallerStubCreator(Generic[InterfaceT]):
                     router.set_addresses(self._checked(address))
                 except (AddressError, ConfigurationError) as error:
                     logger.warning("the %s stub keeps its servers: %s", self._interface.name, error)
+
+
+def _how_to_start(cls: type) -> str:
+    module = cls.__module__
+    if module.startswith(("liferaft.recipes.", "liferaft.actors.", "liferaft.cluster.")):
+        return (
+            "Start a cluster with `liferaft up`, or check the address in LIFERAFT_ADDRESS or"
+            " liferaft.toml"
+        )
+    is_declaration = getattr(cls, "_is_protocol", False) or inspect.isabstract(cls)
+    is_unknown = is_declaration or module.partition(".")[0] in ("__main__", "liferaft")
+    path = "module:Class" if is_unknown else f"{module}:{cls.__name__}"
+    return f"If no server runs, start one with `liferaft serve {path}` or `liferaft up {path}`"

@@ -6,4 +6,5 @@
 - `call_chain`: which running calls have caused a call
 - `django`: closes Django's old database connections around a blocking method
 - `replica`: refuses clients in the code of a replicated class
+- `user_code`: the error, with its traceback, for a module or constructor that fails
 """

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from liferaft.errors import ConfigurationError
+from liferaft.rpc.context.user_code import failed_to_load
 
 ResultT = TypeVar("ResultT")
 
@@ -24,9 +24,10 @@ def set_up_django() -> None:
         try:
             importlib.import_module("django").setup()
         except Exception as error:  # the user's settings and applications may raise anything
-            raise ConfigurationError(
+            raise failed_to_load(
                 f"DJANGO_SETTINGS_MODULE is {settings}, and setting up Django raised"
-                f" {type(error).__name__}: {error}. Correct that, or unset the variable"
+                f" {type(error).__name__}: {error}. Correct that, or unset the variable",
+                error,
             ) from error
 
 

@@ -291,9 +291,13 @@ class Bridge(LoopRunner):
             if self._users:
                 return
             Bridge._shared = None
+        self.end()
+
+    def end(self, timeout: float | None = None) -> None:
+        """Cancel the tasks of a loop that is not shared, and wait until its thread has ended."""
         self.loop.call_soon_threadsafe(self._released.set_result, None)
         if not self.is_own_thread:
-            self._thread.join()
+            self._thread.join(timeout)
 
     def _run(self) -> None:
         loop = self.loop

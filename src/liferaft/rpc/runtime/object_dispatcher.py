@@ -51,6 +51,7 @@ from liferaft.rpc.runtime.interception import Interceptor, Invocation, chained, 
 from liferaft.rpc.runtime.references import ReferenceTable, Target
 from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.runtime.stuck_calls import Occupant, StuckCalls
+from liferaft.rpc.runtime.threads import ThreadPool
 from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import Interface, MethodSignature
@@ -159,8 +160,9 @@ class ObjectDispatcher:
     on the event loop itself, which suits methods that return at once. With `is_serial`, one call
     runs at a time, in order of arrival. Calls go through the `interceptors`, which see the object's
     `name`. Calls from the server to objects of its clients go through the `callback_interceptors`.
-    `is_called_back` is True if this dispatcher runs on a client and serves callbacks. Raises
-    `InterfaceError` if the implementation lacks a method of the interface.
+    `is_called_back` is True if this dispatcher runs on a client and serves callbacks. `pool` has
+    the threads, if they exist already. Raises `InterfaceError` if the implementation lacks a method
+    of the interface.
     """
 
     def __init__(
@@ -175,6 +177,7 @@ class ObjectDispatcher:
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
         is_called_back: bool = False,
+        pool: ThreadPool | None = None,
     ) -> None:
         if threads < 0:
             raise ConfigurationError(f"threads must be 0 or more, not {threads}")
@@ -188,7 +191,7 @@ class ObjectDispatcher:
         self._sessions: Final = IncomingSessions[_Execution](self._memory)
         self.references = SessionReferences(interface, interceptors=callback_interceptors)
         self._has_references = any(m.has_references for m in interface.methods.values())
-        self.workers = Workers(threads=threads, is_serial=is_serial)
+        self.workers = Workers(threads=threads, is_serial=is_serial, pool=pool)
         self._interceptors = tuple(interceptors)
         self._name = name or interface.name
         self._is_called_back = is_called_back
@@ -208,6 +211,16 @@ class ObjectDispatcher:
     def session_count(self) -> int:
         """The number of known sessions."""
         return len(self._sessions)
+
+    def running_methods(self) -> list[str]:
+        """Return the method of each running call. This works while a method blocks the loop."""
+        names = []
+        for job in self.workers.jobs:
+            if isinstance(job, _Notification):
+                names.append(f"{self._name}.{job.name}")
+            elif isinstance(job, _Execution) and not job.is_counted:  # else it is answered
+                names.append(job.signature.function.__qualname__)
+        return names
 
     async def admit(
         self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]

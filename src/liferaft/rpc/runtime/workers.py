@@ -108,13 +108,13 @@ class Workers:
     nested if it was caused by a running call of the same object, which probably waits for it.
     """
 
-    def __init__(self, *, threads: int, is_serial: bool) -> None:
+    def __init__(self, *, threads: int, is_serial: bool, pool: ThreadPool | None = None) -> None:
         self._threads = 1 if is_serial and threads else threads
         self._is_serial = is_serial
         self.exchange: Exchange | None = None
         self._waiting: collections.deque[tuple[Job, bool]] = collections.deque()
         self._jobs: dict[Job, None] = {}
-        self._pool = ThreadPool(self._threads, "liferaft-worker")
+        self._pool = pool or ThreadPool(self._threads, "liferaft-worker")
         self._additional: list[ThreadPool] = []
         # The chain ids of the running calls that occupy a thread. With `is_serial`, async calls are
         # included too.
@@ -135,6 +135,11 @@ class Workers:
     def is_used(self) -> bool:
         """Whether a job was started since the last `stop`."""
         return self._loop is not None
+
+    @property
+    def jobs(self) -> list[Job]:
+        """The jobs that have been started and have not ended. Any thread may read this."""
+        return list(self._jobs)
 
     @property
     def has_idle_threads(self) -> bool:

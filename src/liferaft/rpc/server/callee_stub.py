@@ -11,7 +11,7 @@ import random as random_module
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from typing_extensions import TypeForm
 
@@ -21,6 +21,7 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.bridge import Bridge, LoopRunner, check_process
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.directory import serve_directory
@@ -32,6 +33,13 @@ from liferaft.transport.system import SystemNetwork
 OWN_CALL_DRAIN: Final = 5.0
 """If a method stops its own server, the server waits up to this many seconds for clients to receive
 their replies."""
+
+
+class WithThreads(NamedTuple):
+    """Takes the place of an object whose blocking methods must run on the pool that has made it."""
+
+    implementation: object
+    pool: ThreadPool
 
 
 class CalleeStub:
@@ -178,6 +186,9 @@ class CalleeStub:
                 methods.
             ConfigurationError: if the name is in use.
         """
+        pool = None
+        if isinstance(implementation, WithThreads):
+            implementation, pool = implementation
         if not isinstance(interface, Interface):
             # An instance of a generic class has its type arguments in `__orig_class__`.
             own = getattr(implementation, "__orig_class__", implementation.__class__)
@@ -193,6 +204,7 @@ class CalleeStub:
             interface,
             threads=threads,
             is_serial=is_serial,
+            pool=pool,
             memory=self._memory,
             name=name,
             interceptors=interceptors,
@@ -346,3 +358,9 @@ class CalleeStub:
 
     async def __aexit__(self, *_: object) -> None:
         await self.astop()
+
+
+def running_methods(server: CalleeStub) -> list[str]:
+    """Return the method of each call that a server executes, from any thread."""
+    dispatchers = server._dispatchers.values()  # noqa: SLF001 - not a public method
+    return [name for each in dispatchers for name in each.running_methods()]

@@ -1,0 +1,93 @@
+"""The data of `liferaft up`: a directory for each node, and a note of what they hold.
+
+Only a node can read which objects its log has. With the note, `up` refuses other classes before it
+starts any node, and `liferaft kill` finds the cluster.
+"""
+
+import shutil
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from liferaft.catalog import RECIPES
+from liferaft.errors import ConfigurationError
+from liferaft.storage.directory import lock_path
+from liferaft.storage.disk import lock_holder
+
+DATA_DEFAULT: Final = Path("liferaft-data")
+
+START_ANEW: Final = "add --reset to delete the data, or --data FOLDER to use another folder"
+
+
+class Contents(msgspec.Struct, frozen=True):
+    """The addresses of the nodes, and the user's classes (`module:Class`) by object name."""
+
+    addresses: list[str] = []
+    classes: dict[str, str] = {}
+    has_recipes: bool = False
+
+    @property
+    def objects(self) -> set[str]:
+        """The names of all objects."""
+        return {*self.classes, *(RECIPES if self.has_recipes else ())}
+
+
+class UpData:
+    """The directory of `liferaft up --data`, which need not exist."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._note = path / "up.json"
+
+    def read(self) -> Contents:
+        """Return the note. It is empty if there is none, or if the nodes' data was deleted."""
+        if not (self._node_directories() and self._note.exists()):
+            return Contents()
+        try:
+            return msgspec.json.decode(self._note.read_bytes(), type=Contents)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ConfigurationError(f"{self._note} is damaged: delete this file") from error
+
+    def write(self, contents: Contents) -> None:
+        """Replace the note."""
+        self._path.mkdir(parents=True, exist_ok=True)
+        new = self._note.with_suffix(".new")
+        new.write_bytes(msgspec.json.encode(contents))
+        new.replace(self._note)
+
+    def processes(self) -> dict[str, int]:
+        """Return the process id of each node that runs."""
+        found = {each.name: lock_holder(lock_path(str(each))) for each in self._node_directories()}
+        return {node: pid for node, pid in found.items() if pid is not None}
+
+    def check_fits(self, size: int, objects: Collection[str]) -> None:
+        """Raise `ConfigurationError` unless `size` nodes with these objects can use the data."""
+        held = self.read()
+        # The members are stored in the data, so another number of nodes does not change them.
+        held_size = len(held.addresses or self._node_directories()) or size
+        missing = held.objects.difference(objects)
+        if held_size == size and not missing:
+            return
+        needed = [spec for name, spec in held.classes.items() if name in missing]
+        # The recipes are the default only while the command names no class.
+        if missing and (held.has_recipes or set(objects) == RECIPES.keys()):
+            needed.append("--recipes")
+        if held_size != size:
+            needed.append(f"--nodes {held_size}")
+        hosted = [*held.classes.values(), *(["the recipes"] if held.has_recipes else [])]
+        what = "1 node" if held_size == 1 else f"{held_size} nodes"
+        what += f" with {' and '.join(hosted)}" if hosted else ""
+        raise ConfigurationError(
+            f"{self._path} holds the data of {what}. To keep using it, add `{' '.join(needed)}` to"
+            f" this command. For a new cluster, {START_ANEW}"
+        )
+
+    def reset(self) -> None:
+        """Delete the directories of the nodes, which must not run, and no other file."""
+        for directory in self._node_directories():
+            shutil.rmtree(directory)
+
+    def _node_directories(self) -> list[Path]:
+        return sorted(each.parent for each in self._path.glob("n[1-9]/identity"))

@@ -1,0 +1,32 @@
+"""A client without a server names the commands that start one."""
+
+from typing import Protocol
+
+import pytest
+
+import liferaft
+from liferaft.recipes.kv import KeyValue
+from tools.memory_network import MemoryNetwork
+
+
+class Cart:
+    def add(self, item: str) -> None: ...
+
+
+class Declared(Protocol):
+    def add(self, item: str) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("interface", "advice"),
+    [
+        (Cart, f"`liferaft serve {__name__}:Cart` or `liferaft up {__name__}:Cart`"),
+        (Declared, "`liferaft serve module:Class` or `liferaft up module:Class`"),
+        (KeyValue, "Start a cluster with `liferaft up`"),
+    ],
+)
+async def test_the_advice_fits_the_class(interface: type[object], advice: str) -> None:
+    with pytest.raises(liferaft.Unreachable, match=advice):
+        liferaft.connect(interface, "memory:a", network=MemoryNetwork(), timeout=0.01)
+    with pytest.raises(liferaft.Unreachable, match=advice):
+        await liferaft.aconnect(interface, "memory:a", network=MemoryNetwork(), timeout=0.01)
