@@ -237,9 +237,10 @@ def suspended_seconds() -> float:
     """
     if hasattr(time, "CLOCK_BOOTTIME"):
         return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+    seconds = 0.0
     if sys.platform == "darwin":
-        return time.clock_gettime(time.CLOCK_MONOTONIC) - time.monotonic()
-    return 0.0
+        seconds = time.clock_gettime(time.CLOCK_MONOTONIC) - time.monotonic()
+    return seconds
 
 
 def lease_clock() -> float:
@@ -370,9 +371,23 @@ def raise_open_files_max(wanted: int) -> None:
         return
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
-    if limit < wanted:
-        with contextlib.suppress(ValueError, OSError):  # the process can run with the lower limit
+    while limit < wanted:
+        try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        except (ValueError, OSError):
+            wanted //= 2  # macOS can refuse more than kern.maxfilesperproc, below the hard limit.
+        else:
+            return
+
+
+def close_descriptors_from(first: int) -> None:
+    """Close the file descriptor `first` and all higher ones."""
+    if sys.platform == "darwin":
+        # macOS needs a system call for each number, and its limit can be 2**63 - 1.
+        end = max(int(each.name) for each in Path("/dev/fd").iterdir()) + 1
+    else:
+        end = os.sysconf("SC_OPEN_MAX")
+    os.closerange(first, end)
 
 
 # Files. All functions raise `OSError`.

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import fcntl
 import gc
 import os
 import platform
@@ -15,7 +16,7 @@ import pytest
 
 from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.errors import DiskFailed
-from liferaft.operating_system import CAN_FORK
+from liferaft.operating_system import CAN_FORK, close_descriptors_from
 from liferaft.storage.blobs.values import Verified
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX, Progress, run_forked
@@ -78,6 +79,19 @@ async def test_the_copy_closes_the_files_of_the_process(tmp_path: Path) -> None:
         os.close(descriptor)
 
 
+async def test_the_copy_closes_its_files_on_macos_without_a_limit_on_open_files(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(os, "sysconf", lambda _: 2**63 - 1)
+
+    with (
+        os.fdopen(fcntl.fcntl(2, fcntl.F_DUPFD, 200), "wb") as high,
+        pytest.raises(OSError, match="descriptor"),
+    ):
+        await run_forked(lambda: b"%d" % os.fstat(high.fileno()).st_mode)
+
+
 async def test_the_copy_closes_the_standard_streams() -> None:
     """A program that reads the output of the process to its end must not wait for the copy."""
 
@@ -119,7 +133,7 @@ async def test_cancelling_kills_the_copy(copies: list[int]) -> None:
 
     [copy] = copies
     with pytest.raises(ChildProcessError):
-        os.waitid(os.P_PID, copy, os.WEXITED | os.WNOHANG)  # noqa: ASYNC222 - it does not wait
+        os.waitpid(copy, os.WNOHANG)  # noqa: ASYNC222 - it does not wait
 
 
 async def test_cancelling_kills_the_copy_after_the_executor_was_shut_down(
@@ -137,7 +151,7 @@ async def test_cancelling_kills_the_copy_after_the_executor_was_shut_down(
 
     [copy] = copies
     with pytest.raises(ChildProcessError):
-        os.waitid(os.P_PID, copy, os.WEXITED | os.WNOHANG)  # noqa: ASYNC222 - it does not wait
+        os.waitpid(copy, os.WNOHANG)  # noqa: ASYNC222 - it does not wait
 
 
 async def test_the_event_loop_does_not_wait_for_the_exit_of_a_copy(
@@ -146,7 +160,7 @@ async def test_the_event_loop_does_not_wait_for_the_exit_of_a_copy(
     """The system needs long to free the memory of a large copy, which has a low priority."""
 
     def close_the_pipe_and_stay() -> bytes:
-        os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+        close_descriptors_from(3)
         signal.alarm(10)
         signal.pause()
         return b""

@@ -38,3 +38,18 @@ def test_the_soft_limit_is_raised(
     descriptors.raise_limit()
 
     assert expected == limits
+
+
+def test_a_lower_limit_is_set_if_macos_refuses_the_highest(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits: list[int] = []
+
+    def set_limit(_: int, limit: tuple[int, int]) -> None:
+        if limit[0] > 24_576:
+            raise ValueError("current limit exceeds maximum limit")
+        limits.append(limit[0])
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, resource.RLIM_INFINITY))
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    descriptors.raise_limit()
+
+    assert [16_384] == limits

@@ -40,7 +40,7 @@ from weakref import WeakSet
 import msgspec
 
 from liferaft.errors import DiskFailed
-from liferaft.operating_system import without_fork_warning
+from liferaft.operating_system import close_descriptors_from, without_fork_warning
 
 _log = logging.getLogger("liferaft.storage")
 
@@ -199,7 +199,7 @@ def _close_all_but(descriptor: int) -> None:
     for standard in range(3):
         os.dup2(nothing, standard)
     os.closerange(3, descriptor)
-    os.closerange(descriptor + 1, os.sysconf("SC_OPEN_MAX"))
+    close_descriptors_from(descriptor + 1)
 
 
 def _free_memory() -> None:
@@ -369,9 +369,9 @@ async def collapse_memory() -> int:
 
 def _candidates() -> list[int]:
     """Return the start addresses of the memory ranges that could become huge pages."""
-    if sys.platform != "linux":
-        return []
-    addresses = [each for region in _regions() for each in region]
+    addresses: list[int] = []
+    if sys.platform == "linux":
+        addresses = [each for region in _regions() for each in region]
     return addresses if len(addresses) * _HUGE_BYTES >= _COLLAPSE_BYTES_MIN else []
 
 
