@@ -12,7 +12,7 @@ export PYTHONDONTWRITEBYTECODE :=
 export DENO_NO_UPDATE_CHECK := 1
 
 .NOTPARALLEL:
-.PHONY: help demo test test-slow test-windows lint lint-quick fix docs bench soak release-check setup clean
+.PHONY: help demo test test-macos test-slow test-windows lint lint-quick fix docs bench soak release-check setup clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' Makefile
@@ -28,6 +28,13 @@ demo: $(VENV)/.cli $(if $(DASHBOARD),$(VENV)/.http) ## Run three nodes and four 
 
 test: lint-quick ## Quick static checks, the fast tests, and a sample of the slow ones
 	@$(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)
+
+# As on macOS, TMPDIR has 48 characters, and is a link to a path with 56.
+test-macos: $(VENV)/.test ## The types and the tests of `make test`, in an imitation of macOS
+	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin src
+	@scratch=$$(mktemp -d /tmp/liferaft-imitation-of-macos-XXXXXXXXXXXXX) && trap 'rm -rf $$scratch' EXIT && \
+	  mkdir -p $$scratch/private/T && ln -s private/T $$scratch/T && ulimit -S -n 256 && \
+	  TMPDIR=$$scratch/T/ PYTHONPATH='$(CURDIR)/tests/macos' $(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)
 
 # Many slow tests wait for real processes, so two cores need three workers to stay busy.
 test-slow: setup ## All other tests; .ci/run lists the programs that they need

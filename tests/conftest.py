@@ -2,7 +2,11 @@
 
 import asyncio
 import gc
+import os
 import signal
+import sys
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,6 +17,9 @@ load_profile()
 
 # A shell starts background jobs with SIGINT ignored, and test processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# On a desktop, the dashboard and the playground would open the developer's browser.
+os.environ["BROWSER"] = "true"
 
 NEED_MORE_TOOLS = {
     Path(__file__).parent / name
@@ -42,6 +49,13 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.slow)
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for mark in item.iter_markers("linux"):
+        (reason,) = mark.args
+        if sys.platform != "linux":
+            pytest.skip(f"needs Linux: {reason}")
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--fail-on-skip", action="store_true", help="fail if a test is skipped")
 
@@ -63,6 +77,13 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     that is never closed, and the resulting warning would fail the next test.
     """
     asyncio.set_event_loop(None)
+
+
+@pytest.fixture
+def socket_path() -> Iterator[Path]:
+    """A path for a Unix socket. On macOS, `tmp_path` is longer than the limit of 103 bytes."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory) / "socket"
 
 
 @pytest.fixture(scope="module", autouse=True)

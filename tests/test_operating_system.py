@@ -25,7 +25,8 @@ from liferaft.transport.tcp import reason_of
 WITHOUT_LINUX = """
 import asyncio, os, pathlib, sys, time, types
 import liferaft.errors
-del os.fdatasync, os.posix_fallocate, time.CLOCK_BOOTTIME
+for module, name in (os, "fdatasync"), (os, "posix_fallocate"), (time, "CLOCK_BOOTTIME"):
+    vars(module).pop(name, None)
 
 def imitate(platform):
     # Only liferaft sees the other name. The standard library would load that system's extensions.
@@ -33,17 +34,7 @@ def imitate(platform):
     import liferaft.operating_system
     sys.modules["sys"] = sys
 """
-MACOS = f"""{WITHOUT_LINUX}
-import fcntl
-def control(descriptor, command, *more, real=fcntl.fcntl):
-    if command != fcntl.F_FULLFSYNC:
-        return real(descriptor, command, *more)
-    os.fsync(descriptor)
-    with open("synced", "a") as file:
-        print(os.readlink("/proc/self/fd/%d" % descriptor), file=file)
-fcntl.F_FULLFSYNC, fcntl.fcntl = 51, control
-imitate("darwin")
-"""
+MACOS = (Path(__file__).parent / "macos" / "sitecustomize.py").read_text()
 WINDOWS = f"""{WITHOUT_LINUX}
 import ctypes, functools, multiprocessing.connection, signal, socket
 sys.modules.update(fcntl=None, resource=None, termios=None, uvloop=None)
@@ -143,12 +134,23 @@ for module in pkgutil.walk_packages(liferaft.__path__, "liferaft."):
 
 @pytest.mark.processes
 def test_a_node_on_macos_keeps_its_state_and_syncs_to_the_drive(tmp_path: Path) -> None:
+    noting_syncs = """
+import pathlib
+def noting(descriptor, command, *more, real=fcntl.fcntl):
+    if command == fcntl.F_FULLFSYNC:
+        with open("synced", "a") as file:
+            for path in pathlib.Path("data"), *pathlib.Path("data").glob("**/*.log"):
+                if path.exists() and os.path.samestat(path.stat(), os.fstat(descriptor)):
+                    print(path.absolute(), file=file)
+    return real(descriptor, command, *more)
+fcntl.fcntl = noting
+"""
     program = """
 for _ in range(2):
     with liferaft.Node(Counter, data="data") as node:
         print(node.stub(Counter).add())
 """
-    assert "1\n2\n" == output_on(MACOS, tmp_path, program)
+    assert "1\n2\n" == output_on(MACOS + noting_syncs, tmp_path, program)
     synced = [Path(line) for line in (tmp_path / "synced").read_text().splitlines()]
     # A segment is synced under a temporary name when it is created, so these syncs are of entries.
     assert 2 <= sum(path.suffix == ".log" for path in synced)
@@ -355,7 +357,7 @@ def test_on_macos_the_clock_that_continues_in_sleep_gives_the_suspended_time(
 ) -> None:
     with monkeypatch.context() as macos:
         macos.setattr(sys, "platform", "darwin")
-        macos.delattr(time, "CLOCK_BOOTTIME")
+        macos.delattr(time, "CLOCK_BOOTTIME", raising=False)
         macos.setattr(time, "clock_gettime", {time.CLOCK_MONOTONIC: 70.0}.get)
         macos.setattr(time, "monotonic", lambda: 10.0)
         seconds = suspended_seconds()
@@ -366,10 +368,30 @@ def test_on_macos_the_clock_that_continues_in_sleep_gives_the_suspended_time(
 def test_without_fallocate_a_file_grows_and_never_shrinks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(os, "posix_fallocate")
+    monkeypatch.delattr(os, "posix_fallocate", raising=False)
     with (tmp_path / "file").open("w+b", buffering=0) as file:
         file.write(b"abc")
         allocate(file.fileno(), 5)
         allocate(file.fileno(), 2)
 
     assert b"abc\0\0" == (tmp_path / "file").read_bytes()
+
+
+@pytest.mark.processes
+def test_the_imitation_of_macos_refuses_what_macos_refuses(tmp_path: Path) -> None:
+    program = """
+import multiprocessing, os, socket, sys
+print(sys.platform == "darwin", multiprocessing.get_start_method())
+for use in (
+    lambda: os.stat("/proc/self"),
+    lambda: os.listdir("/proc/self/fd"),
+    lambda: os.fdatasync,
+    lambda: socket.socket().bind(("127.0.0.2", 0)),
+    lambda: socket.socket(socket.AF_UNIX).bind(104 * "x"),
+):
+    try:
+        use()
+    except (OSError, AttributeError):
+        print("refused")
+"""
+    assert ["True spawn", *5 * ["refused"]] == output_on(MACOS, tmp_path, program).splitlines()

@@ -69,14 +69,23 @@ jobs:
       # The jobs above run `make test` with each Python.
       - run: make release-check ARGS='--part wheel'
 
-  other-systems:
-    name: ${{ matrix.system }}
-    runs-on: ${{ matrix.system }}
+  macos:
+    name: macOS
+    runs-on: macos-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - run: make demo test
+      - run: .venv/bin/python -m pytest -q -m processes tests/releases
+      - run: make release-check ARGS='--part wheel --python python3 --versions newest'
+
+  windows:
+    name: Windows
+    runs-on: windows-latest
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        system: [macos-latest, windows-latest]
     env:
       PYTHONUTF8: "1" # Some tests read files without naming the encoding.
     steps:
@@ -88,16 +97,10 @@ jobs:
         run: |
           python -m pip install --upgrade 'pip>=25.1'
           python -m pip install -c constraints.txt -e '.[all]' --group test
-      # The other directories have tests that use /proc, signals, fork or Unix sockets.
+      # The other directories have tests that use signals, fork or Unix sockets.
       - name: Test Raft, clients, servers and the simulator
         run: >-
           python -m pytest -q -m 'not slow and not processes'
           tests/check tests/http tests/interceptors tests/raft tests/releases tests/sim tests/vectors
           tests/rpc/context tests/rpc/protocol tests/rpc/schema
       - run: liferaft sim --seeds 5
-      - name: Run nodes, which Windows cannot
-        if: runner.os == 'macOS'
-        run: |
-          python -m pytest -q -m processes tests/releases
-          make demo
-          make release-check ARGS='--part wheel --python python3 --versions newest'

@@ -96,7 +96,7 @@ async def test_the_stderr_of_a_child_is_appended_to_its_log(tmp_path: Path) -> N
     assert ["one", "two"] == log.read_text().splitlines()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="Linux tells when a stranger ends")
+@pytest.mark.linux("the test waits for a pidfd")
 @pytest.mark.parametrize("is_paused", [False, True], ids=["running", "paused"])
 async def test_no_child_outlives_a_parent_that_is_killed(is_paused: bool) -> None:
     code = PARENT.replace("CHILD", repr(ECHO)).replace("IS_PAUSED", repr(is_paused))

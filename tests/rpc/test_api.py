@@ -74,7 +74,7 @@ def run(scene: Coroutine[Any, Any, ResultT]) -> ResultT:
 
 
 def _descriptor_count() -> int:
-    return len(list(Path("/proc/self/fd").iterdir()))
+    return len(list(Path("/dev/fd").iterdir()))
 
 
 @pytest.fixture

@@ -129,7 +129,7 @@ async def test_a_blocking_stub_works_inside_a_running_loop_as_in_a_notebook() ->
 
 def _socket_names() -> str:
     names = []
-    for descriptor in [int(each.name) for each in Path("/proc/self/fd").iterdir()]:
+    for descriptor in [int(each.name) for each in Path("/dev/fd").iterdir()]:
         with contextlib.suppress(OSError):  # the directory's descriptor, or a socket without a peer
             if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
                 with socket.socket(fileno=os.dup(descriptor)) as each:
@@ -138,9 +138,9 @@ def _socket_names() -> str:
     return f"sockets: {names}"
 
 
-@pytest.mark.parametrize("address", ["127.0.0.1:0", "unix:{}/socket"])
-def test_a_child_has_neither_listeners_nor_connections(address: str, tmp_path: Path) -> None:
-    with liferaft.serve(AdderObject(), Adder, address.format(tmp_path)) as server:
+@pytest.mark.parametrize("address", ["127.0.0.1:0", "unix:{}"])
+def test_a_child_has_neither_listeners_nor_connections(address: str, socket_path: Path) -> None:
+    with liferaft.serve(AdderObject(), Adder, address.format(socket_path)) as server:
         stub = liferaft.connect(Adder, server.address)
         name = server.address.rpartition(":")[2]
         in_parent, in_child = _socket_names(), in_a_forked_child(_socket_names)

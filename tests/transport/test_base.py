@@ -37,9 +37,9 @@ def network(kind: str, files: Files) -> Network:
 
 
 @pytest.fixture
-def address(kind: str, tmp_path: Path) -> Address:
+def address(kind: str, socket_path: Path) -> Address:
     if kind == "unix":
-        return parse_address(f"unix:{tmp_path / 'socket'}")
+        return parse_address(f"unix:{socket_path}")
     return parse_address("memory:here" if kind.endswith("memory") else "127.0.0.1:0")
 
 

@@ -66,9 +66,9 @@ async def test_the_second_of_two_successful_attempts_is_closed(records: list[str
 
 
 async def test_the_error_names_each_address(records: list[str]) -> None:
-    records += ["127.0.0.1", "127.0.0.2"]
+    records += ["127.0.0.1", "::1"]
 
-    with pytest.raises(Unreachable, match=r"\(127.0.0.1\): connection refused; .*\(127.0.0.2\)"):
+    with pytest.raises(Unreachable, match=r"\(127.0.0.1\): connection refused; .*\(::1\)"):
         await SystemNetwork().connect(NAME)
 
 

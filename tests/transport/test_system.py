@@ -131,7 +131,7 @@ def test_the_frame_timeout_must_be_positive_and_finite(frame_timeout: float) -> 
 @pytest.mark.parametrize("kind", ["tcp", "unix"])
 @pytest.mark.parametrize("turns", range(5))
 async def test_a_client_that_connects_while_the_listener_closes_is_not_left_waiting(
-    kind: str, turns: int, tmp_path: Path
+    kind: str, turns: int, socket_path: Path
 ) -> None:
     loop = asyncio.get_running_loop()
     loop.set_debug(True)  # otherwise asyncio does not report a transport that it failed to create
@@ -139,7 +139,7 @@ async def test_a_client_that_connects_while_the_listener_closes_is_not_left_wait
     loop.set_exception_handler(lambda _loop, context: faults.append(context))
     address = Address(kind="tcp", host="127.0.0.1")
     if kind == "unix":
-        address = Address(kind="unix", host=str(tmp_path / "socket"))
+        address = Address(kind="unix", host=str(socket_path))
     listener = await SystemNetwork().listen(address, lambda transport: transport.abort())
     bound = listener.address
     with closing(socket.socket(socket.AF_INET if kind == "tcp" else socket.AF_UNIX)) as peer:

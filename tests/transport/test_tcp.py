@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import socket
-import sys
 from contextlib import closing
 
 import pytest
@@ -53,7 +52,7 @@ async def test_nagles_algorithm_is_off_at_both_ends() -> None:
     assert all(options)
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such limit")
+@pytest.mark.linux("elsewhere, TCP_NOTSENT_LOWAT does not limit what a write takes")
 async def test_the_kernel_buffers_little_for_a_client_that_does_not_read() -> None:
     """Otherwise a server would send megabytes before it notices that the client never reads."""
     acceptor, frame, count = Acceptor(), bytes(64 * 1024), 64
@@ -147,6 +146,7 @@ async def test_a_failed_connection_raises_unreachable(host: str, sentence: str) 
         await SystemNetwork().connect(Address(kind="tcp", host=host, port=1))
 
 
+@pytest.mark.linux("macOS does not connect a socket to itself")
 async def test_a_socket_connected_to_itself_is_detected() -> None:
     """Linux connects a socket to itself if a client gets the port to which it connects."""
     loop = asyncio.get_running_loop()

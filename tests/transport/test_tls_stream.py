@@ -157,17 +157,17 @@ class TestHandshake:
                 assert b"" == await peer.read()
 
     async def test_an_unfinished_handshake_is_registered_to_be_closed_on_fork(
-        self, files: Files
+        self, files: Files, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, Acceptor())
-        before = set(descriptors._sockets.values())
+        monkeypatch.setattr(descriptors, "_sockets", {})
         peer = Peer(files, listener.address)
         with peer.socket:
             await peer.begin_handshake()
-            [added] = set(descriptors._sockets.values()) - before
+            [added] = descriptors._sockets
             await listener.close()
 
-        assert added not in descriptors._sockets.values()
+        assert added not in descriptors._sockets
 
     async def test_a_frame_and_the_end_may_arrive_with_its_last_message(self, files: Files) -> None:
         acceptor = Acceptor()

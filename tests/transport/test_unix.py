@@ -14,8 +14,8 @@ from tests.transport.recorder import Acceptor, end_all, make_pair
 
 
 @pytest.fixture
-def path(tmp_path: Path) -> Path:
-    return tmp_path / "socket"
+def path(socket_path: Path) -> Path:
+    return socket_path
 
 
 def exists(path: Path) -> bool:
@@ -84,6 +84,7 @@ async def test_the_socket_of_a_running_process_is_not_replaced(
     )
 
 
+@pytest.mark.linux("macOS reports a full queue like a socket without a listener")
 async def test_a_running_process_with_a_full_queue_is_not_replaced(
     path: Path, address: Address
 ) -> None:
@@ -131,13 +132,13 @@ async def test_a_closing_listener_keeps_the_file_of_another_one(
     ],
 )
 async def test_a_path_that_cannot_be_bound_is_refused_with_advice(
-    tmp_path: Path, name: str, sentence: str
+    path: Path, name: str, sentence: str
 ) -> None:
     with pytest.raises(AddressError, match=sentence):
-        await SystemNetwork().listen(Address(kind="unix", host=str(tmp_path / name)), Acceptor())
+        await SystemNetwork().listen(Address(kind="unix", host=str(path / name)), Acceptor())
 
 
 @pytest.mark.parametrize("name", ["absent", "x" * 200])
-async def test_a_path_without_a_listener_raises_unreachable(tmp_path: Path, name: str) -> None:
+async def test_a_path_without_a_listener_raises_unreachable(path: Path, name: str) -> None:
     with pytest.raises(Unreachable, match="cannot connect to unix:"):
-        await SystemNetwork().connect(Address(kind="unix", host=str(tmp_path / name)))
+        await SystemNetwork().connect(Address(kind="unix", host=str(path / name)))

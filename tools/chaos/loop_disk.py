@@ -15,6 +15,7 @@ import os
 import shutil
 import struct
 import subprocess
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -193,7 +194,7 @@ def enter_private_mounts() -> None:
     The kernel then removes the mounts when the last of these processes ends, and no other process
     can hold them. This applies to the calling thread and to threads that are started later.
     """
-    if os.geteuid() == 0:
+    if sys.platform == "linux" and os.geteuid() == 0:
         libc = ctypes.CDLL(None)
         if libc.unshare(_NEW_MOUNTS) == 0:
             libc.mount(b"none", b"/", None, _PRIVATE, None)

@@ -389,7 +389,7 @@ class BlockingStore(Protocol):
 
 
 @pytest.fixture
-def networks(tmp_path: Path) -> dict[str, tuple[str, SystemNetwork]]:
+def networks(tmp_path: Path, socket_path: Path) -> dict[str, tuple[str, SystemNetwork]]:
     make_authority(tmp_path, name="ours")
     issue_certificate(tmp_path, "host", hosts=("127.0.0.1",), days=30)
     tls = Tls(
@@ -399,7 +399,7 @@ def networks(tmp_path: Path) -> dict[str, tuple[str, SystemNetwork]]:
     )
     return {
         "tcp": ("127.0.0.1:0", SystemNetwork()),
-        "unix": (f"unix:{tmp_path / 'socket'}", SystemNetwork()),
+        "unix": (f"unix:{socket_path}", SystemNetwork()),
         "tls": ("127.0.0.1:0", SystemNetwork(tls=tls)),
     }
 

@@ -32,7 +32,7 @@ async def disk() -> AsyncIterator[SystemDisk]:
 
 async def test_a_log_on_the_system_disk(disk: SystemDisk, tmp_path: Path) -> None:
     path = str(tmp_path / "data")
-    descriptors = len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - names are enough
+    descriptors = len(os.listdir("/dev/fd"))  # noqa: PTH208 - names are enough
     directory = await open_directory(disk, path, Identity("blue", "n1"), disk_id="d1")
     opened = await open_log(disk, path, segment_bytes=1000)
     for index in range(1, 100, 3):
@@ -42,7 +42,7 @@ async def test_a_log_on_the_system_disk(disk: SystemDisk, tmp_path: Path) -> Non
     await opened.log.close()
     recovered, entries = await read_log(disk, path)
     directory.close()
-    descriptors_after = len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+    descriptors_after = len(os.listdir("/dev/fd"))  # noqa: PTH208
 
     assert segments > 5
     assert [*make_entries(1, 89), *make_entries(90, 95, term=2)] == entries
@@ -67,7 +67,9 @@ async def test_a_segment_is_preallocated_and_cut_when_it_is_finished(
     torn.close()
     recovered, _ = await read_log(disk, directory)
 
-    assert 100_000 == size <= reserved
+    assert 100_000 == size
+    if hasattr(os, "posix_fallocate"):  # macOS reserves nothing
+        assert size <= reserved
     assert TornTail(path, end, 4, 1) == recovered.torn
     assert end == sizes(path)[0]
 

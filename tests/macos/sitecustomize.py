@@ -1,0 +1,159 @@
+"""An imitation of macOS, in each Python process that has this directory in its PYTHONPATH.
+
+`make test-macos` uses it. The kernel, the C library and other programs remain those of Linux, and
+extension modules such as uvloop bypass the imitation.
+"""
+
+import errno
+import fcntl
+import mmap
+import os
+import re
+import resource
+import select
+import signal
+import socket  # It imports `selectors`, which keeps epoll in the place of kqueue.
+import stat
+import sys
+import time
+from importlib.machinery import ExtensionFileLoader
+from typing import Any
+
+LINUX_NAMES = {
+    fcntl: r"F_.ETPIPE_SZ|F_.*SEAL.*|FICLONE.*",
+    mmap: r"MADV_.*(HUGEPAGE|FORK|DUMP)|MAP_POPULATE",
+    os: r"fdatasync|posix_fa.*|pipe2|sched_.et(affinity|param|scheduler)|(mem|event|pid|timer)fd.*"
+    r"|.*xattr|.etres.id|splice|copy_file_range|getrandom|unshare|setns|CLONE_.*"
+    r"|O_(DIRECT|NOATIME|PATH|TMPFILE)",
+    resource: r"prlimit|RUSAGE_THREAD",
+    select: r"epoll",
+    signal: r"sigtimedwait|sigwaitinfo|pidfd.*|SIG(RTMIN|RTMAX|PWR|POLL|CLD)",
+    socket: r"TCP_(CORK|INFO|KEEPIDLE|QUICKACK|USER_TIMEOUT)|SO_(PEERCRED|DOMAIN|PROTOCOL)"
+    r"|SOCK_(CLOEXEC|NONBLOCK)|MSG_MORE|AF_(NETLINK|PACKET)",
+    time: r"CLOCK_(BOOTTIME|TAI)|pthread_getcpuclockid",
+}
+LINUX_C_FUNCTIONS = ("malloc_trim", "prctl", "unshare")
+SOCKET_PATH_BYTES_MAX = 103
+UNIX_BUFFER_BYTES = 8192
+F_FULLFSYNC = 51
+
+
+class Platform(str):
+    """Equal to "darwin" only for some modules. Others would load the extensions of macOS."""
+
+    __slots__ = ()
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return self._for_caller() == other
+
+    def __ne__(self, other: object) -> bool:
+        return self._for_caller() != other
+
+    def _for_caller(self) -> str:
+        module = sys._getframe(2).f_globals.get("__name__", "")
+        imitating = ("liferaft", "tests", "tools", "__main__", "multiprocessing.context")
+        return "darwin" if module.startswith(imitating) else "linux"
+
+
+def load_extension(
+    self: ExtensionFileLoader, module: object, real: Any = ExtensionFileLoader.exec_module
+) -> None:
+    """uvloop refuses a `sys.platform` whose class is not exactly `str`."""
+    if self.name != "uvloop.loop":
+        real(self, module)
+        return
+    platform = sys.platform
+    vars(sys).update(platform="linux")
+    try:
+        real(self, module)
+    finally:
+        vars(sys).update(platform=platform)
+
+
+def remove_names() -> None:
+    for module, pattern in LINUX_NAMES.items():
+        names = vars(module)
+        for name in list(filter(re.compile(pattern).fullmatch, names)):
+            del names[name]
+    if sys.version_info < (3, 13):
+        vars(os).pop("waitid")
+    for module in (os, socket):
+        vars(module)["__all__"] = [name for name in module.__all__ if hasattr(module, name)]
+
+
+def check_path(path: object) -> None:
+    if isinstance(path, str | bytes | os.PathLike):
+        name = os.fsdecode(path)
+        if f"{name}/".startswith(("/proc/", "/sys/", "/dev/shm/")):  # noqa: S108
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+
+
+def check_address(family: int, address: Any) -> None:
+    if family == socket.AF_UNIX:
+        path = os.fsencode(address)
+        if len(path) > SOCKET_PATH_BYTES_MAX:
+            raise OSError("AF_UNIX path too long")
+        if path.startswith(b"\0"):
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+    elif address[0].startswith("127.") and address[0] != "127.0.0.1":
+        raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
+
+
+def audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if event in {"open", "os.listdir", "os.scandir"}:
+        check_path(arguments[0])
+    elif event in {"socket.bind", "socket.connect", "socket.sendto"}:
+        check_address(arguments[0].family, arguments[1])
+    elif event == "ctypes.dlsym" and arguments[1] in LINUX_C_FUNCTIONS:
+        raise AttributeError(f"{arguments[1]}: symbol not found")
+
+
+def check_paths_of(name: str) -> None:
+    """Add `check_path` to a function of `os` that has no audit event."""
+    real = getattr(os, name)
+
+    def checked(path: object, **options: object) -> object:
+        check_path(path)
+        return real(path, **options)
+
+    setattr(os, name, checked)
+    for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
+        if real in functions:
+            functions.add(checked)
+
+
+def control(descriptor: int, command: int, *more: object, real: Any = fcntl.fcntl) -> object:
+    if command != F_FULLFSYNC:
+        return real(descriptor, command, *more)
+    os.fsync(descriptor)
+    return 0
+
+
+def status_of(descriptor: int, real: Any = os.fstat) -> object:
+    """On macOS, a TCP socket has no inode number."""
+    status = real(descriptor)
+    if stat.S_ISSOCK(status.st_mode):
+        return os.stat_result((status.st_mode, 0, 0, *status[3:]))
+    return status
+
+
+def init_socket(
+    self: socket.socket, *arguments: object, real: Any = socket.socket.__init__, **options: object
+) -> None:
+    real(self, *arguments, **options)
+    if self.family == socket.AF_UNIX:
+        # Linux doubles the value.
+        self.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, UNIX_BUFFER_BYTES // 2)
+
+
+if sys.platform == "linux":
+    remove_names()
+    sys.addaudithook(audit)
+    for function in ("stat", "lstat", "readlink"):
+        check_paths_of(function)
+    vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=control)
+    vars(os).update(fstat=status_of)
+    vars(sys).update(platform=Platform("linux"))
+    socket.socket.__init__ = init_socket  # type: ignore[method-assign]  # for all its users
+    ExtensionFileLoader.exec_module = load_extension  # type: ignore[method-assign]  # likewise
