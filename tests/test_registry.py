@@ -151,6 +151,22 @@ def test_a_server_advertises_another_address_and_registers_again(
         assert wait_until(lambda: bool(session.members("test")))
 
 
+def test_commands_skip_a_server_without_the_requested_object_or_method(
+    session: Session, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with (
+        liferaft.serve(TodoList(), ANY_PORT, register="model"),
+        liferaft.serve(Model("a"), ANY_PORT, register="model"),
+    ):
+        for method in ("name", "Model.name", "missing", "Missing.name"):
+            main.run(["call", "name:model", method])
+
+    output = capsys.readouterr()
+    assert ['"a"', '"a"'] == output.out.split()
+    assert "has no method 'missing'" in output.err
+    assert "no object 'Missing'" in output.err
+
+
 def test_a_loopback_address_is_refused_for_a_cluster_on_the_network(tmp_path: Path) -> None:
     (address,) = free_addresses(1)
     options = ("--id=n1", "--peers=n1=192.0.2.1:7400", f"--listen={address}", f"--data={tmp_path}")
@@ -180,16 +196,16 @@ def test_names_on_a_secure_cluster(tmp_path: Path, capsys: pytest.CaptureFixture
         assert "TodoList" in capsys.readouterr().out
         liferaft.close(eval(python, {"liferaft": liferaft, "TodoList": TodoList}))  # noqa: S307
 
-        with pytest.raises(liferaft.PermissionDenied, match="needs the role admin or worker"):
-            liferaft.serve(
-                Model(), ANY_PORT, register="model", advertise="localhost", cluster=client
-            )
+        with pytest.raises(liferaft.PermissionDenied, match="needs the role worker or admin"):
+            liferaft.serve(Model(), ANY_PORT, register="model", cluster=client)
         with pytest.raises(liferaft.ConfigurationError, match="certs renew NAME --host other"):
             liferaft.serve(Model(), ANY_PORT, register="model", advertise="other", cluster=admin)
         with liferaft.serve(Model("a"), ANY_PORT, register="model", cluster=admin):
             raw = client.connect(Coordination)
             with pytest.raises(liferaft.PermissionDenied):
                 raw.unregister_server("model", raw.holders("model")[0].owner)
+            with pytest.raises(liferaft.PermissionDenied):
+                raw.register_server("model", "me", "127.0.0.1:1", 60)
             with pytest.raises(liferaft.InvalidArgument):
                 raw.claim(raw.open("me", 60), 1, "model", "server")  # type: ignore[arg-type]
             liferaft.close(raw)

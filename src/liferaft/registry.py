@@ -2,7 +2,7 @@
 
 A server renews its registration for as long as it serves, and a stub watches the servers of its
 name. A registration outlives a killed server, whose port another one may take. So the handshake
-checks the name too. Only `api` uses this module, and imports it only when a program uses a name.
+checks the name too. This module is imported only when a program uses a name.
 """
 
 import asyncio
@@ -109,23 +109,24 @@ class _Registration(AsyncHelper[Coordination]):
         self._owner = cluster.process.new_name()
 
     async def nodes(self) -> str:
-        """Wait for the cluster, and return the addresses of its nodes."""
+        """Wait for the cluster, check the role, and return the addresses of the nodes."""
         stub = await self._connected(None)
+        try:
+            # This changes nothing. A missing role is reported before the faults of a certificate.
+            await persist(partial(acall, stub.unregister_server, self._name, self._owner))
+        except PermissionDenied as error:
+            raise PermissionDenied(
+                f"the server was not registered as {self._name!r}: that needs the role worker or"
+                " admin. Use the credentials from `liferaft init --worker NAME`"
+            ) from error
         # A node names the members after the handshake, and before it answers a call.
-        await persist(partial(acall, stub.quota))
         return core_of(stub).connection.address_text
 
     @asynccontextmanager
     async def kept(self) -> AsyncIterator[None]:
         """Register the server, and renew that until the block ends."""
         stub = await self._connected(None)
-        try:
-            await persist(partial(self._register, stub))
-        except PermissionDenied as error:
-            raise PermissionDenied(
-                f"the server was not registered as {self._name!r}: {error}. Use the credentials"
-                " from `liferaft init --worker NAME`"
-            ) from error
+        await persist(partial(self._register, stub))
         renewing = self._start(self._renew(stub))
         try:
             yield

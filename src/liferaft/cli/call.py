@@ -88,7 +88,7 @@ async def _find(
     key, others = _split_key(arguments)
     class_name, _, name = path.rpartition(".")
     try:
-        remote = await server.object(class_name)
+        remote = await server.object(class_name, method=name)
     except NoSuchObject as error:
         if not class_name and len(names := await server.names()) > 1:
             raise NoSuchObject(

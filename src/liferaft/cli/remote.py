@@ -5,6 +5,7 @@ which the stub is made. Arguments are parsed as JSON or Python literals. They ar
 and nothing is imported by a name that came over the network.
 """
 
+import asyncio
 import dataclasses
 import difflib
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -15,7 +16,8 @@ import msgspec
 
 from liferaft.api import aclose, aconnect
 from liferaft.cli.connection import ConnectionOptions
-from liferaft.errors import ConfigurationError, InvalidArgument, NoSuchObject
+from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, NoSuchObject
+from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.stub import core_of, method_of_stub
 from liferaft.rpc.runtime.typed_calls import acall
@@ -87,11 +89,13 @@ class RemoteServer:
         self._client = connection.client
         self._actors: list[Actors[Any]] = []
         is_name = self.address.startswith(NAME_PREFIX)
+        self._registry = dataclasses.replace(connection, address="").client() if is_name else None
+        self._tls = connection.credentials()
         self._connect = partial(
             aconnect,
-            cluster=dataclasses.replace(connection, address="").client() if is_name else "",
+            cluster=self._registry or "",
             timeout=connection.timeout,
-            tls=connection.credentials(),
+            tls=self._tls,
             # A registered server must not get this token, which may have more roles than its own.
             token="" if is_name else connection.token(),
             is_insecure=connection.insecure,
@@ -125,29 +129,68 @@ class RemoteServer:
         finally:
             await aclose(directory)
 
-    async def describe(self, name: str) -> Description:
-        """Return the description of an object; raises `NoSuchObject`."""
+    async def describe(self, name: str, method: str = "") -> Description:
+        """Return the description of an object; raises `NoSuchObject`.
+
+        Of the servers of a name, one that has the object and `method` is preferred.
+        """
         directory: ObjectDirectory = await self._connect(
             ObjectDirectory, self.address, name=DIRECTORY_OBJECT
         )
         try:
-            return read_description(await directory.describe(name))
+            described = read_description(await directory.describe(name))
+        except NoSuchObject:
+            if found := await self._search(name, method):
+                return found
+            raise
         finally:
             await aclose(directory)
+        if _has_method(described, method):
+            return described
+        return await self._search(name, method) or described
 
-    async def object(self, name: str = "") -> RemoteObject:
+    async def _search(self, name: str, method: str) -> Description | None:
+        """Ask each server of a name. A command has no class by which the handshake could choose."""
+        if self._registry is None:
+            return None
+        from liferaft import registry  # noqa: PLC0415 - slow to import
+
+        registered_as = self.address.removeprefix(NAME_PREFIX)
+        creator: CallerStubCreator[ObjectDirectory] = CallerStubCreator(
+            ObjectDirectory,
+            name=DIRECTORY_OBJECT,
+            timeout=self.timeout,
+            registered_as=registered_as,
+            tls=self._tls,
+        )
+
+        async def ask(address: str) -> Description | None:
+            try:
+                directory = await creator.aconnect(address)
+                try:
+                    return read_description(await directory.describe(name))
+                finally:
+                    await aclose(directory)
+            except LiferaftError:
+                return None  # If no server fits, the command reports the answer of the oldest.
+
+        addresses = await registry.find(registered_as, self._registry, self.timeout)
+        found = await asyncio.gather(*map(ask, addresses.split(",")))
+        return next((each for each in found if each and _has_method(each, method)), None)
+
+    async def object(self, name: str = "", *, method: str = "") -> RemoteObject:
         """Return the object with this name; "" selects the server's only object.
 
         The name is case-insensitive, unless several objects have names that differ only in case.
-        Raises `NoSuchObject`.
+        For `method`, see `describe`. Raises `NoSuchObject`.
         """
         if name not in self._objects:
-            self._objects[name] = await self._connect_object(name)
+            self._objects[name] = await self._connect_object(name, method)
         return self._objects[name]
 
-    async def _connect_object(self, name: str) -> RemoteObject:
+    async def _connect_object(self, name: str, method: str) -> RemoteObject:
         try:
-            described = await self.describe(name)
+            described = await self.describe(name, method)
         except NoSuchObject:
             matches = [each for each in await self.names() if each.lower() == name.lower()]
             if len(matches) != 1 or matches[0] == name:
@@ -158,6 +201,10 @@ class RemoteServer:
             cls, self.address, name=described.object, reads=self._reads
         )
         return RemoteObject(described, stub, Interface.of(cls))
+
+
+def _has_method(described: Description, method: str) -> bool:
+    return not method or any(each.name == method for each in described.methods)
 
 
 def check_arguments(
