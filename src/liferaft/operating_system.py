@@ -153,6 +153,16 @@ def after_fork(callback: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=callback)
 
 
+def signal_main_thread(number: int) -> None:
+    """Run the handler of a signal. Except on Windows, this also ends a wait of the main thread."""
+    if sys.platform == "win32":
+        signal.raise_signal(number)
+    else:
+        thread = threading.main_thread().ident
+        assert thread is not None
+        signal.pthread_kill(thread, number)
+
+
 def block_during_fork(number: int) -> None:
     """Delay a signal during each fork, until the earlier callbacks of `after_fork` have run."""
     saved = threading.local()

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from liferaft.client.termination import catching_sigterm
+from liferaft.interrupts import signal_of
 from liferaft.operating_system import exit_with_descendants, lease_clock
 from liferaft.rpc.context import deadline
 from liferaft.rpc.context.django import close_old_connections
@@ -63,6 +64,14 @@ class Process:
             part = part.__cause__ or part.__context__
         # A message can contain surrogates, for example from a file name. UTF-8 cannot encode them.
         return "".join(whole.format()).encode(errors="replace").decode()
+
+    @staticmethod
+    def signal_of(error: BaseException) -> int | None:
+        """Return the signal whose handler has raised `error`, such as SIGINT for Ctrl-C.
+
+        Returns None for an `Exception`, and for anything that the running code has raised itself.
+        """
+        return signal_of(error)
 
     def catching_sigterm(self, callback: Callable[[int], object]) -> AbstractContextManager[None]:
         """Call `callback(1)` for the first SIGTERM during a block, `callback(2)` for the second.

@@ -32,6 +32,7 @@ from liferaft.http.idempotency import KEY_HEADER
 from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
 from liferaft.http.problems import problem, problem_of, response_of, retry_after
 from liferaft.http.route import Route
+from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface, MethodSignature
@@ -287,6 +288,7 @@ async def _response_to(call: Coroutine[Any, Any, Any], route: Route, seconds: fl
             return StreamingResponse(_lines(first, result, route), media_type=LINES)
         return Response(route.encode(result), media_type=JSON)
     except BaseException as raised:
+        raise_if_interrupt(raised)
         if (task := asyncio.current_task()) is None or task.cancelling():
             raise  # the client has disconnected; the method has not failed
         error = _as_exception(raised)
@@ -321,6 +323,7 @@ async def _lines(
     except (asyncio.CancelledError, GeneratorExit):
         raise
     except BaseException as error:
+        raise_if_interrupt(error)
         logger.exception("%s failed while it sent a stream", route.path)
         raise _as_exception(error) from error.__cause__
     finally:

@@ -7,6 +7,7 @@ import importlib
 from collections.abc import Mapping, Sequence
 
 from liferaft.errors import ConfigurationError
+from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context import replica
 from liferaft.rpc.context.user_code import failed_to_load
 
@@ -59,6 +60,7 @@ def find_named(path: str) -> object:
             error,
         ) from error
     except (Exception, SystemExit) as error:
+        raise_if_interrupt(error)
         # The user's module may raise anything; the message shows it.
         raise failed_to_load(
             f"{path!r}: importing {module_name} raised {type(error).__name__}: {error}", error

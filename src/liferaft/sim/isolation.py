@@ -74,6 +74,9 @@ def _run_in_process(seed: int, options: SimulationOptions) -> SimulationResult |
             raise LiferaftError(
                 f"the process of seed {seed} ended without a result: {options.command(seed)}"
             ) from None
+        except BaseException:
+            process.kill()  # An interrupt must not wait for a run that may never end.
+            raise
         finally:
             process.join()
     return outcome if isinstance(outcome, SimulationResult) else SimulationFailed(seed, *outcome)

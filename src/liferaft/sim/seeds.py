@@ -11,6 +11,7 @@ Input", IEEE TSE 2002 (ddmin).
 
 import hashlib
 import multiprocessing
+import signal
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -103,6 +104,9 @@ def _run_all(numbers: range, options: SimulationOptions, jobs: int) -> Iterator[
 def _prepare_job() -> None:
     """Make the user's modules importable, as they are in the parent process."""
     sys.path.insert(0, str(Path.cwd()))
+    # The pool would take `KeyboardInterrupt` for the result of one seed, and begin the next.
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
 def _try_seed(seed: int, options: SimulationOptions) -> Outcome:

@@ -15,6 +15,7 @@ from typing_extensions import TypeForm
 from liferaft import api
 from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import ConfigurationError, UsageError
+from liferaft.interrupts import InterruptibleRunner
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.reads import Reads
 from liferaft.testing.processes import LocalCluster
@@ -130,7 +131,7 @@ class RunningCluster:
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            return self._runner.run(work)
+            return InterruptibleRunner(self._runner.get_loop()).run(lambda: work)
         # Otherwise Python would add a warning that the coroutine was never awaited.
         work.close()
         raise UsageError(

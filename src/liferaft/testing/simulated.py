@@ -14,7 +14,7 @@ from typing_extensions import TypeForm
 
 from liferaft.actors.session import default_clients
 from liferaft.actors.worker.worker import CONCURRENCY
-from liferaft.errors import ConfigurationError, LiferaftError, NoLeader
+from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, UsageError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
@@ -80,7 +80,7 @@ class SimulatedCluster:
         self._connections: list[ClientConnection] = []
         self._clients: list[SimulatedClient] = []
         self._workers: list[SimulatedWorker] = []
-        self._runner = asyncio.Runner(loop_factory=VirtualLoop)
+        self._loop: VirtualLoop | None = None
         self._is_closed = False
         self.world: Final = World(
             seed,
@@ -93,10 +93,11 @@ class SimulatedCluster:
         """The underlying `World`. Use it to inject faults that this class has no method for."""
 
     def __enter__(self) -> Self:
+        self._check_outside()
         try:
             self.run(self._start_all)
         except BaseException:
-            self._runner.close()
+            self.loop.shut_down()
             raise
         return self
 
@@ -105,10 +106,12 @@ class SimulatedCluster:
             return
         self._is_closed = True
         try:
-            self.run(self._stop_all)
+            # The reason for an interrupt may be that the simulation makes no progress.
+            if not self.loop.runner.was_interrupted:
+                self.run(self._stop_all)
         finally:
             default_clients[:] = [each for each in default_clients if each not in self._clients]
-            self._runner.close()
+            self.loop.shut_down()
 
     # Running coroutines and advancing virtual time.
 
@@ -132,9 +135,10 @@ class SimulatedCluster:
             return await (main() if callable(main) else main)
 
         try:
-            return self._runner.run(awaited())
+            return self.loop.runner.run(awaited)
         finally:
-            self.check()
+            if not self.loop.runner.was_interrupted:
+                self.check()
 
     def sleep(self, seconds: float, *, until: Callable[[], bool] | None = None) -> None:
         """Let virtual time pass. Inside `run`, use `asyncio.sleep` instead.
@@ -160,12 +164,14 @@ class SimulatedCluster:
     @property
     def loop(self) -> VirtualLoop:
         """The event loop of all nodes and clients. Only its asyncio methods are public."""
-        loop = self._runner.get_loop()
-        assert isinstance(loop, VirtualLoop)
-        return loop
+        if self._loop is None:
+            self._loop = VirtualLoop()
+        return self._loop
 
     def check(self) -> None:
         """Raise the first violated safety property or unhandled exception, if there is one."""
+        if self.loop.is_closed() and self.loop.runner.was_interrupted:
+            return  # A node may have done half of a step.
         self.world.check_equal()
         for violation in self.world.violations:
             raise violation
@@ -481,6 +487,11 @@ class SimulatedCluster:
         return self.run(call)
 
     def _check_outside(self) -> None:
+        if self._loop is not None and self._loop.is_closed():
+            raise UsageError(
+                "the simulated cluster has ended, with its `with` block or by an interrupt in the"
+                " middle of a step: start a new one"
+            )
         if _running_loop() is not None:
             raise ConfigurationError(
                 "a simulated cluster has its own event loop: write the test as a def and pass "

@@ -28,6 +28,7 @@ from liferaft.recipes import (
     Task,
 )
 from tests.running import output_of, running
+from tests.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -264,3 +265,41 @@ def test_a_fork_has_its_own_session_and_ctrl_c_releases_all_claims(address: str)
             assert ["the child does not hold it\n", "waiting\n"] == lines
             assert -signal.SIGINT == process.wait(DEADLINE)
             assert [] == session.members("fork")
+
+
+@pytest.mark.parametrize("function", ["BackgroundLoop.run", "_Call.requests"])
+def test_an_interrupt_before_the_block_releases_the_lock(address: str, function: str) -> None:
+    with Session(address) as session:
+        lock = session.lock(function, timeout=DEADLINE)
+        with interrupted_by(Timeout), interrupting_after(function), lock:
+            assert not lock.is_acquired, "the block has begun"
+
+        assert lock.acquire()
+
+
+def test_an_interrupted_acquire_gives_back_its_grant(address: str) -> None:
+    with Session(address) as session:
+        lock = session.lock("interrupted", timeout=DEADLINE)
+        with interrupted_by(Timeout), interrupting_after("BackgroundLoop.run"):
+            lock.acquire()
+
+        assert lock.acquire()
+
+
+@INTERRUPTS
+def test_an_interrupt_in_a_handler_ends_the_work(address: str, kind: type[BaseException]) -> None:
+    with Jobs(kind.__name__, cluster=address) as jobs:
+        jobs.put("job")
+        with interrupted_by(kind):
+            jobs.work(lambda _: interrupt())
+
+
+class Interrupting:
+    async def compute(self) -> None:
+        interrupt()
+
+
+def test_an_interrupt_in_an_actor_ends_its_worker(address: str) -> None:
+    liferaft.send(liferaft.Actors(Interrupting, cluster=address)["a"].compute)
+    with interrupted_by(Timeout):
+        liferaft.Worker([Interrupting], cluster=address).run()

@@ -73,8 +73,9 @@ from liferaft.errors import (
     NotYet,
     UsageError,
 )
+from liferaft.interrupts import is_interrupt, raise_on_loop_if_interrupt
 from liferaft.recipes.helpers.base import describe
-from liferaft.recipes.helpers.outcome import as_failure
+from liferaft.recipes.helpers.outcome import as_failure, is_interruption
 from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.replicated.object_api import actor_context
 from liferaft.replicated.state.history import ItemSource
@@ -270,6 +271,9 @@ class RunningTurn:
             except BaseException as error:
                 if actor_context.get() is not attempt:
                     raise  # The loop has ended, and the garbage collector closes the coroutine.
+                raise_on_loop_if_interrupt(error)
+                if is_interrupt(error) and is_interruption(error):
+                    self.interrupt(error)
                 self._undo(mail, attempt, error)
 
     def _deadline_of(self, mail: TurnMail) -> float:
@@ -477,7 +481,8 @@ class RunningTurn:
         except BaseException as reason:  # noqa: BLE001 - without a report, the actor is blocked
             report = self._plain_failure(mail, error, reason)
         self._end_span(error)
-        _free_frames(error)
+        if not is_interrupt(error):
+            _free_frames(error)
         self._on_report(self, report)
 
     def _plain_failure(self, mail: TurnMail, error: BaseException, reason: BaseException) -> Failed:

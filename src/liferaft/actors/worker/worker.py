@@ -20,6 +20,7 @@ from liferaft.errors import (
     ConfigurationError,
     UsageError,
 )
+from liferaft.interrupts import raising_unhandled_interrupts
 from liferaft.operating_system import WAIT_SLICE, new_event_loop
 from liferaft.recipes.errors import check_range, check_seconds
 from liferaft.replicated.object_api import actor_context
@@ -89,7 +90,8 @@ class Worker:
         """
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             try:
-                runner.run(self.arun())
+                with raising_unhandled_interrupts(runner.get_loop()):
+                    runner.run(self.arun())
             except KeyboardInterrupt:
                 # After the second Ctrl-C, the runner would wait for a `def` method without end.
                 if life_cycle := self._life_cycle:

@@ -22,6 +22,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from liferaft.errors import ConfigurationError
+from liferaft.interrupts import raise_if_interrupt
 
 _SCRIPT_NAMES: Final = ("__main__", "__mp_main__")
 """The `__name__` of a script when it is run directly, and when `multiprocessing` imports it."""
@@ -75,6 +76,7 @@ def load_class(source: ClassSource) -> type:
     try:
         found: object = _load_module(source.module, source.file)
     except (Exception, SystemExit) as error:
+        raise_if_interrupt(error)
         raise ConfigurationError(
             f"{problem}: importing {source.file} raised {type(error).__name__}: {error}"
         ) from error

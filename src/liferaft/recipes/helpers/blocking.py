@@ -31,7 +31,7 @@ from liferaft.errors import StubClosed, UsageError
 from liferaft.recipes.errors import Lost
 from liferaft.recipes.helpers.base import AsyncHelper, log
 from liferaft.recipes.helpers.grant import Grant, lose
-from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, is_interruption
+from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, ends_worker, is_interruption
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
@@ -145,6 +145,10 @@ class Blocking(Generic[HelperT]):
                     request.result.close()
                     raise UsageError(advice)
 
+        def answer_on_pool(request: _Request) -> None:
+            if request.claim.acquire(blocking=False):
+                answer(request)
+
         # The pool starts its threads on first use. It is closed last, after the call has ended.
         with (
             concurrent.futures.ThreadPoolExecutor(threads) as pool,
@@ -154,7 +158,7 @@ class Blocking(Generic[HelperT]):
                 if threads == 1:
                     answer(request)
                 else:
-                    pool.submit(answer, request)
+                    pool.submit(answer_on_pool, request)
             # `start` returns the result of `function`, unless its caller ignores that.
             return cast("ResultT", call.result())
 
@@ -203,20 +207,27 @@ class Blocking(Generic[HelperT]):
         # Each call is a new task, so a reentrant lock must recognize its owner by the thread.
         thread = threading.get_ident()
 
+        begun: list[_Call[ResultT]] = []
+
         async def begin() -> _Call[ResultT]:
             calling_thread.set(thread)
             call = _Call(loop, functools.partial(start, self._helper), is_attempt=is_attempt)
             self._track(call.task)
+            begun.append(call)
             return call
 
         self._started()
         # The call needs the loop until it has ended, even if another thread closes the helper.
         with closing(BackgroundLoop()) as loop:
-            call = loop.run(begin())
             try:
-                yield call
+                yield loop.run(begin())
+            except BaseException as error:
+                if not begun and ends_worker(error):
+                    loop.run(asyncio.sleep(0))  # `begin` may still be about to run.
+                raise
             finally:
-                call.finish()
+                for call in begun:
+                    call.finish()
 
 
 _inherited: Final[list[object]] = []
@@ -232,7 +243,9 @@ class _Request:
         self.error: Exception | None = None
         self.has_outcome = False
         """False if the code was interrupted, or has never begun."""
-        self.answered: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self.is_answered = asyncio.Event()
+        self.claim = threading.Lock()
+        """Decides whether a thread of the pool answers, or the loop after an interrupt."""
 
 
 class _Call(Generic[ResultT]):
@@ -250,6 +263,8 @@ class _Call(Generic[ResultT]):
         self._pid = os.getpid()
         self._requests: queue.SimpleQueue[_Request | None] = queue.SimpleQueue()
         self._interrupt: BaseException | None = None
+        self._unanswered: list[_Request] = []
+        self._is_abandoned = False
         self.task = asyncio.create_task(start(self._hand_over))
         self.task.add_done_callback(lambda _: self._requests.put(None))
 
@@ -275,16 +290,17 @@ class _Call(Generic[ResultT]):
                 raise
             if isinstance(error, Exception) or (self._is_attempt and not is_interruption(error)):
                 request.error, request.has_outcome = as_failure(error), True
-            else:
+            if not request.has_outcome or ends_worker(error):
                 # The exception would stop the event loop if the task raised it. So cancel the
                 # task, which gives back its grant, and let `result` raise the exception.
                 self._interrupt = error
-                self._loop.run(self._cancel())
+                if not self.task.done():
+                    self._loop.run(self._cancel())
         else:
             request.has_outcome = True
         finally:
             if not self._is_forked:
-                request.answered.set_result(None)
+                self._answer(request)
         if self._is_forked:
             if isinstance(request.value, Grant):
                 request.value.check()
@@ -306,30 +322,44 @@ class _Call(Generic[ResultT]):
             raise error.__cause__  # `sys.exit` in a `with` block
         return self.task.result()
 
+    def _answer(self, request: _Request) -> None:
+        if not self.task.done():
+            self.task.get_loop().call_soon_threadsafe(request.is_answered.set)
+
     def finish(self) -> None:
         """Cancel the task if this thread was interrupted, and wait for its cleanup."""
         if not (self.task.done() or self._is_forked):
-            self._loop.run(self._cancel())
-            # `_hand_over` waits for an answer even when it is cancelled, so each request needs one.
-            for request in self.requests():
-                request.answered.set_result(None)
+            self._loop.run(self._abandon())
+
+    async def _abandon(self) -> None:
+        self.task.cancel()
+        self._is_abandoned = True
+        # `_hand_over` waits for an answer even when it is cancelled, so each request needs one.
+        # The thread may have been interrupted just after it took one from the queue.
+        for request in self._unanswered:
+            if request.claim.acquire(blocking=False):
+                request.is_answered.set()
+        await asyncio.wait([self.task])
 
     async def _cancel(self) -> None:
         self.task.cancel()
 
     async def _hand_over(self, value: object) -> object:
         request, cancellation = _Request(value), None
-        answered = asyncio.wrap_future(request.answered)
+        if self._is_abandoned:
+            request.is_answered.set()
+        self._unanswered.append(request)
         self._requests.put(request)
         # Keep waiting after a cancellation. The cleanup releases the grant, and must not do that
         # while the thread still works under it.
-        while not answered.done():
+        while not request.is_answered.is_set():
             try:
-                await asyncio.wait([answered])
+                await request.is_answered.wait()
             except asyncio.CancelledError as error:
                 cancellation = error
                 if isinstance(value, Grant):
                     lose(value)
+        self._unanswered.remove(request)
         if not request.has_outcome:
             # The thread has cancelled the call, but that may not have reached this task yet.
             raise cancellation or await asyncio.Future[BaseException]()

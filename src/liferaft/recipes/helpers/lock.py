@@ -16,6 +16,7 @@ from contextlib import (
     ContextDecorator,
     asynccontextmanager,
     contextmanager,
+    suppress,
 )
 from dataclasses import dataclass, field
 from types import TracebackType
@@ -282,11 +283,29 @@ class Lock(ContextDecorator):
         """
         seconds = timeout if blocking else 0
         thread = threading.get_ident()
-        with owned_by_thread():
-            grant = self._session._run(lambda each: self._make(each)._acquire(seconds, thread))
-        if grant is not None:
+        granted: list[Grant] = []
+
+        async def take(lock: AsyncLock) -> None:
+            if (grant := await lock._acquire(seconds, thread)) is not None:
+                granted.append(grant)
+
+        async def give_back(lock: AsyncLock) -> None:
+            for grant in granted:
+                await lock._give_back(grant)
+
+        try:
+            with owned_by_thread():
+                self._session._run(lambda session: take(self._make(session)))
+        except Exception:
+            raise
+        except BaseException:
+            # The grant may have come just before the interrupt, and the caller cannot release it.
+            with suppress(StubClosed):
+                self._session._run(lambda session: give_back(self._make(session)))
+            raise
+        for grant in granted:
             self._holds.add(thread, grant)
-        return grant is not None
+        return bool(granted)
 
     def release(self) -> None:
         """Give back the grant from this thread's last `acquire`, or else from that of another.

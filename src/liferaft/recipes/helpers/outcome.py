@@ -5,20 +5,21 @@ interruption by itself, its job would end one worker after the other, for ever.
 """
 
 import asyncio
-import inspect
 import signal
 import threading
-import traceback
-from itertools import pairwise
-from types import FrameType
 from typing import Final
 
+from liferaft.client.process import Process
 from liferaft.errors import LiferaftError
 
 _STOP_SIGNALS: Final = [
     each for each in signal.Signals if each.name in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
 ]
-"""The signals that end a worker. Others, such as SIGALRM, may belong to the job."""
+"""The signals that cost no attempt. Others, such as SIGALRM, may belong to the job."""
+
+_TIMER_SIGNALS: Final = [
+    each for each in signal.Signals if each.name in ("SIGALRM", "SIGVTALRM", "SIGPROF")
+]
 
 
 class HandlerExited(LiferaftError):
@@ -33,11 +34,16 @@ def is_interruption(error: BaseException) -> bool:
             return _is_cancelled()
         case KeyboardInterrupt():
             return threading.current_thread() is threading.main_thread()
-        case SystemExit():
-            frames = traceback.walk_tb(error.__traceback__)
-            return any(_handles_stop_signal(frame) for frame, _ in frames)
         case _:
-            return isinstance(error, GeneratorExit)
+            return isinstance(error, GeneratorExit) or Process.signal_of(error) in _STOP_SIGNALS
+
+
+def ends_worker(error: BaseException) -> bool:
+    """Return whether the exception must reach the worker's caller, even if it costs an attempt."""
+    number = Process.signal_of(error)
+    if isinstance(error, SystemExit) and number in _TIMER_SIGNALS:
+        return False  # A script that runs as a job limits its own time in this way.
+    return number is not None or is_interruption(error)
 
 
 def as_failure(error: BaseException) -> Exception:
@@ -55,19 +61,3 @@ def _is_cancelled() -> bool:
     except RuntimeError:  # a thread without an event loop
         return False
     return task is not None and task.cancelling() > 0
-
-
-def _handles_stop_signal(frame: FrameType) -> bool:
-    installed = [getattr(signal.getsignal(each), "__code__", None) for each in _STOP_SIGNALS]
-    # All wrappers of one decorator share their code, and take `*args`.
-    if frame.f_code in installed and not frame.f_code.co_flags & inspect.CO_VARARGS:
-        return True
-    # Many handlers replace themselves before they call `sys.exit`. Their arguments remain.
-    names, rest, _, values = inspect.getargvalues(frame)
-    arguments = [values.get(name) for name in names]
-    if rest is not None and isinstance(values.get(rest), tuple):  # as in `lambda *_: sys.exit()`
-        arguments += values[rest]
-    return any(
-        isinstance(number, int) and number in _STOP_SIGNALS and isinstance(following, FrameType)
-        for number, following in pairwise(arguments)
-    )

@@ -24,7 +24,7 @@ from liferaft.client.process import Process
 from liferaft.recipes.errors import TimeLimitExceeded, check_seconds
 from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, Cluster, ObjectT, log
 from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread
-from liferaft.recipes.helpers.outcome import as_failure, is_interruption
+from liferaft.recipes.helpers.outcome import as_failure, ends_worker
 
 ValueT = TypeVar("ValueT")
 WorkerT = TypeVar("WorkerT", bound="AsyncWorker[Any]")
@@ -155,7 +155,7 @@ class Pool:
             else:
                 await self._call_with_limit(partial(handler, value), subject, self._time_limit)
         except BaseException as error:
-            if isinstance(error, Exception) or is_interruption(error):
+            if isinstance(error, Exception) or ends_worker(error):
                 raise
             raise as_failure(error) from error
         finally:

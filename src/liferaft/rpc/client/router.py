@@ -17,7 +17,14 @@ from typing import Any, Final, Literal
 
 from typing_extensions import override
 
-from liferaft.errors import DeadlineExceeded, OutcomeUnknown, ProtocolError, Refused, Unreachable
+from liferaft.errors import (
+    DeadlineExceeded,
+    OutcomeUnknown,
+    ProtocolError,
+    Refused,
+    StubClosed,
+    Unreachable,
+)
 from liferaft.rpc.client.avoidance import Avoidance
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.client.thread_calls import ThreadCall
@@ -187,7 +194,8 @@ class Router(Connection):
                 runner.call_soon(self._begin, call)
                 call.wait()
         except BaseException:  # The thread was interrupted, so the result is not needed.
-            runner.call_soon(call.give_up)
+            with contextlib.suppress(StubClosed):  # The signal handler may have closed the stub.
+                runner.call_soon(call.give_up)
             raise
         return connection.read(request, call.pending, call.outcome)
 

@@ -17,7 +17,8 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from typing_extensions import override
 
-from liferaft.errors import ConfigurationError, LiferaftError, StubClosed, UsageError
+from liferaft.errors import ConfigurationError, StubClosed, UsageError
+from liferaft.interrupts import raise_if_interrupt
 from liferaft.operating_system import WAIT_SLICE, after_fork, new_background_loop
 from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.threads import complete
@@ -125,20 +126,31 @@ class LoopRunner:
             started.append(self.loop.create_task(_carrying(work)))
             started[0].add_done_callback(ended.put)
 
+        def cancel() -> None:
+            if started:
+                # The thread no longer reads the outcome, and asyncio must not log that.
+                started[0].add_done_callback(lambda task: task.cancelled() or task.exception())
+                # The task takes its first step before this, so that its cleanup runs.
+                self.loop.call_soon(started[0].cancel)
+            else:
+                work.close()
+
         try:
             self.check()
-            self.loop.call_soon_threadsafe(start)
-        except (RuntimeError, LiferaftError) as refusal:
+        except BaseException:
             work.close()
-            if isinstance(refusal, LiferaftError):
-                raise
-            raise StubClosed(_CLOSED) from refusal
+            raise
         try:
+            try:
+                self.loop.call_soon_threadsafe(start)
+            except RuntimeError as refusal:
+                work.close()
+                raise StubClosed(_CLOSED) from refusal
             self._check_not_ending()
             task = _take(ended)
         except BaseException:
             with contextlib.suppress(RuntimeError):  # The loop is closed.
-                self.loop.call_soon_threadsafe(lambda: started[0].cancel())  # noqa: PLW0108
+                self.loop.call_soon_threadsafe(cancel)
             raise
         if task.cancelled():
             raise concurrent.futures.CancelledError
@@ -190,9 +202,10 @@ class LoopRunner:
             function()
             return
         self.check()
-        future: concurrent.futures.Future[None] = concurrent.futures.Future()
-        self.call_soon(complete, function, future)
-        future.result()
+        # The threads do not share the future: an interrupt could leave it locked for the loop.
+        ended = queue.SimpleQueue[concurrent.futures.Future[None]]()
+        self.call_soon(lambda: ended.put(complete(function, concurrent.futures.Future())))
+        _take(ended).result()
 
     def release(self) -> None:
         """Declare that a stub no longer needs the loop.
@@ -229,6 +242,7 @@ async def _carrying(work: Coroutine[Any, Any, ResultT]) -> ResultT:
     try:
         return await work
     except (Exception, SystemExit, KeyboardInterrupt) as error:
+        raise_if_interrupt(error)
         raise Raised(error) from error
 
 

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 from typing_extensions import override
 
+from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.runtime.bridge import Raised
 from liferaft.rpc.runtime.connection import CallRequest, Connection
@@ -102,6 +103,7 @@ def _around(interceptor: Interceptor, inner: Proceed) -> Proceed:
         try:
             return await inner(invocation)
         except (SystemExit, KeyboardInterrupt) as error:
+            raise_if_interrupt(error)
             # Wrap SystemExit and KeyboardInterrupt in an ordinary exception. The interceptor may
             # run `proceed` in a separate task (`asyncio.wait_for` does), where they would end the
             # event loop.

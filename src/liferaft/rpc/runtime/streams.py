@@ -28,6 +28,7 @@ from liferaft.errors import (
     StubClosed,
     UsageError,
 )
+from liferaft.interrupts import is_interrupt, raise_if_interrupt
 from liferaft.rpc.context import cancellation
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.effects import Outcome
@@ -278,7 +279,7 @@ class StreamedCall:
                 self.outcome.done() or self._loop.is_closed()
             ):
                 raise  # this task is being ended; the iterator has not failed
-            if not isinstance(error, Exception | asyncio.CancelledError):
+            if not (isinstance(error, Exception | asyncio.CancelledError) or is_interrupt(error)):
                 logger.exception("an argument iterator of %s raised", self.method.name)
             # Store the iterator's exception, so that the call raises it in the calling code.
             self._failure = error
@@ -384,10 +385,15 @@ class _BlockingItems(Iterator[Any]):
         If the remote method failed, its exception is raised after all earlier items have been read.
         """
         if not self._items:
-            self._items = self._runner.run(self._stream.some())[::-1]
+            self._runner.run(self._fill())
         if not self._items:
             raise StopIteration
         return self._items.pop()
+
+    async def _fill(self) -> None:
+        # The loop stores the items, because an interrupted thread would drop a result.
+        if not self._items:
+            self._items = (await self._stream.some())[::-1]
 
 
 class BlockingStream(_BlockingItems):
@@ -698,6 +704,7 @@ def spawn(work: Callable[[], Awaitable[Any]], tasks: Tasks) -> "asyncio.Future[A
         try:
             return await work()
         except (SystemExit, KeyboardInterrupt) as error:  # uncaught, they end the event loop
+            raise_if_interrupt(error)
             logger.exception("an interceptor raised")
             text = f"an interceptor raised {error!r}; the call may have been executed"
             raise UsageError(text) from error

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from liferaft.errors import DeadlineExceeded, OutcomeUnknown, UsageError
+from liferaft.interrupts import raise_on_loop_if_interrupt
 from liferaft.operating_system import after_fork
 from liferaft.rpc.context import call_chain, cancellation
 from liferaft.rpc.context import deadline as ambient
@@ -288,6 +289,7 @@ class Workers:
         except BaseException as error:
             if asyncio.current_task(loop) is not job.handle:
                 raise  # the garbage collector closes the coroutine of a loop that has ended
+            raise_on_loop_if_interrupt(error)
             _interrupt_if_late(job, loop)
             outcome = error  # also SystemExit, which would otherwise end the event loop
         self._finish(job, outcome)

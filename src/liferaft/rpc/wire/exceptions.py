@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.errors import RemoteError
+from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.wire.converters import encode
 from liferaft.rpc.wire.frames import NOTHING, Failure
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
@@ -112,7 +113,8 @@ def failure_of(
 def _traceback_of(error: BaseException) -> str:
     try:
         return "".join(traceback.format_exception(error))
-    except BaseException:  # noqa: BLE001 - formatting runs code of the exception and its causes
+    except BaseException as reason:  # noqa: BLE001 - formatting runs code of the exception
+        raise_if_interrupt(reason)
         frames = traceback.format_tb(vars(BaseException)["__traceback__"].__get__(error))
         return f"{''.join(frames)}{type(error).__qualname__}: {text_of(error)}"
 
@@ -126,7 +128,8 @@ def make_printable(record: logging.LogRecord) -> bool:
     if record.exc_info and (error := record.exc_info[1]) is not None:
         try:
             traceback.format_exception(error)
-        except BaseException:  # noqa: BLE001 - as in `_traceback_of`
+        except BaseException as reason:  # noqa: BLE001 - as in `_traceback_of`
+            raise_if_interrupt(reason)
             record.exc_info, record.exc_text = None, _traceback_of(error)
     return True
 
@@ -145,6 +148,7 @@ class _Writer:
             try:
                 return Failure(0, "declared", codec.name, text, "", *self._state(error, codec))
             except BaseException as reason:  # noqa: BLE001 - a user's attribute may raise anything
+                raise_if_interrupt(reason)
                 text += f" (the attributes of {codec.name} cannot be sent: {text_of(reason)})"
         is_built_in = cls.__module__ == "builtins"
         name = cls.__qualname__ if is_built_in else f"{cls.__module__}.{cls.__qualname__}"
@@ -283,6 +287,7 @@ def exception_of(
         try:
             return _recreate(failure, codec, declared)
         except BaseException as reason:  # noqa: BLE001 - a user's class may raise anything
+            raise_if_interrupt(reason)
             remote.add_note(f"{codec.name} could not be recreated: {text_of(reason)}")
     return remote
 
@@ -376,6 +381,7 @@ def text_of(error: BaseException) -> str:
     try:
         return _sendable(str(error))
     except BaseException as reason:  # noqa: BLE001 - a user's `__str__` may raise anything
+        raise_if_interrupt(reason)
         return f"<str() raised {type(reason).__name__}>"
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
+from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.wire import arrays
 from liferaft.rpc.wire.converters import (
     Compiler,
@@ -107,6 +108,7 @@ class ValueCodec:
         except Exception:
             raise
         except BaseException as error:
+            raise_if_interrupt(error)
             # Convert exceptions such as a validator's `SystemExit`, which would otherwise end the
             # receiver's event loop.
             raise Mismatch(f"decoding the value raised {type(error).__name__}") from error
@@ -126,10 +128,6 @@ class ValueCodec:
         except MemoryError:
             raise
         except Mismatch as error:
-            if isinstance(error.__cause__, KeyboardInterrupt):
-                # Re-raise the interrupt: this code runs in the sender's thread, where the user may
-                # have pressed Ctrl-C.
-                raise error.__cause__ from None
             if self._has_limits and any(map(is_model, self.classes)):
                 error.reason += _VALIDATED_AGAIN
             raise

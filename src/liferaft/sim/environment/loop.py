@@ -27,6 +27,7 @@ import msgspec
 from typing_extensions import override
 
 from liferaft.errors import LiferaftError
+from liferaft.interrupts import InterruptibleRunner
 from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
 
 WALL_START = 1_700_000_000.0
@@ -204,6 +205,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._now_ready: list[_Handle] = []
         self._paused: list[SimulatedMachine] = []
         self._is_done: Callable[[], bool] | None = None
+        self.runner: Final = InterruptibleRunner(self, self._abandon)
+        """Runs this loop. An interrupt in the middle of a callback closes the loop."""
         numbers = itertools.count()
         self.set_task_factory(
             lambda loop, coroutine, **options: _NumberedTask(
@@ -339,7 +342,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
         self._is_done = is_done
         try:
-            self.run_forever()
+            self.runner.call(self.run_forever)
         finally:
             self._is_done = None
 
@@ -387,6 +390,40 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 task.context.run(task.coroutine.close)
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
+
+    def shut_down(self) -> None:
+        """Cancel the remaining tasks, and close the loop."""
+        try:
+            if not self.runner.was_interrupted:
+                self.runner.run(self._end_tasks)
+        finally:
+            self._abandon()
+
+    async def _end_tasks(self) -> None:
+        tasks = sorted(asyncio.all_tasks(self), key=hash)
+        tasks = [each for each in tasks if each is not asyncio.current_task()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self.shutdown_asyncgens()
+
+    def _abandon(self) -> None:
+        """Close the loop without waiting for anything: interrupted code may never finish."""
+        if self.is_closed():
+            return
+        self._is_done = None
+        for _ in range(CANCELLATIONS_MAX):
+            if not (tasks := asyncio.all_tasks(self)):
+                break
+            for host in list(self._paused):
+                self._release(host)
+            for task in tasks:
+                task.cancel()
+            self._timers.clear()
+            self.stop()
+            with suppress(KeyboardInterrupt, SystemExit):  # The runner raises the first interrupt.
+                self.run_forever()
+        self.close()
 
     def is_paused(self, host: SimulatedMachine) -> bool:
         """Return whether the machine is paused."""
@@ -470,11 +507,12 @@ def run_simulated(main: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
     Raises the exception of `main`, or `LiferaftError` if a callback or an abandoned task raised
     one.
     """
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        result = runner.run(main())
-        loop = runner.get_loop()
-        assert isinstance(loop, VirtualLoop)
+    loop = VirtualLoop()
+    try:
+        result = loop.runner.run(main)
         for context in loop.unhandled:
             error = context.get("exception")
             raise LiferaftError(f"unhandled: {context['message']}: {error!r}") from error
+    finally:
+        loop.shut_down()
     return result
