@@ -16,7 +16,7 @@ import socket  # It imports `selectors`, which keeps epoll in the place of kqueu
 import stat
 import sys
 import time
-from importlib.machinery import ExtensionFileLoader
+from types import ModuleType
 from typing import Any
 
 LINUX_NAMES = {
@@ -36,39 +36,27 @@ LINUX_C_FUNCTIONS = ("malloc_trim", "prctl", "unshare")
 SOCKET_PATH_BYTES_MAX = 103
 UNIX_BUFFER_BYTES = 8192
 F_FULLFSYNC = 51
+REAL_PLATFORM = sys.platform
+SEE_DARWIN = ("liferaft", "tests", "tools", "__main__", "multiprocessing.context")
+"""Other modules would load the extensions of macOS."""
 
 
-class Platform(str):
-    """Equal to "darwin" only for some modules. Others would load the extensions of macOS."""
+class System(ModuleType):
+    """The class of `sys`, whose `platform` depends on the module that reads it."""
 
-    __slots__ = ()
-    __hash__ = str.__hash__
+    def __new__(cls, name: str) -> Any:
+        return ModuleType(name)  # importlib creates each module with `type(sys)`.
 
-    def __eq__(self, other: object) -> bool:
-        return self._for_caller() == other
+    def __getattr__(self, name: str) -> str:
+        if name != "platform":
+            raise AttributeError(f"module 'sys' has no attribute {name!r}")
+        reader = sys._getframe(1).f_globals.get("__name__", "")
+        return "darwin" if reader.startswith(SEE_DARWIN) else REAL_PLATFORM
 
-    def __ne__(self, other: object) -> bool:
-        return self._for_caller() != other
-
-    def _for_caller(self) -> str:
-        module = sys._getframe(2).f_globals.get("__name__", "")
-        imitating = ("liferaft", "tests", "tools", "__main__", "multiprocessing.context")
-        return "darwin" if module.startswith(imitating) else "linux"
-
-
-def load_extension(
-    self: ExtensionFileLoader, module: object, real: Any = ExtensionFileLoader.exec_module
-) -> None:
-    """uvloop refuses a `sys.platform` whose class is not exactly `str`."""
-    if self.name != "uvloop.loop":
-        real(self, module)
-        return
-    platform = sys.platform
-    vars(sys).update(platform="linux")
-    try:
-        real(self, module)
-    finally:
-        vars(sys).update(platform=platform)
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        if value is REAL_PLATFORM:  # `monkeypatch` restores the value that it has read.
+            delattr(self, name)
 
 
 def remove_names() -> None:
@@ -154,6 +142,6 @@ if sys.platform == "linux":
         check_paths_of(function)
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=control)
     vars(os).update(fstat=status_of)
-    vars(sys).update(platform=Platform("linux"))
+    sys.__class__ = System
+    del sys.platform
     socket.socket.__init__ = init_socket  # type: ignore[method-assign]  # for all its users
-    ExtensionFileLoader.exec_module = load_extension  # type: ignore[method-assign]  # likewise
