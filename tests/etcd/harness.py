@@ -57,8 +57,7 @@ class EtcdCluster(LocalCluster):
 
     def __init__(self, size: int = 3, **options: Any) -> None:
         super().__init__(size, objects=["liferaft.recipes:KeyValue"], **options)
-        unused = [each for each in free_addresses(2 * size) if each not in self.addresses.values()]
-        self.fronts = dict(zip(self.nodes, unused, strict=False))
+        self.fronts = dict(zip(self.nodes, free_addresses(size), strict=True))
         self.endpoints = ",".join(self.fronts.values())
 
     @override

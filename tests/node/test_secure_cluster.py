@@ -2,8 +2,7 @@
 
 import asyncio
 import contextlib
-import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +17,7 @@ from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.runner import NodeOptions, serve_node
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.rpc.server.access import add_token
+from liferaft.testing.processes import free_addresses
 from liferaft.transport.tls import Tls
 
 pytestmark = pytest.mark.slow
@@ -44,20 +44,10 @@ class Secrets:
         )
 
 
-@contextlib.contextmanager
-def free_ports(count: int) -> Iterator[list[int]]:
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [each.getsockname()[1] for each in held]
-    for each in held:
-        each.close()
-    yield ports
-
-
 @contextlib.asynccontextmanager
 async def cluster(secrets: Secrets) -> AsyncIterator[str]:
     """Run three nodes in this process, over TCP; yield their addresses."""
-    with free_ports(3) as ports:
-        peers = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
+    peers = dict(zip(("n1", "n2", "n3"), free_addresses(3), strict=True))
     stop = asyncio.Event()
     nodes = []
     for name in peers:

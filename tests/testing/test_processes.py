@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import socket
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 import liferaft
 from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, Refused
-from liferaft.testing.processes import LocalCluster, NodeDidNotStart, agreed_leader
+from liferaft.testing.processes import LocalCluster, NodeDidNotStart, agreed_leader, free_addresses
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"
 
@@ -25,6 +26,15 @@ def status(node: str, role: str, term: int, leader: str | None) -> NodeStatus:
         applied_index=0,
         last_index=0,
     )
+
+
+def test_a_free_port_is_kept_for_its_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    host, port = free_addresses(1)[0].split(":")
+    monkeypatch.setattr("liferaft.testing.processes.PORTS", [int(port)])
+
+    with pytest.raises(ConfigurationError, match="does not have 1 free ports"):
+        free_addresses(1)
+    socket.create_server((host, int(port))).close()
 
 
 def test_a_leader_counts_when_a_majority_follows_it_in_its_term() -> None:

@@ -6,6 +6,7 @@ also if this process is killed (see `liferaft.node.child`).
 """
 
 import asyncio
+import itertools
 import random as random_module
 import shutil
 import socket
@@ -445,19 +446,33 @@ def agreed_leader(statuses: Sequence[NodeStatus], size: int) -> NodeStatus | Non
 
 
 def free_addresses(count: int) -> list[str]:
-    """Return loopback addresses with free ports."""
+    """Return loopback addresses with free ports, which other callers do not get for a while."""
     addresses: list[str] = []
     # Do not use the seed here: concurrent clusters with the same seed would pick the same ports.
-    for port in random_module.SystemRandom().sample(PORTS, len(PORTS)):
+    first = random_module.SystemRandom().randrange(len(PORTS))
+    for port in itertools.chain(PORTS[first:], PORTS[:first]):
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue  # the port is in use
+            _reserve(probe)
         addresses.append(f"127.0.0.1:{port}")
         if len(addresses) == count:
             return addresses
     raise ConfigurationError(f"this machine does not have {count} free ports")
+
+
+def _reserve(bound: socket.socket) -> None:
+    """Leave a closed connection on the port, which Linux keeps for a minute (TIME_WAIT).
+
+    A server needs time to start, and a parallel test could choose the same port meanwhile. Now only
+    a socket with SO_REUSEADDR can bind it. Servers have that option, and the probe does not.
+    """
+    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    bound.listen()
+    with socket.create_connection(bound.getsockname()):
+        bound.accept()[0].close()  # The side that closes first keeps the connection.
 
 
 def _last_line(log: Path) -> str:
