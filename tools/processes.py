@@ -58,9 +58,10 @@ def children_of(pid: int) -> list[int]:
     """
     children: list[int] = []
     # Linux lists each child under the thread that created it.
-    for thread in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(OSError):
-            children += map(int, thread.read_text().split())
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # It can end at any moment.
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(OSError):
+                children += map(int, (thread / "children").read_text().split())
     return children
 
 
