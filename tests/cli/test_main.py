@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -132,3 +133,26 @@ def test_the_help_lists_every_exit_status(capsys: pytest.CaptureFixture[str]) ->
     words = capsys.readouterr().out.partition("Exit status:")[2].split()
 
     assert [str(status.value) for status in ExitStatus] == list(filter(str.isdigit, words))
+
+
+COLLECTOR = """
+import gc, os
+from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX
+print(gc.isenabled(), gc.get_freeze_count() >= FROZEN_BY_PYTHON_MAX, flush=True)
+os._exit(0)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "is_frozen"),
+    [("serve", True), ("node --id=n1 --peers=n1=127.0.0.1:7401 --data=data --object", False)],
+)
+def test_user_code_has_a_garbage_collector_and_a_node_no_frozen_objects(
+    words: str, is_frozen: bool, tmp_path: Path
+) -> None:
+    (tmp_path / "collector.py").write_text(COLLECTOR)
+    command = [sys.executable, "-m", "liferaft", *words.split(), "collector:Any"]
+    printed = subprocess.check_output(command, cwd=tmp_path, stderr=subprocess.STDOUT, text=True)
+
+    assert f"True {is_frozen}\n" == printed

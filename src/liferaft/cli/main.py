@@ -8,12 +8,12 @@ module and the function have the name of the subcommand, unless `MODULES` names 
 """
 
 import difflib
+import gc
 import io
 import os
 import sys
 import traceback
-from collections.abc import Sequence
-from importlib.metadata import version
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
@@ -102,8 +102,9 @@ interrupted, 141 output closed."""
 def main() -> NoReturn:
     """Run the command line of this process and exit."""
     _set_encodings()
+    gc.disable()
     try:
-        status = run(sys.argv[1:])
+        status = run(sys.argv[1:], on_imported=_start_collector)
         # Output to a pipe is buffered, so a short output raises BrokenPipeError only at this flush.
         print(end="", flush=True)
     except (OSError, SystemExit) as error:
@@ -130,12 +131,23 @@ def _set_encodings() -> None:
                 stream.reconfigure(errors="backslashreplace")
 
 
-def run(arguments: Sequence[str]) -> int:
+def _start_collector() -> None:
+    """Enable the garbage collector, and hide the imported modules from it.
+
+    Visiting them during the imports and at the exit takes a sixth of the time of a short command.
+    """
+    gc.freeze()
+    if sys.argv[1:2] == ["node"]:
+        gc.unfreeze()  # `storage.fork` freezes the state only if nothing else is frozen.
+    gc.enable()
+
+
+def run(arguments: Sequence[str], *, on_imported: Callable[[], None] = lambda: None) -> int:
     """Run a command line and return its exit status. An error is printed as one line to stderr."""
     # A node has its own exit statuses, from which a supervisor decides whether to restart it.
     is_node = list(arguments[:1]) == ["node"]
     try:
-        return _run(arguments)
+        return _run(arguments, on_imported)
     except LiferaftError as error:
         if isinstance(error, ConfigurationError):
             for note in getattr(error, "__notes__", ()):  # the traceback of the user's code
@@ -175,7 +187,7 @@ def create_app(command: str) -> "App":
         name="liferaft",
         help="Remote objects for Python, and Raft consensus that keeps them available.",
         help_epilogue=None if command in COMMANDS else EPILOGUE,
-        version=lambda: f"liferaft {version('liferaft')}",
+        version=_version,
         default_parameter=Parameter(negative=(), show_default=_shown_default),
         result_action="return_value",
         exit_on_error=False,
@@ -199,12 +211,20 @@ def create_app(command: str) -> "App":
     return app
 
 
-def _run(arguments: Sequence[str]) -> int:
+def _version() -> str:
+    from importlib.metadata import version  # noqa: PLC0415 - slow to import
+
+    return f"liferaft {version('liferaft')}"
+
+
+def _run(arguments: Sequence[str], on_imported: Callable[[], None]) -> int:
     from cyclopts import CycloptsError  # noqa: PLC0415 - an optional extra
 
     app = create_app(arguments[0] if arguments else "")
     try:
-        status = app(_with_address_option(app, arguments))
+        words = _with_address_option(app, arguments)  # This imports the subcommand.
+        on_imported()
+        status = app(words)
     except CycloptsError as error:
         return _fail(_usage_message(app, arguments, error), ExitStatus.USAGE)
     # cyclopts itself prints help and version, and then returns None.
