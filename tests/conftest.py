@@ -15,6 +15,9 @@ from tests.profiles import load_profile
 
 load_profile()
 
+# With the default of Python 3.11, 700, the collector takes a quarter of the time to load the tests.
+gc.set_threshold(20_000)
+
 # A shell starts background jobs with SIGINT ignored, and test processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -35,6 +38,18 @@ NEED_MORE_TOOLS = {
     )
 }
 """Modules that import packages which `make test` does not install. All their tests are slow."""
+
+LONGEST = (
+    "tests/docs/test_site.py",
+    "tests/sim/test_actors.py",
+    "tests/sim/test_random_faults.py",
+    "tests/tools/chaos/test_",
+)
+"""These tests run first. At the end, one of them would keep the other workers waiting."""
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -6,6 +6,7 @@ imports them once and forks a child for each run.
 
 import gc
 import importlib
+import io
 import json
 import os
 import signal
@@ -13,7 +14,7 @@ import subprocess
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from importlib.metadata import entry_points
 from pathlib import Path
 
@@ -25,7 +26,15 @@ RunTests = Callable[[Sequence[Edit], Sequence[str]], tuple[int, str]]
 """Runs the named tests with the edits; returns the exit status and the output of pytest."""
 
 PLUGINS = ("asyncio", "timeout", "looptime_plugin", "liferaft")
-PRELOADED = ("hypothesis.stateful", "liferaft.sim.run", "pdb", "unittest.mock")
+PRELOADED = (
+    "cyclopts",
+    "hypothesis.stateful",
+    "liferaft.api",
+    "liferaft.sim.run",
+    "liferaft.testing.simulated",
+    "pdb",
+    "unittest.mock",
+)
 OPTIONS = (
     *("-q", "-x", "--tb=native", "--timeout=60", "--disable-plugin-autoload"),
     *("-p", "no:cacheprovider"),
@@ -78,6 +87,8 @@ def _serve(output: Path) -> None:
     plugins = [_LoadedPlugins()]
     for name in PRELOADED:
         importlib.import_module(name)
+    with redirect_stdout(io.StringIO()):
+        pytest.main([*OPTIONS, "--markers"], plugins)  # pytest loads much only in its first run
     files_by_name(SOURCE)  # fill the cache for all children
     gc.freeze()
     for line in sys.stdin:

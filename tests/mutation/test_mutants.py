@@ -5,11 +5,17 @@ from collections.abc import Iterator
 
 import pytest
 
+from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import run_seed
 from tests.mutation.catalog import ALL, MUTANTS
 from tests.mutation.mutant import ROOT, Edit, Mutant, applied
 from tests.mutation.runner import RunTests, pytest_id, runner
 from tests.mutation.seeds import KNOWN, SIMULATED, first_failure, options_of
+
+PARTS = 4
+"""All named tests together would be one test of minutes, which workers cannot share."""
+
+KNOWN_RUNS = {(KNOWN.get(each.name, 0), options_of(each)): each.name for each in SIMULATED}
 
 
 @pytest.fixture(scope="module")
@@ -54,10 +60,12 @@ def test_the_named_tests_fail_with_the_mutant(name: str, run_tests: RunTests) ->
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_the_named_tests_pass_if_the_edits_change_nothing(run_tests: RunTests) -> None:
+@pytest.mark.parametrize("part", range(PARTS))
+def test_the_named_tests_pass_if_the_edits_change_nothing(part: int, run_tests: RunTests) -> None:
     """Otherwise the failures above could be caused by the way in which the tests are run."""
-    edits = {edit._replace(new=edit.old) for mutant in ALL for edit in mutant.edits}
-    tests = {test for mutant in ALL for test in mutant.tests}
+    mutants = ALL[part * len(ALL) // PARTS : (part + 1) * len(ALL) // PARTS]
+    edits = {edit._replace(new=edit.old) for mutant in mutants for edit in mutant.edits}
+    tests = {test for mutant in mutants for test in mutant.tests}
     status, output = run_tests(sorted(edits), sorted(tests, key=pytest_id))
 
     assert pytest.ExitCode.OK == status, output
@@ -85,7 +93,7 @@ def test_the_simulator_detects_the_mutant(mutant: Mutant) -> None:
 
 
 @pytest.mark.slow
-def test_the_known_seeds_pass_without_mutants() -> None:
+@pytest.mark.parametrize(("seed", "options"), list(KNOWN_RUNS), ids=KNOWN_RUNS.values())
+def test_the_known_seeds_pass_without_mutants(seed: int, options: SimulationOptions) -> None:
     """Otherwise the failures above could have another cause than the mutant."""
-    for seed, options in {(KNOWN.get(each.name, 0), options_of(each)) for each in SIMULATED}:
-        run_seed(seed, options)
+    run_seed(seed, options)
