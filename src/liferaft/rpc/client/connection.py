@@ -123,7 +123,7 @@ class ClientConnection(CallDriver):
         `registered_as`, it skips servers that have another name in the registry, or refuse it.
         """
         self._book = AddressBook(addresses, random)
-        self._random = random
+        self.random: Final = random
         self._is_balanced = is_balanced
         self._warned_at = float("-inf")
         self._owner: Owner | None = None
@@ -492,7 +492,7 @@ class ClientConnection(CallDriver):
         if self._owner is None or self.is_draining:
             return
         addresses = self._book.successors
-        self._book = AddressBook([self._book.current], self._random)
+        self._book = AddressBook([self._book.current], self.random)
         self._call_elsewhere = self._owner.call
         self._calls.is_draining = True
         self._owner.replace(self, addresses)

@@ -12,8 +12,7 @@ import contextlib
 import contextvars
 import logging
 from collections.abc import Callable, Coroutine, Sequence
-from random import SystemRandom
-from typing import Any, Final, Literal
+from typing import Any, Literal
 
 from typing_extensions import override
 
@@ -41,9 +40,6 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.transport.address import Address
 
 logger = logging.getLogger("liferaft.rpc")
-
-_random: Final = SystemRandom()
-"""Unlike the default generator, it differs between programs that call `random.seed`."""
 
 Balance = Literal["failover", "round-robin", "least-pending"]
 """How a stub uses several addresses: "failover" uses one at a time, the other modes use all."""
@@ -75,7 +71,7 @@ class Router(Connection):
         self.make = make
         self._balance = balance
         # With a fixed start, all clients that make only one call would use the same server.
-        self._turn = _random.getrandbits(24)
+        self._turn = self.connections[0].random.getrandbits(24) if self._is_balanced else 0
         self._avoidance = Avoidance[ClientConnection]()
         self._draining: dict[ClientConnection, None] = {}
         # The tasks of streaming calls that were started while no server was connected.
@@ -257,7 +253,9 @@ class Router(Connection):
     @override
     def open(self) -> None:
         # The first call often follows the first handshake, before the other ones are done.
-        for connection in _random.sample(self.connections, len(self.connections)):
+        order = list(self.connections)
+        order[0].random.shuffle(order)
+        for connection in order:
             connection.open(None if self._is_balanced else self)
         if self._follow is not None:
             # The deadline of `connect` must not apply to this task.
