@@ -163,7 +163,7 @@ class SlowToEnd(asyncio.SelectorEventLoop):
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> SlowToEnd:
     loop = SlowToEnd()
-    monkeypatch.setattr(bridge_module, "new_event_loop", lambda: loop)
+    monkeypatch.setattr(bridge_module, "new_background_loop", lambda: loop)
     return loop
 
 
