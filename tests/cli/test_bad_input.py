@@ -68,6 +68,7 @@ NODE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "said"),
     [

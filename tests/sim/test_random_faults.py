@@ -23,7 +23,8 @@ SEEDS = 50
 MARKED = 30
 """The number of seeds with drawn faults that the test of faults and coverage marks begins with."""
 
-BATCH = 10
+SAMPLES = 3
+"""The number of seeds that `make test` runs."""
 
 RARE = frozenset(
     {
@@ -72,10 +73,15 @@ def run(seed: int) -> SimulationResult:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "first", [pytest.param(MARKED, marks=pytest.mark.sample), *range(MARKED + BATCH, SEEDS, BATCH)]
+    "seeds",
+    [
+        pytest.param(range(MARKED, MARKED + SAMPLES), marks=pytest.mark.sample),
+        range(MARKED + SAMPLES, SEEDS),
+    ],
+    ids=["sample", "rest"],
 )
-def test_a_cluster_stays_correct_under_random_faults(first: int) -> None:
-    results = [run(seed) for seed in range(first, first + BATCH)]
+def test_a_cluster_stays_correct_under_random_faults(seeds: range) -> None:
+    results = [run(seed) for seed in seeds]
 
     assert all(result.outcomes["acknowledged"] > 0 for result in results)
     assert 0 < sum(result.outcomes["reads"] for result in results)

@@ -32,6 +32,16 @@ def is_full_size(seed: int) -> bool:
     return seed == 0 or seed >= SEEDS
 
 
+sized_seeds = pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, marks=[pytest.mark.slow] if is_full_size(seed) else [])
+        for seed in range(FIRST_SEED, FIRST_SEED + SEEDS)
+    ],
+)
+"""Like `seeds`, for a schedule that is slow at its full size."""
+
+
 def settings_of(seed: int, *, election_timeout: float = 0.3) -> Settings:
     """Draw settings with few heartbeats, so that long idle times are cheap to simulate."""
     drawn = draw_settings(lambda name: Random(f"{seed} {name}"))

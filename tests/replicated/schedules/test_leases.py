@@ -14,6 +14,7 @@ from tests.replicated.schedules.harness import (
     machine_of,
     seeds,
     settings_of,
+    sized_seeds,
     until,
 )
 from tests.stubs import stub_of
@@ -21,7 +22,7 @@ from tests.stubs import stub_of
 YEAR = 365 * 86_400.0
 
 
-@seeds
+@sized_seeds
 def test_an_idle_hour_counts_although_the_leader_dies(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,7 +152,7 @@ def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: 
             assert is_renewed or round(replica.ended_at[name] - due, 6) >= 0
 
 
-@seeds
+@sized_seeds
 def test_20000_leases_end_in_one_entry_without_an_election(seed: int) -> None:
     count = 20_000 if is_full_size(seed) else 500
     with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:

@@ -13,7 +13,14 @@ from liferaft.rpc.context.reads import Reads
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
-from tests.replicated.schedules.harness import is_full_size, machine_of, seeds, settings_of, until
+from tests.replicated.schedules.harness import (
+    is_full_size,
+    machine_of,
+    seeds,
+    settings_of,
+    sized_seeds,
+    until,
+)
 from tests.stubs import stub_of
 
 
@@ -73,7 +80,7 @@ def test_a_node_that_is_cut_off_redirects_its_waiting_queries(seed: int) -> None
         assert ["x"] * len(calls) == cluster.run(asyncio.gather(*calls))
 
 
-@seeds
+@sized_seeds
 def test_a_stub_that_waits_makes_many_commands(seed: int) -> None:
     count = 10_000 if is_full_size(seed) else 300
     with SimulatedCluster(Board, seed=seed, settings=Settings()) as cluster:
