@@ -30,7 +30,7 @@ def test_an_exception_becomes_an_exit_status_and_a_message(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    def raise_it(arguments: list[str]) -> int:
+    def raise_it(*_: object) -> int:
         raise error
 
     monkeypatch.setattr(main, "_run", raise_it)
@@ -55,7 +55,7 @@ def test_the_help_of_a_command_is_its_docstring(capsys: pytest.CaptureFixture[st
 
 
 def test_an_unexpected_exception_has_a_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
-    def raise_it(arguments: list[str]) -> int:
+    def raise_it(*_: object) -> int:
         raise AssertionError
 
     monkeypatch.setattr(main, "_run", raise_it)
