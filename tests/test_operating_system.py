@@ -49,18 +49,22 @@ imitate("win32")
 """
 WINDOWS_WITH_FILES = f"""import fcntl, subprocess
 {WINDOWS}
-def locking(descriptor, mode, length):
+def lock(handle, flags, *_):
+    mode = fcntl.LOCK_EX if flags & 2 else fcntl.LOCK_SH if flags else fcntl.LOCK_UN
     try:
-        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
+        fcntl.flock(handle.value, mode | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise PermissionError from None
+        return False
+    return True
+ctypes.get_last_error = lambda: 33
 def create_file(path, access, sharing, security, creation, *_):
     return os.open(path, os.O_RDWR | (os.O_CREAT if creation == 4 else 0))
-sys.modules["msvcrt"] = types.SimpleNamespace(
-    locking=locking, LK_NBLCK=fcntl.LOCK_EX, LK_UNLCK=fcntl.LOCK_UN, open_osfhandle=lambda h, _: h
-)
+sys.modules["msvcrt"] = types.SimpleNamespace(get_osfhandle=int, open_osfhandle=lambda h, _: h)
 liferaft.operating_system._kernel32 = lambda: types.SimpleNamespace(
-    CreateFileW=create_file, K32GetProcessMemoryInfo=lambda *_: True
+    CreateFileW=create_file,
+    LockFileEx=lock,
+    UnlockFileEx=lock,
+    K32GetProcessMemoryInfo=lambda *_: True,
 )
 os.O_NOINHERIT = 0
 subprocess.Popen.kill = lambda process: process.send_signal(9)

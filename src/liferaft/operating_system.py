@@ -14,6 +14,7 @@ import errno
 import faulthandler
 import functools
 import os
+import shlex
 import signal
 import socket
 import struct
@@ -85,6 +86,18 @@ if sys.platform == "win32":
         library = ctypes.WinDLL("kernel32", use_last_error=True)
         library.CreateFileW.restype = ctypes.c_ssize_t
         return library
+
+    def _change_lock(function: Callable[..., int], descriptor: int, *flags: int) -> None:
+        """Call LockFileEx or UnlockFileEx. `msvcrt.locking` has no shared locks."""
+        import msvcrt  # noqa: PLC0415 - only Windows has it
+
+        handle = ctypes.c_void_p(msvcrt.get_osfhandle(descriptor))
+        overlapped = ctypes.create_string_buffer(struct.pack("2P2IP", 0, 0, _LOCKED_BYTE, 0, 0))
+        if not function(handle, *flags, 0, 1, 0, overlapped):
+            number = ctypes.get_last_error()
+            if number == 33:  # ERROR_LOCK_VIOLATION
+                raise BlockingIOError(errno.EAGAIN, "the file is locked")
+            raise ctypes.WinError(number)
 
 
 # Errors.
@@ -201,6 +214,11 @@ def may_be_killed(status: int) -> bool:
     `os.kill`, and 2**32 - 1 for Stop-Process. A crash gives a status from 2**31 on.
     """
     return status < 0 or (IS_WINDOWS and (status in (1, 9, 15) or status >= 2**31))
+
+
+def export_command(name: str, value: str) -> str:
+    """Return the command that sets an environment variable in sh, or on Windows in PowerShell."""
+    return f"$env:{name} = '{value}'" if IS_WINDOWS else f"export {name}={shlex.quote(value)}"
 
 
 def is_root() -> bool:
@@ -504,18 +522,10 @@ def allocate(descriptor: int, size_bytes: int) -> None:
 
 
 def lock_file(descriptor: int, *, is_shared: bool = False) -> None:
-    """Lock a file without waiting; raises `BlockingIOError` if another lock prevents that.
-
-    On Windows, no lock is shared.
-    """
+    """Lock a file without waiting; raises `BlockingIOError` if another lock prevents that."""
     if sys.platform == "win32":
-        import msvcrt  # noqa: PLC0415 - only Windows has it
-
-        os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
-        try:
-            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-        except PermissionError as error:
-            raise BlockingIOError(errno.EAGAIN, "the file is locked") from error
+        flags = 1 if is_shared else 3  # LOCKFILE_FAIL_IMMEDIATELY, LOCKFILE_EXCLUSIVE_LOCK
+        _change_lock(_kernel32().LockFileEx, descriptor, flags)
         return
     fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
@@ -523,10 +533,7 @@ def lock_file(descriptor: int, *, is_shared: bool = False) -> None:
 def unlock_file(descriptor: int) -> None:
     """Release the lock on a file, also for the forked children that have the file open."""
     if sys.platform == "win32":
-        import msvcrt  # noqa: PLC0415 - only Windows has it
-
-        os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
-        msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+        _change_lock(_kernel32().UnlockFileEx, descriptor)
         return
     fcntl.flock(descriptor, fcntl.LOCK_UN)
 

@@ -18,9 +18,12 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.docs.pages import PAGES, blocks_of, matches, wait_until
+from tests.docs.pages import PAGES, blocks_of, matches
 
 pytestmark = pytest.mark.timeout(900)
+
+TIMEOUT = 180.0
+"""Under Wine, a cluster on a busy machine needs more than a minute to start."""
 
 CLASSES = """
 import time
@@ -50,6 +53,8 @@ class Terminal:
     def __init__(self, command: str, directory: Path, keys: str) -> None:
         print("$", command)  # noqa: T201 - pytest shows it after a failure
         self.output = ""
+        self._has_ended = False
+        self._printed = threading.Condition()
         self._process = subprocess.Popen(
             [os.environ["WINE_RUN"], *shlex.split(command)],
             cwd=directory,
@@ -71,15 +76,25 @@ class Terminal:
         with self._process.stdout as lines:
             for line in lines:
                 print(line, end="")  # noqa: T201
-                self.output += line
+                with self._printed:
+                    self.output += line
+                    self._printed.notify()
+        with self._printed:
+            self._has_ended = True
+            self._printed.notify()
 
     def expect(self, text: str) -> None:
-        assert wait_until(lambda: matches(f"...{text}...", self.output)), text
+        def is_shown() -> bool:
+            return matches(f"...{text}...", self.output)
+
+        with self._printed:
+            self._printed.wait_for(lambda: is_shown() or self._has_ended, TIMEOUT)
+        assert is_shown(), text
 
     def press_ctrl_c(self) -> None:
         os.killpg(self._process.pid, signal.SIGINT)  # Wine turns it into CTRL_C_EVENT.
 
-    def wait(self, timeout: float = 180) -> int:
+    def wait(self, timeout: float = TIMEOUT) -> int:
         status = self._process.wait(timeout)
         self._reader.join(timeout)
         assert not self._reader.is_alive(), "a child process is left"
@@ -183,7 +198,7 @@ except KeyboardInterrupt:
 
     assert 7 == client.interrupt()
     server.press_ctrl_c()
-    server.expect("sleeping ... sleep")
+    server.expect("Waiting for ... sleep")
     assert 130 == server.interrupt()
 
 

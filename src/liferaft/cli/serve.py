@@ -26,7 +26,7 @@ from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
-from liferaft.operating_system import WAIT_SLICE
+from liferaft.operating_system import IS_WINDOWS, WAIT_SLICE, export_command
 from liferaft.rpc.context.django import call_like_a_request, set_up_django
 from liferaft.rpc.context.user_code import failed_to_load
 from liferaft.rpc.runtime.bridge import Bridge
@@ -222,6 +222,8 @@ def _announcement(
         arguments += [_literal(NAME_PREFIX + register), 'balance="least-pending"']
         if cluster is not None:
             variable = f"LIFERAFT_ADDRESS={shlex.quote(cluster)} "
+            if IS_WINDOWS:  # Its shells cannot set a variable for one command.
+                variable = f"{export_command('LIFERAFT_ADDRESS', cluster)}; "
             given["address"] = cluster
     elif listening not in configured.address.split(","):
         command.append(listening)

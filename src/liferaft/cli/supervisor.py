@@ -13,12 +13,11 @@ import threading
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.reloading import changed_files
-from liferaft.node.child import ChildProcess
+from liferaft.node.child import ChildProcess, take_stdin
 from liferaft.operating_system import exit_with_descendants, on_signal
 from liferaft.recipes.helpers.worker import TERMINATED
 
@@ -41,10 +40,8 @@ def supervised_command(
 
 def follow_supervisor() -> Future[None]:
     """Return the supervisor's request to stop, and end this process when the pipe is closed."""
-    stop, pipe = Future[None](), os.dup(0)
-    # A program that a method starts inherits standard input, and must not take the request.
-    with Path(os.devnull).open("rb") as empty:
-        os.dup2(empty.fileno(), 0)
+    stop = Future[None]()
+    pipe = take_stdin()
 
     def read() -> None:
         while os.read(pipe, 4096):

@@ -31,7 +31,13 @@ from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.etcd_process import check_available
 from liferaft.node.loader import load_objects
 from liferaft.node.settings import FOR_DEVELOPMENT, read_settings
-from liferaft.operating_system import IS_WINDOWS, existing_signals, may_be_killed, on_signal
+from liferaft.operating_system import (
+    IS_WINDOWS,
+    existing_signals,
+    export_command,
+    may_be_killed,
+    on_signal,
+)
 from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
 from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
 from liferaft.transport.address import parse_address, parse_addresses
@@ -152,7 +158,7 @@ def up(
         folder.write(contents)
         pids = {node: cluster.pid(node) for node in cluster.nodes}
         facts = {"address": contacts, "objects": names, "data": str(data), "pids": pids}
-        steps = [] if is_found else [f"export LIFERAFT_ADDRESS={contacts}"]
+        steps = [] if is_found else [export_command("LIFERAFT_ADDRESS", contacts)]
         steps += ["liferaft status"]
         steps += ["liferaft kill leader"] * (data == DATA_DEFAULT)
         steps += ["liferaft lock deploy -- sleep 5"] * (has_recipes and not IS_WINDOWS)

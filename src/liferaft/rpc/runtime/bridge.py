@@ -310,7 +310,12 @@ class Bridge(LoopRunner):
     def end(self, timeout: float | None = None) -> None:
         """Cancel the tasks of a loop that is not shared, and wait until its thread has ended."""
         self.loop.call_soon_threadsafe(self._released.set_result, None)
-        if not self.is_own_thread:
+        if self.is_own_thread:
+            return
+        if timeout is None:
+            while self._thread.is_alive():
+                self._thread.join(WAIT_SLICE)
+        else:
             self._thread.join(timeout)
 
     def _run(self) -> None:
