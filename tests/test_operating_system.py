@@ -222,6 +222,7 @@ def test_commands_that_windows_cannot_run_give_the_reason(tmp_path: Path) -> Non
         f"{node} n1=127.0.0.1:1 --http-listen 0.0.0.0:2": "cannot sync a directory",
         "up --etcd --data data": "file descriptor",
         "lock a -- true": "uses signals",
+        "status unix:/a": "use host:port",
     }
     program = f"""
 import sys

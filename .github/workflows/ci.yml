@@ -104,3 +104,4 @@ jobs:
           tests/check tests/http tests/interceptors tests/raft tests/releases tests/sim tests/vectors
           tests/rpc/context tests/rpc/protocol tests/rpc/schema
       - run: liferaft sim --seeds 5
+      - run: liferaft demo

@@ -102,7 +102,7 @@ class Terminal:
 
     def interrupt(self) -> int:
         self.press_ctrl_c()
-        status = self.wait(25)  # After 30 s, `up` kills its nodes, and a call times out.
+        status = self.wait()
         assert "Traceback" not in self.output
         return status
 
@@ -187,7 +187,7 @@ def test_ctrl_c_ends_a_blocking_call_and_a_busy_server(folder: Folder) -> None:
     program = """
 import liferaft, things
 try:
-    liferaft.connect(things.Slow).sleep()
+    liferaft.connect(things.Slow, timeout=None).sleep()
 except KeyboardInterrupt:
     raise SystemExit(7)
 """
@@ -204,10 +204,10 @@ except KeyboardInterrupt:
 
 def test_ctrl_c_ends_a_worker_and_the_waits_of_recipes(folder: Folder) -> None:
     program = """
-from liferaft.recipes import Lock
+from liferaft.recipes import Session
 try:
     print("waiting", flush=True)
-    with Lock("a") as grant:
+    with Session() as session, session.lock("a") as grant:
         print("holding", flush=True)
         grant.wait_lost()
 except KeyboardInterrupt:

@@ -19,6 +19,7 @@ from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.deadline import deadline, time_left
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.transport.address import parse_address
+from liferaft.transport.system import check_kind
 from liferaft.transport.tcp import reason_of
 
 PROBE_TIMEOUT: Final = 1.0
@@ -130,6 +131,7 @@ async def probe(address: str) -> bool:
     connection that ends without a handshake, with or without TLS.
     """
     at = parse_address(address)
+    check_kind(at)
     opening = (
         asyncio.open_unix_connection(at.host)
         if at.kind == "unix"

@@ -47,7 +47,7 @@ class SystemNetwork:
 
     async def connect(self, address: Address) -> Transport:
         """Connect to the listener; raises `Unreachable` if no process listens there."""
-        _check_kind(address)
+        check_kind(address)
         if address.kind == "unix":
             return await connect_unix(address, frame_timeout=self._frame_timeout)
         if self.tls is not None and self._client_credentials is None:
@@ -66,7 +66,7 @@ class SystemNetwork:
         Raises `AddressError` with advice if the process cannot listen there, and
         `ConfigurationError` if the certificates are not usable.
         """
-        _check_kind(address)
+        check_kind(address)
         if address.kind == "unix":
             return await listen_unix(
                 address,
@@ -90,7 +90,8 @@ class SystemNetwork:
         )
 
 
-def _check_kind(address: Address) -> None:
+def check_kind(address: Address) -> None:
+    """Raise `AddressError` if this system has no sockets for such an address."""
     if address.kind == "memory":
         raise AddressError(f"{address} exists only inside one process: use host:port or unix:/path")
     if address.kind == "unix" and not HAS_UNIX_SOCKETS:
