@@ -44,7 +44,9 @@ def test_the_help_describes_each_command(capsys: pytest.CaptureFixture[str]) -> 
     text = " ".join(capsys.readouterr().out.replace("│", " ").split())
 
     assert 0 == status
-    assert [] == [name for name, (_, help_) in main.COMMANDS.items() if help_ not in text]
+    assert [] == [
+        name for name, (_, help_) in main.COMMANDS.items() if help_.replace("`", "") not in text
+    ]
 
 
 def test_the_help_of_a_command_is_its_docstring(capsys: pytest.CaptureFixture[str]) -> None:
