@@ -29,7 +29,7 @@ LINUX_NAMES = {
     select: r"epoll",
     signal: r"sigtimedwait|sigwaitinfo|pidfd.*|SIG(RTMIN|RTMAX|PWR|POLL|CLD)",
     socket: r"TCP_(CORK|INFO|KEEPIDLE|QUICKACK|USER_TIMEOUT)|SO_(PEERCRED|DOMAIN|PROTOCOL)"
-    r"|SOCK_(CLOEXEC|NONBLOCK)|MSG_MORE|AF_(NETLINK|PACKET)",
+    r"|SOCK_(CLOEXEC|NONBLOCK)|MSG_MORE|AF_NETLINK",
     time: r"CLOCK_(BOOTTIME|TAI)|pthread_getcpuclockid",
 }
 LINUX_C_FUNCTIONS = ("malloc_trim", "prctl", "unshare")
