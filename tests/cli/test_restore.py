@@ -80,7 +80,7 @@ def test_a_backup_is_opened_only_for_reading(monkeypatch: pytest.MonkeyPatch) ->
 
     assert 0 == restore("n1")
     flags = {call.args[1] for call in opened.call_args_list if call.args[0] == "backup"}
-    assert {os.O_RDONLY | os.O_CLOEXEC} == flags
+    assert {os.O_RDONLY} == flags
 
 
 def test_a_node_that_is_newer_than_the_backup_says_how_to_name_the_voters(
