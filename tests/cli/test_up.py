@@ -1,6 +1,8 @@
 """`liferaft up`, and the configuration that all commands share."""
 
 import json
+import re
+import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -115,7 +117,31 @@ def test_up_is_quiet_reloads_its_classes_and_resets_its_data(tmp_path: Path) -> 
         process.terminate()
         assert 0 == process.wait(DEADLINE)
 
+    file.write_text(source.replace("total", "count"))
+    reason, advice = up.run("up", "shop:Shop").stderr.splitlines()
+    assert ("Shop.total" in reason, "add --reset" in advice) == (True, True)
+    file.write_text(source.replace("(self)", "(self, amount)"))
+    refused = up.run("up", "shop:Shop", "--reset").stderr
+    assert "liferaft: Shop.add(amount): the parameter is not annotated\n" == refused
+
+    file.write_text(source.replace("+= 1", "+= 10"))
     (notes := tmp_path / "liferaft-data" / "copy" / "identity").parent.mkdir()
     notes.touch()
     with up.cluster("shop:Shop", "--reset", "--nodes=1"):
         assert ("10\n", True) == (up.run("call", "add").stdout, notes.exists())
+
+
+def test_up_offers_a_reset_if_the_class_was_edited_after_a_crash(tmp_path: Path) -> None:
+    up, file = Up(tmp_path), tmp_path / "shop.py"
+    file.write_text("class Shop:\n    total: int = 0\n    def add(self) -> None: self.total += 1")
+    with up.cluster("shop:Shop"):
+        assert 0 == up.run("call", "add").returncode
+        # A node that stops takes a snapshot. This copy has only the log, as after a crash.
+        shutil.copytree(
+            tmp_path / "liferaft-data", tmp_path / "crashed", ignore=shutil.ignore_patterns("*.new")
+        )
+    file.write_text(file.read_text().replace("+= 1", "+= 10"))
+    answer = up.run("up", "shop:Shop", "--data=crashed")
+
+    assert (2, "") == (answer.returncode, answer.stdout)
+    assert re.search("crashed holds calls .*Shop was edited.* add --reset", answer.stderr)

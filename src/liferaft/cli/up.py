@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import math
 import os
 import re
 import signal
@@ -26,7 +27,9 @@ from liferaft.cli.output import Json, report
 from liferaft.cli.reloading import changed_files
 from liferaft.cli.up_data import DATA_DEFAULT, START_ANEW, Contents, UpData
 from liferaft.client.client import local_client
-from liferaft.client.monitor import astatus
+from liferaft.client.monitor import POLL_INTERVAL, astatus
+from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.report import Problem
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.etcd_process import check_available
 from liferaft.node.loader import load_objects
@@ -38,6 +41,7 @@ from liferaft.operating_system import (
     may_be_killed,
     on_signal,
 )
+from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
 from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
 from liferaft.transport.address import parse_address, parse_addresses
@@ -123,7 +127,11 @@ def up(
         # Cached bytecode would hide a second edit within one second that keeps the file's size.
         sys.dont_write_bytecode, os.environ["PYTHONDONTWRITEBYTECODE"] = True, "1"
     # Load the classes here too, so that a mistake is reported once and not by each node.
-    names = list(load_objects(classes, RECIPES if has_recipes else {}))
+    objects = load_objects(classes, RECIPES if has_recipes else {})
+    names = list(objects)
+    own = dict(zip(names, classes, strict=False))  # The recipes follow the user's classes.
+    for name in own:
+        ReplicatedObject(name, objects[name])  # This refuses a class that cannot be replicated.
     endpoints = _addresses(etcd_listen, len(addresses)) if etcd_listen else {}
     if endpoints:
         check_available()
@@ -138,8 +146,6 @@ def up(
     if reset:
         folder.reset()
     folder.check_fits(len(addresses), names)
-    # The recipes follow the user's classes in `names`.
-    own = dict(zip(names, classes, strict=False))
     contents = Contents(list(addresses.values()), own, has_recipes)
     # The classes are noted when the cluster is ready, because the nodes may refuse them.
     folder.write(replace(folder.read(), addresses=contents.addresses))
@@ -221,6 +227,25 @@ def _addresses(text: str, count: int | None) -> dict[str, str]:
     return {f"n{number}": str(each) for number, each in enumerate(chosen, 1)}
 
 
+async def _wait_applied(address: str) -> Problem | None:
+    """Wait until a node has applied the log of earlier starts; return the problem if none can.
+
+    That happens if a class was edited after all nodes were killed, and so took no last snapshot.
+    """
+    client = local_client(address, START_TIMEOUT)
+    end = math.inf
+    while True:
+        nodes = (await astatus(client)).nodes.values()
+        # Clients may append further entries meanwhile, and a new leader may remove some.
+        end = min(end, max((each.last_index for each in nodes), default=end))
+        if any(each.applied_index >= end for each in nodes):
+            return None
+        halts = [ProblemKind.STOPPED_APPLYING.among(each.problems) for each in nodes]
+        if len(halts) == len(parse_addresses(address)) and all(halts):
+            return halts[0]
+        await asyncio.sleep(POLL_INTERVAL)
+
+
 class _Terminal:
     """Shows the log of a cluster's nodes, starts killed nodes again, and stops them at a signal."""
 
@@ -232,6 +257,8 @@ class _Terminal:
         # The present processes must end, for a reload or for good.
         self._is_ending = asyncio.Event()
         self._has_reloaded = False
+        # The lines that nodes have logged before they listened, each with its first node.
+        self._start_lines: dict[str, str] = {}
 
     async def run(self, announce: Callable[[], None]) -> None:
         """Run the nodes until a signal arrives. Raises `ConfigurationError` if one fails."""
@@ -256,6 +283,7 @@ class _Terminal:
             self._is_ending.set()
 
     async def _run_nodes(self, announce: Callable[[], None]) -> None:
+        self._start_lines.clear()
         listening = {node: asyncio.Event() for node in self._cluster.nodes}
         tasks = [asyncio.create_task(self._run_node(*each)) for each in listening.items()]
         ready = asyncio.create_task(self._wait_ready(list(listening.values()), announce))
@@ -279,14 +307,23 @@ class _Terminal:
     async def _wait_ready(self, events: list[asyncio.Event], announce: Callable[[], None]) -> None:
         for event in events:
             await event.wait()
-        await astatus(local_client(self._cluster.address, START_TIMEOUT))
-        announce()
+        halt = await _wait_applied(self._cluster.address)
+        if halt is None:
+            announce()
+            return
+        text = (
+            f"{self._cluster.directory} holds calls that these classes cannot execute: {halt.text}."
+            f" Run the cluster once with the old code. For a new cluster, {START_ANEW}"
+        )
+        if not self._has_reloaded:
+            raise ConfigurationError(text)
+        self._say(text)
 
     async def _run_node(self, node: str, listening: asyncio.Event) -> None:
         while not self._is_ending.is_set():
             child = await self._cluster.spawn(node, is_log_piped=True)
             # Print the log during the wait below: it explains a start that is slow or fails.
-            log = asyncio.create_task(self._print_all(node, child.error_lines()))
+            log = asyncio.create_task(self._print_log(node, child.error_lines(), listening))
             # A node prints its first line when it listens. Its answer to a call would prove
             # less, because another cluster may have these addresses.
             if line := await child.read_line():
@@ -310,7 +347,7 @@ class _Terminal:
                 return
             else:  # It was not killed, and would fail again.
                 raise ConfigurationError(
-                    f"{node} ended with status {status}: see its last lines above. If the classes"
+                    f"{node} ended with status {status}: see the lines above. If the classes"
                     f" no longer fit the data in {self._cluster.directory}, {START_ANEW}"
                 )
 
@@ -320,6 +357,14 @@ class _Terminal:
     async def _print_all(self, node: str, lines: AsyncIterator[str]) -> None:
         async for line in lines:
             self._print(node, line)
+
+    async def _print_log(
+        self, node: str, lines: AsyncIterator[str], listening: asyncio.Event
+    ) -> None:
+        async for line in lines:
+            # All nodes usually fail to start for the same reason, which is printed once.
+            if listening.is_set() or self._start_lines.setdefault(line, node) == node:
+                self._print(node, line)
 
     def _print(self, node: str, line: str, level: str = "") -> None:
         parts = _LOG_LINE.fullmatch(line)

@@ -5,11 +5,14 @@ The names come from the operator who starts the process, never from the network.
 
 import importlib
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from liferaft.errors import ConfigurationError
 from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context import replica
 from liferaft.rpc.context.user_code import failed_to_load
+
+_EXAMPLE: Final = "such as shop:Cart for the class Cart in shop.py"
 
 
 def load_objects(
@@ -51,7 +54,7 @@ def find_named(path: str) -> object:
     """Return the object that `module:name` names; raises `ConfigurationError` if it is missing."""
     module_name, colon, name = path.partition(":")
     if not (module_name and colon and name):
-        raise ConfigurationError(f"{path!r} is not of the form module:name")
+        raise ConfigurationError(f"{path!r} is not of the form module:name, {_EXAMPLE}")
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
@@ -73,7 +76,9 @@ def find_named(path: str) -> object:
 
 def _find_class(spec: str, path: str) -> type:
     if ":" not in path:
-        raise ConfigurationError(f"{spec!r} is not of the form NAME=module:Class")
+        raise ConfigurationError(
+            f"{spec!r} is not of the form NAME=module:Class or module:Class, {_EXAMPLE}"
+        )
     found = find_named(path)
     if not isinstance(found, type):
         raise ConfigurationError(f"{spec!r}: {path} is not a class")

@@ -1,10 +1,11 @@
-"""A client without a server names the commands that start one."""
+"""The errors of a client whose object is not served."""
 
 from typing import Protocol
 
 import pytest
 
 import liferaft
+from liferaft.recipes.counter import Counter
 from liferaft.recipes.kv import KeyValue
 from tools.memory_network import MemoryNetwork
 
@@ -30,3 +31,14 @@ async def test_the_advice_fits_the_class(interface: type[object], advice: str) -
         liferaft.connect(interface, "memory:a", network=MemoryNetwork(), timeout=0.01)
     with pytest.raises(liferaft.Unreachable, match=advice):
         await liferaft.aconnect(interface, "memory:a", network=MemoryNetwork(), timeout=0.01)
+
+
+async def test_a_recipe_with_a_method_of_the_same_name_is_not_taken_for_the_class() -> None:
+    class Other:
+        def nothing(self) -> None: ...
+
+    network = MemoryNetwork()
+    async with liferaft.CalleeStub(Counter(), "memory:a", network=network) as server:
+        server.host(Other())
+        with pytest.raises(liferaft.NoSuchObject, match="there is no object 'Cart'"):
+            await liferaft.aconnect(Cart, "memory:a", network=network)

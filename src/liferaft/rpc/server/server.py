@@ -347,9 +347,7 @@ class Server:
         if name[:1] in ("", READ_MODE_MARK):
             if bind is not None and len(public) > 1:
                 candidates = [each for each in public if each == bind.interface] or [
-                    each
-                    for each in public
-                    if bind.signatures.keys() <= self.dispatchers[each].interface.signatures.keys()
+                    each for each in public if _has_methods_of(bind, self.dispatchers[each])
                 ]
             if len(candidates) == 1:
                 name = candidates[0] + name
@@ -358,6 +356,13 @@ class Server:
         known = ", ".join(public) or "no object"
         if name.partition(READ_MODE_MARK)[0]:
             raise NoSuchObject(f"there is no object {name!r} at {self.address}; it has {known}")
+        if bind is not None and bind.interface and not candidates:
+            wanted = bind.interface[: wire.NAME_CHARACTERS_MAX]
+            raise NoSuchObject(
+                f"there is no object {wanted!r} at {self.address}; it has {known}. Start the server"
+                " or cluster with that class, or choose an object with name=. Actors are called"
+                " through liferaft.Actors"
+            )
         example = next(iter(candidates or public), "...")
         raise NoSuchObject(
             f"{self.address} has {known}: choose one by name, as in name={example!r}"
@@ -768,6 +773,17 @@ class ServedConnection:
     def _handshake_late(self) -> None:
         self._server.warn(self.transport.peer, "no handshake in time")
         self.end("the handshake took too long", is_final=False)
+
+
+def _has_methods_of(bind: wire.Bind, dispatcher: Dispatcher) -> bool:
+    """Return whether a client whose class has another name may mean this object."""
+    interface, asked = dispatcher.interface, bind.signatures
+    # Most clusters have the recipes, whose methods have common names. Without this rule, the `add`
+    # of a class that the cluster does not host would change a `Counter`.
+    is_built_in = interface.cls.__module__.startswith("liferaft.")
+    if is_built_in and asked and asked.items().isdisjoint(interface.signatures.items()):
+        return False
+    return asked.keys() <= interface.signatures.keys()
 
 
 def _description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
