@@ -114,6 +114,10 @@ class Shell:
         self._count += 1
         output = self.outputs[command] = self._directory / f".output-{self._count}"
         output.touch()
+        if command.startswith("liferaft worker") and note == "own terminal" and not shown:
+            # On a busy machine, its start can take longer than the next call waits.
+            command += " 2>&1"
+            shown = "... liferaft.actors: worker ... runs"
         expected = re.search(r"# exit status (\d+)$", command)
 
         def has_started() -> bool:

@@ -33,7 +33,7 @@ OTHER: Final = "Other"
 
 COMMANDS: Final = {
     "up": (CLUSTERS, "Run a cluster on this machine."),
-    "kill": (CLUSTERS, "Kill a node of `liferaft up`, to try a failure."),
+    "kill": (CLUSTERS, "Kill a node of that cluster, to try a failure."),
     "lock": (RECIPES, "Run a command while holding a lock."),
     "elect": (RECIPES, "Keep a command running on one of several machines."),
     "cron": (RECIPES, "Run a command on a schedule, on one of several machines."),

@@ -53,6 +53,9 @@ RESTART_PAUSE: Final = 5.0
 
 START_TIMEOUT: Final = 600.0
 
+STUCK_AFTER: Final = 1.0
+"""Seconds without progress after which nodes with edited classes count as stuck."""
+
 ETCD_DEFAULT: Final = "127.0.0.1:2379"
 
 _COLORS: Final = ("cyan", "magenta", "green", "blue", "bright_cyan")
@@ -234,6 +237,7 @@ async def _wait_applied(address: str) -> Problem | None:
     """
     client = local_client(address, START_TIMEOUT)
     end = math.inf
+    stuck_at: list[int] | None = None
     while True:
         nodes = (await astatus(client)).nodes.values()
         # Clients may append further entries meanwhile, and a new leader may remove some.
@@ -241,9 +245,14 @@ async def _wait_applied(address: str) -> Problem | None:
         if any(each.applied_index >= end for each in nodes):
             return None
         halts = [ProblemKind.STOPPED_APPLYING.among(each.problems) for each in nodes]
-        if len(halts) == len(parse_addresses(address)) and all(halts):
+        # After any edit, the nodes report this problem until the new code is active. But then they
+        # continue to apply the committed entries.
+        behind = [each.applied_index for each in nodes if each.applied_index < each.commit_index]
+        is_stuck = all(halts) and len(behind) == len(parse_addresses(address))
+        if is_stuck and behind == stuck_at:
             return halts[0]
-        await asyncio.sleep(POLL_INTERVAL)
+        stuck_at = behind if is_stuck else None
+        await asyncio.sleep(STUCK_AFTER if is_stuck else POLL_INTERVAL)
 
 
 class _Terminal:
