@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import liferaft
+from liferaft.cli.main import _with_address_option, create_app
 from liferaft.operating_system import (
     allocate,
     is_broken_pipe,
@@ -36,7 +37,7 @@ def imitate(platform):
 """
 MACOS = (Path(__file__).parent / "macos" / "sitecustomize.py").read_text()
 WINDOWS = f"""{WITHOUT_LINUX}
-import ctypes, functools, multiprocessing.connection, signal, socket
+import ctypes, enum, functools, multiprocessing.connection, signal, socket
 sys.modules.update(fcntl=None, resource=None, termios=None, uvloop=None)
 socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Windows emulates it
 del os.fork, os.register_at_fork, os.pread, os.pwrite, os.statvfs, os.geteuid, os.setpgrp
@@ -45,6 +46,8 @@ del signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGALRM, signal.setit
 os.execve = lambda *_: os._exit(0)  # its parent sees this, whatever the new program returns
 del signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGVTALRM
 del os.sched_yield, os.EX_SOFTWARE, asyncio.SelectorEventLoop.add_signal_handler
+numbers = dict((name, n) for name, n in signal.Signals.__members__.items() if hasattr(signal, name))
+signal.Signals = enum.IntEnum("Signals", dict(numbers, CTRL_C_EVENT=0))
 imitate("win32")
 """
 WINDOWS_WITH_FILES = f"""import fcntl, subprocess
@@ -311,6 +314,13 @@ def test_a_command_writes_utf_8_to_a_pipe_with_a_code_page() -> None:
         output = subprocess.check_output(command, env=os.environ | {"PYTHONIOENCODING": "cp1252"})
 
     assert '"日本"\n' == output.decode()
+
+
+@pytest.mark.parametrize("path", ["C:\\a.backup", "C:/a.backup"])
+def test_a_path_with_a_drive_is_no_address(path: str) -> None:
+    words = ["snapshot", "save", path]
+
+    assert words == _with_address_option(create_app("snapshot"), words)
 
 
 def test_a_refused_connection_is_recognized_by_its_class() -> None:

@@ -26,7 +26,8 @@ _Handler = Callable[[int, FrameType | None], object]
 DELAY_MAX: Final = 1.0
 """Seconds that an interrupt waits for a callback of an event loop, which may never return."""
 
-_SIGNALS: Final = tuple(signal.Signals)
+_SIGNALS: Final = tuple(each for each in signal.Signals if each.name.startswith("SIG"))
+"""On Windows, `Signals` also has CTRL_C_EVENT, which `getsignal` refuses."""
 _RAISE: Final = bytes([dis.opmap["RAISE_VARARGS"]])
 
 

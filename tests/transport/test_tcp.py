@@ -38,6 +38,27 @@ async def test_a_host_name_with_several_addresses_gets_one_port(host: str) -> No
     assert str(address) == connecting.peer
 
 
+async def test_a_listener_on_windows_survives_an_error_of_accept(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    loop = asyncio.get_running_loop()
+    errors = [ConnectionResetError()]
+    accept = loop.sock_accept
+
+    async def fail_once(listening: socket.socket) -> object:
+        if errors:
+            raise errors.pop()
+        return await accept(listening)
+
+    monkeypatch.setattr("liferaft.transport.tcp.IS_WINDOWS", True)
+    monkeypatch.setattr(loop, "sock_accept", fail_once)
+    connecting, accepted, listener = await make_pair(SystemNetwork(), parse_address("127.0.0.1:0"))
+    await end_all(connecting, accepted)
+    await listener.close()
+
+    assert [] == errors
+
+
 async def test_nagles_algorithm_is_off_at_both_ends() -> None:
     def nodelay(transport: Transport) -> int:
         assert isinstance(transport, StreamTransport)

@@ -10,6 +10,7 @@ import re
 import shlex
 import signal
 import socket
+import struct
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -230,6 +231,21 @@ def test_texts_of_errors_and_results(folder: Folder) -> None:
     assert "in use" in folder.run("liferaft serve things:Box", 2)
     assert '"日本"\n' == folder.run("liferaft call echo 日本")
     assert "日本" in folder.run("liferaft shell", keys='Box.echo("日本")\n')
+
+
+def test_a_server_survives_clients_that_reset_their_connections(folder: Folder) -> None:
+    folder.start("liferaft serve things:Box", "is ready")
+    for _ in range(20):
+        with socket.create_connection(("127.0.0.1", 7401)) as client:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    assert '"a"\n' == folder.run("liferaft call echo a")
+
+
+def test_the_simulator_and_the_playground(folder: Folder) -> None:
+    folder.run("liferaft sim --seed 1 --seconds 1 --trace run.html")
+
+    assert folder.start("liferaft playground", "http://").interrupt() in (0, 130)
 
 
 def test_reload(folder: Folder) -> None:

@@ -133,7 +133,7 @@ def message_of(error: Exception) -> str:
         return one_line(f"{error.remote_type}: {error.remote_message}")
     if isinstance(error, OSError) and error.strerror:
         where = f": {error.filename}" if error.filename else ""
-        return one_line(f"{error.strerror}{where}")
+        return one_line(f"{error.strerror.rstrip('.')}{where}")
     return one_line(str(error)) or type(error).__name__
 
 

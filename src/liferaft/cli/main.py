@@ -267,7 +267,8 @@ def _with_address_option(app: "App", arguments: Sequence[str]) -> list[str]:
     place = 0
     while place < len(rest) and rest[place].startswith("--"):
         place += 1 if rest[place] in flags or "=" in rest[place] else 2
-    if place < len(rest) and ":" in rest[place]:
+    # A path such as C:\today.backup is no address.
+    if place < len(rest) and ":" in rest[place] and rest[place][1:3] not in (":\\", ":/"):
         return [*words, *rest[:place], "--address", *rest[place:]]
     return list(arguments)
 

@@ -7,6 +7,7 @@ does not know which transport is in use: a `Network` makes the connections, from
     address      Address: "127.0.0.1:7400", "unix:/path", "memory:name"
     system       SystemNetwork: TCP, TLS and Unix sockets behind one Network
     tcp, unix    connecting and listening, with an error message for each cause
+    accept_loop  accepts TCP connections on Windows
     exposure     which listeners may use an address other than loopback
     names        host names with several IP addresses
     tls          certificates

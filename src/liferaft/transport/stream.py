@@ -36,6 +36,7 @@ from typing import cast
 
 from liferaft.errors import ConnectionLost, LiferaftError, ProtocolError
 from liferaft.operating_system import CAN_LEND_SOCKETS
+from liferaft.transport.accept_loop import AcceptLoop
 from liferaft.transport.address import Address
 from liferaft.transport.base import (
     BYTES_PER_SECOND_MIN,
@@ -609,7 +610,10 @@ class StreamListener:
     """A `Listener` on the sockets of asyncio servers."""
 
     def __init__(
-        self, servers: list[asyncio.Server], address: Address, handshakes: Handshakes | None = None
+        self,
+        servers: list[asyncio.Server | AcceptLoop],
+        address: Address,
+        handshakes: Handshakes | None = None,
     ) -> None:
         self.address = address
         self._handshakes = handshakes
@@ -630,7 +634,7 @@ class StreamListener:
             await self._handshakes.close()
 
 
-async def stop_accepting(server: asyncio.Server) -> None:
+async def stop_accepting(server: asyncio.Server | AcceptLoop) -> None:
     """Close the listening sockets. Accepted connections stay open.
 
     asyncio creates the transport of an accepted connection in a task. If the server is closed

@@ -13,7 +13,8 @@ import ssl
 from collections.abc import Callable
 
 from liferaft.errors import AddressError, TlsFailed, Unreachable
-from liferaft.operating_system import TCP_NOTSENT_LOWAT, error_text
+from liferaft.operating_system import IS_WINDOWS, TCP_NOTSENT_LOWAT, error_text
+from liferaft.transport.accept_loop import AcceptLoop
 from liferaft.transport.address import Address
 from liferaft.transport.base import NothingListens, Transport
 from liferaft.transport.exposure import Exposure, check_exposure
@@ -113,8 +114,11 @@ async def listen_tcp(
     except (OSError, UnicodeError) as error:
         raise AddressError(_advice(address, error)) from error
     bound = Address(kind="tcp", host=address.host, port=sockets[0].getsockname()[1])
-    servers = [
-        await loop.create_server(make_protocol, sock=each, backlog=BACKLOG) for each in sockets
+    servers: list[asyncio.Server | AcceptLoop] = [
+        AcceptLoop(each, make_protocol)
+        if IS_WINDOWS
+        else await loop.create_server(make_protocol, sock=each, backlog=BACKLOG)
+        for each in sockets
     ]
     return StreamListener(servers, bound, handshakes)
 
