@@ -141,6 +141,8 @@ def on_signal(number: int, callback: Callable[..., object], *arguments: object) 
 
     if IS_WINDOWS:
         signal.signal(number, pass_to_loop)
+        # Wine can refuse the signal's byte while `pass_to_loop` writes to the same socket.
+        signal.set_wakeup_fd(signal.set_wakeup_fd(-1), warn_on_full_buffer=False)
     else:
         loop.add_signal_handler(number, callback, *arguments)
 
