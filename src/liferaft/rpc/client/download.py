@@ -20,8 +20,8 @@ PIECE_BYTES: Final = 512 * 1024
 PIECES_IN_FLIGHT_MAX: Final = 16
 """These 8 MiB in each round trip are 28 MB/s at 300 ms."""
 
-PIECE_SECONDS_MAX: Final = 10.0
-"""The longest wait for the next piece. At 1 Mbit/s, a piece takes 4 s."""
+PIECE_SECONDS_MAX: Final = 20.0
+"""The longest wait for the next piece. At 1 Mbit/s, a piece of blobs with 1 MiB takes 8 s."""
 
 Read = Callable[[int, int], Awaitable[bytes | None]]
 """Returns the bytes of a file by their offset and length, or None if the file is gone."""
