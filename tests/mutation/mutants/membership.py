@@ -282,8 +282,8 @@ MUTANTS = (
         "end_the_joint_phase_before_it_is_committed",
         Edit(
             "continue_change",
-            "state.configurations.latest_index > state.commit_index",
-            "state.configurations.latest_index > state.commit_index and not "
+            "awaits_commit(state, leader)",
+            "_is_too_early(state, leader) or awaits_commit(state, leader) and not "
             "state.configuration.voters_outgoing",
         ),
         test="test_trap_24_joint_consensus_needs_the_old_majority",
