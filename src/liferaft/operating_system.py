@@ -344,6 +344,16 @@ def exit_with_descendants(status: int) -> NoReturn:
     raise AssertionError("the process has ended")
 
 
+def may_have_open(pid: int, path: str) -> bool:
+    """Return whether a process has a file open. Only Linux can tell; elsewhere each process may."""
+    if sys.platform == "linux":
+        for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
+            with contextlib.suppress(FileNotFoundError, PermissionError):  # closed, or not ours
+                if descriptor.samefile(path):
+                    return True
+    return sys.platform != "linux" and pid > 0
+
+
 def kill_process(pid: int) -> None:
     """End a process at once, so that it cannot clean up."""
     if sys.platform == "win32":

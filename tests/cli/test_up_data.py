@@ -1,12 +1,17 @@
 """What `liferaft up` says about the data of an earlier start."""
 
+import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from liferaft.catalog import RECIPES
+from liferaft.cli.kill import kill
 from liferaft.cli.up_data import Contents, UpData
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, DataDirectoryError
+from liferaft.storage.directory import lock_directory
+from liferaft.storage.disk import SystemDisk
 
 ADDRESSES = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]
 CART = Contents(ADDRESSES, {"Cart": "shop:Cart"})
@@ -44,3 +49,35 @@ def test_objects_may_be_added_and_a_reset_forgets_the_old_ones(folder: UpData) -
     folder.reset()
 
     assert Contents() == folder.read()
+
+
+@pytest.fixture
+def running(folder: UpData, tmp_path: Path) -> Iterator[UpData]:
+    """This process has locked the directory of n2."""
+    folder.write(CART)
+    unlock = lock_directory(SystemDisk(), str(tmp_path / "n2"))
+    yield folder
+    unlock()
+
+
+def test_a_reset_deletes_nothing_while_a_node_runs(running: UpData) -> None:
+    with pytest.raises(DataDirectoryError):
+        running.reset()
+
+    assert CART == running.read()
+
+
+@pytest.mark.linux("only Linux lists the open files of another process")
+@pytest.mark.usefixtures("running")
+def test_kill_spares_a_process_that_only_has_the_id_of_a_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    killed: list[int] = []
+    monkeypatch.setattr("liferaft.cli.kill.kill_process", killed.append)
+    kill("n2", data=tmp_path)
+    for other in (os.getppid(), 0):
+        (tmp_path / "n2" / "lock").write_text(f"{other}\n", encoding="utf-8")
+        with pytest.raises(ConfigurationError, match="nothing was killed"):
+            kill("n2", data=tmp_path)
+
+    assert [os.getpid()] == killed

@@ -9,7 +9,8 @@ from liferaft.cli.up_data import DATA_DEFAULT, UpData
 from liferaft.client.client import local_client
 from liferaft.client.monitor import status
 from liferaft.errors import ConfigurationError, NoLeader
-from liferaft.operating_system import kill_process
+from liferaft.operating_system import kill_process, may_have_open
+from liferaft.storage.directory import lock_path
 
 
 def kill(node: str, /, *, data: Path = DATA_DEFAULT, json: Json = False) -> int:
@@ -37,6 +38,12 @@ def kill(node: str, /, *, data: Path = DATA_DEFAULT, json: Json = False) -> int:
     running = folder.processes()
     if chosen not in running:
         raise ConfigurationError(f"no node {chosen} runs: name {', '.join(running)} or leader")
+    # The id of a process in another container can belong to any process here.
+    if not may_have_open(running[chosen], lock_path(str(data / chosen))):
+        raise ConfigurationError(
+            f"nothing was killed: process {running[chosen]} is not the node {chosen} here. Run this"
+            " command in the same container and as the same user as `liferaft up`"
+        )
     kill_process(running[chosen])
     name = f"the leader, {chosen}" if node == "leader" else chosen
     text = f"Killed {name}. It starts again in {RESTART_PAUSE:g} s."

@@ -6,6 +6,7 @@ starts any node, and `liferaft kill` finds the cluster.
 
 import shutil
 from collections.abc import Collection
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
@@ -13,8 +14,9 @@ import msgspec
 
 from liferaft.catalog import RECIPES
 from liferaft.errors import ConfigurationError
-from liferaft.storage.directory import lock_path
-from liferaft.storage.disk import lock_holder
+from liferaft.operating_system import IS_WINDOWS
+from liferaft.storage.directory import lock_directory, lock_path
+from liferaft.storage.disk import SystemDisk, lock_holder
 
 DATA_DEFAULT: Final = Path("liferaft-data")
 
@@ -85,9 +87,15 @@ class UpData:
         )
 
     def reset(self) -> None:
-        """Delete the directories of the nodes, which must not run, and no other file."""
-        for directory in self._node_directories():
-            shutil.rmtree(directory)
+        """Delete only the directories of the nodes. Raises `DataDirectoryError` if one runs."""
+        directories = self._node_directories()
+        with ExitStack() as locks:
+            for directory in directories:
+                locks.callback(lock_directory(SystemDisk(), str(directory)))
+            if IS_WINDOWS:  # It cannot delete a directory that has an open file.
+                locks.close()
+            for directory in directories:
+                shutil.rmtree(directory)
 
     def _node_directories(self) -> list[Path]:
         return sorted(each.parent for each in self._path.glob("n[1-9]/identity"))

@@ -11,7 +11,7 @@ that it has seen (`Fence`). See Burrows, "The Chubby lock service" (2006), secti
 
 A name also has *servers*, to which stubs of "name:NAME" send their calls. Registering one needs a
 role. Any client can use any session, so a server has its own lease instead. No method without a
-role adds, changes or removes a server, and no claim to its name keeps it out.
+role adds, changes or removes a server, and claims keep it out only by filling the quota.
 """
 
 from dataclasses import dataclass
