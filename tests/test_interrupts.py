@@ -4,16 +4,28 @@ import asyncio
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import closing
 from dataclasses import dataclass
-from typing import Any
+from pathlib import Path
+from typing import Any, Self
 
+import httpx
 import pytest
+from typing_extensions import override
 
 import liferaft
 from liferaft import interrupts
+from liferaft.http.gateway import Gateway
+from liferaft.node.embedded.classes import ClassSource, load_class
+from liferaft.node.loader import find_named
+from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.rpc.context.replica import running
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.sim.environment.loop import run_simulated
+from liferaft.testing.clock import ManualClock
+from liferaft.testing.local import RunningCluster
+from liferaft.testing.processes import LocalCluster
 from liferaft.testing.simulated import SimulatedCluster
 from tests.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
 
@@ -56,6 +68,10 @@ class Table:
         yield from (1, 2, 3)
 
     async def compute(self) -> None:
+        interrupt()
+
+    async def compute_rows(self) -> AsyncIterator[int]:
+        yield 1
         interrupt()
 
     async def give_up(self) -> None:
@@ -128,6 +144,43 @@ async def test_a_method_that_raises_on_the_main_thread_ends_only_its_call() -> N
         await call_on_this_loop("give_up")
 
 
+@pytest.mark.parametrize("method", ["compute", "compute_rows"])
+def test_an_interrupt_in_a_method_of_the_gateway_ends_the_loop(method: str) -> None:
+    async def post(gateway: Gateway) -> None:
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(gateway)) as client:
+            await client.post(f"http://localhost/Table/{method}", json={})
+
+    with closing(Gateway()) as gateway:
+        gateway.host(Table(), Table)
+        runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        with interrupted_by(SystemExit), runner:
+            runner.run(post(gateway))
+
+
+def test_an_interrupt_is_no_error_of_the_module_that_is_imported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "slow_to_import.py"
+    file.write_text("from tests.signals import interrupt\ninterrupt()\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    with interrupted_by(SystemExit):
+        find_named("slow_to_import:Cart")
+    with interrupted_by(SystemExit):
+        load_class(ClassSource("slow_to_import", "Cart", str(file)))
+
+
+def test_an_interrupt_in_a_callback_ends_the_start_of_a_local_cluster(tmp_path: Path) -> None:
+    class Starting(LocalCluster):
+        @override
+        async def __aenter__(self) -> Self:
+            asyncio.get_running_loop().call_soon(interrupt)
+            return await asyncio.Future[Self]()
+
+    with interrupted_by(Timeout):
+        RunningCluster(Starting(1, objects=[], directory=tmp_path)).__enter__()
+
+
 pending: list[None] = []
 """The first replica that finds an item here is interrupted."""
 
@@ -144,6 +197,25 @@ class Counter:
             interrupt()
         self.count += 1
         return self.count
+
+
+def test_an_interrupt_in_a_manual_clock_leaves_no_command_running() -> None:
+    clock = ManualClock(Counter())
+    pending.append(None)
+    with interrupted_by(Timeout):
+        clock.stub.add()
+
+    assert running.context is None
+
+
+def test_an_interrupt_is_no_failure_of_a_replicated_object() -> None:
+    class Measured(Counter):
+        def liferaft_metrics(self) -> list[Any]:
+            interrupt()
+            return []
+
+    with interrupted_by(Timeout):
+        ReplicatedObject("Measured", Measured()).gauges()
 
 
 @INTERRUPTS

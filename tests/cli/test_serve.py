@@ -72,6 +72,11 @@ async def batcher():
     return Batcher()
 
 
+class Impatient(Batcher):
+    def __init__(self) -> None:
+        asyncio.run(asyncio.sleep(0))
+
+
 class Stuck:
     async def get(self) -> int:
         print("blocked", flush=True)
@@ -140,6 +145,7 @@ def test_mistakes_are_reported_with_advice(up: Up) -> None:
     with liferaft.serve(Other(), up.address):
         assert "--listen sets the address" in up.run("serve", "model:model").stderr
     assert "serve it as module:name" in up.run("serve", "model:Model").stderr
+    assert "To choose the place" in up.run("serve", "model:Impatient").stderr
 
 
 @pytest.mark.parametrize(("options", "most"), [([], 1), (["--concurrent"], 2)])

@@ -1,6 +1,7 @@
 """What `liferaft up` says about the data of an earlier start."""
 
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,9 +20,9 @@ CART = Contents(ADDRESSES, {"Cart": "shop:Cart"})
 
 @pytest.fixture
 def folder(tmp_path: Path) -> UpData:
-    """Only one node has made its directory, as after Ctrl-C during the first start."""
-    (tmp_path / "n2").mkdir()
-    (tmp_path / "n2" / "identity").touch()
+    for node in ("n1", "n2", "n3"):
+        (tmp_path / node).mkdir()
+        (tmp_path / node / "identity").touch()
     return UpData(tmp_path)
 
 
@@ -41,6 +42,18 @@ def test_the_advice_names_what_the_command_lacks(
 
     with pytest.raises(ConfigurationError, match=f"add `{advice}` to this command"):
         folder.check_fits(size, objects)
+
+
+def test_a_directory_may_be_missing_only_until_the_cluster_was_ready(
+    folder: UpData, tmp_path: Path
+) -> None:
+    shutil.rmtree(tmp_path / "n1")
+    folder.write(Contents(ADDRESSES))
+    folder.check_fits(3, ["Cart"])
+    folder.write(CART)
+
+    with pytest.raises(ConfigurationError, match="only 2 of its 3 nodes"):
+        folder.check_fits(3, ["Cart"])
 
 
 def test_objects_may_be_added_and_a_reset_forgets_the_old_ones(folder: UpData) -> None:

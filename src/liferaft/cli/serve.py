@@ -192,6 +192,12 @@ async def _make(found: object, pool: ThreadPool) -> object:
                 ". If it needs arguments, write a function that returns the object, and serve it as"
                 " module:name"
             )
+        elif any(words in str(error) for words in ("main thread", "event loop")):
+            text += (
+                f". It ran on the {'event loop' if is_async else 'thread'} of the methods. To"
+                " choose the place, serve module:name with the name of an object (main thread), of"
+                " a `def` that returns it (thread), or of an `async def` (event loop)"
+            )
         raise failed_to_load(text, error) from error
 
 

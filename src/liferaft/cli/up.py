@@ -356,8 +356,8 @@ class _Terminal:
                 return
             else:  # It was not killed, and would fail again.
                 raise ConfigurationError(
-                    f"{node} ended with status {status}: see the lines above. If the classes"
-                    f" no longer fit the data in {self._cluster.directory}, {START_ANEW}"
+                    f"{node} ended with status {status}: see the lines above. If the cause is the"
+                    f" data in {self._cluster.directory}, and you do not need it, {START_ANEW}"
                 )
 
     def _say(self, text: str) -> None:

@@ -67,6 +67,13 @@ class UpData:
     def check_fits(self, size: int, objects: Collection[str]) -> None:
         """Raise `ConfigurationError` unless `size` nodes with these objects can use the data."""
         held = self.read()
+        # The note names objects only after all nodes have made their directories.
+        if held.objects and (left := len(self._node_directories())) < len(held.addresses):
+            raise ConfigurationError(
+                f"{self._path} holds the directories of only {left} of its {len(held.addresses)}"
+                " nodes, and `liferaft up` cannot replace a node that has lost its data. Put the"
+                f" directories back. For a new cluster, {START_ANEW}"
+            )
         # The members are stored in the data, so another number of nodes does not change them.
         held_size = len(held.addresses or self._node_directories()) or size
         missing = held.objects.difference(objects)

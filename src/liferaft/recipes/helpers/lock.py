@@ -310,6 +310,8 @@ class Lock(ContextDecorator):
     def release(self) -> None:
         """Give back the grant from this thread's last `acquire`, or else from that of another.
 
+        If Ctrl-C interrupts this call at its very start, the lock is held until the session ends.
+
         Raises:
             LockLost: if the grant was lost before.
             UsageError: if this object has no grant from `acquire`.
