@@ -54,6 +54,7 @@ def signal_of(error: BaseException) -> int | None:
 
 
 def _signal_handled_by(frame: FrameType) -> int | None:
+    """Return the signal if the frame is that of a handler: it got a signal number and a frame."""
     # Many handlers replace themselves before they raise. Their arguments remain.
     names, rest, _, values = inspect.getargvalues(frame)
     arguments = [values.get(name) for name in names]
@@ -119,8 +120,9 @@ class InterruptibleRunner:
     asyncio would store such an exception in some task, or log it, and continue after a callback
     that has done half of its work. Here the exception stops the loop between two callbacks.
 
-    After `DELAY_MAX`, or at a second signal, it is also raised inside the running callback. Then
-    `on_damage` is called when the loop has stopped.
+    After `DELAY_MAX`, or at a second signal, it is also raised inside the running callback. That
+    *damages* the loop, because the callback has done only a part of its work: `on_damage` is called
+    when the loop has stopped.
     """
 
     def __init__(

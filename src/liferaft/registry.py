@@ -60,6 +60,7 @@ async def registered(
         raise ConfigurationError(f"{address} cannot be registered. {_ADDRESS_ADVICE}")
     _check_loopback(address, cluster.address)
     async with _Registration(cluster, name, address) as registration:
+        await registration.check_role()
         # This process may use loopback for a cluster that other machines reach too.
         _check_loopback(address, await registration.nodes())
         # With other TLS settings than the cluster's, it is unknown what the clients verify.
@@ -108,8 +109,8 @@ class _Registration(AsyncHelper[Coordination]):
         self._address = str(address)
         self._owner = cluster.process.new_name()
 
-    async def nodes(self) -> str:
-        """Wait for the cluster, check the role, and return the addresses of the nodes."""
+    async def check_role(self) -> None:
+        """Wait for the cluster; raise `PermissionDenied` unless this client may register."""
         stub = await self._connected(None)
         try:
             # This changes nothing. A missing role is reported before the faults of a certificate.
@@ -119,8 +120,10 @@ class _Registration(AsyncHelper[Coordination]):
                 f"the server was not registered as {self._name!r}: that needs the role worker or"
                 " admin. Use the credentials from `liferaft init --worker NAME`"
             ) from error
-        # A node names the members after the handshake, and before it answers a call.
-        return core_of(stub).connection.address_text
+
+    async def nodes(self) -> str:
+        """Return the addresses of all nodes. A node names them before it answers the first call."""
+        return core_of(await self._connected(None)).connection.address_text
 
     @asynccontextmanager
     async def kept(self) -> AsyncIterator[None]:
