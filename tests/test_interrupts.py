@@ -8,11 +8,10 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 import httpx
 import pytest
-from typing_extensions import override
 
 import liferaft
 from liferaft import interrupts
@@ -24,8 +23,6 @@ from liferaft.rpc.context.replica import running
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.testing.clock import ManualClock
-from liferaft.testing.local import RunningCluster
-from liferaft.testing.processes import LocalCluster
 from liferaft.testing.simulated import SimulatedCluster
 from tests.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
 
@@ -168,17 +165,6 @@ def test_an_interrupt_is_no_error_of_the_module_that_is_imported(
         find_named("slow_to_import:Cart")
     with interrupted_by(SystemExit):
         load_class(ClassSource("slow_to_import", "Cart", str(file)))
-
-
-def test_an_interrupt_in_a_callback_ends_the_start_of_a_local_cluster(tmp_path: Path) -> None:
-    class Starting(LocalCluster):
-        @override
-        async def __aenter__(self) -> Self:
-            asyncio.get_running_loop().call_soon(interrupt)
-            return await asyncio.Future[Self]()
-
-    with interrupted_by(Timeout):
-        RunningCluster(Starting(1, objects=[], directory=tmp_path)).__enter__()
 
 
 pending: list[None] = []

@@ -69,6 +69,30 @@ def test_stubs_follow_the_servers_of_a_name_and_lose_no_call(
     assert "keeps its servers" not in caplog.text
 
 
+@pytest.mark.usefixtures("session")
+def test_another_class_is_skipped_unless_it_has_all_methods_or_is_named() -> None:
+    class Ranker(Model):
+        def rank(self) -> None: ...
+
+    class Larger(Ranker):
+        def train(self) -> None: ...
+
+    def server_of(interface: type[Model], name: str = "") -> str:
+        stub = liferaft.connect(interface, "name:model", name=name)
+        try:
+            return stub.name()
+        finally:
+            liferaft.close(stub)
+
+    next_version = type("Model", (Ranker,), {})
+    with (
+        liferaft.serve(Model("oldest"), ANY_PORT, register="model"),
+        liferaft.serve(Larger("larger"), ANY_PORT, register="model"),
+    ):
+        assert "larger" == server_of(Ranker)
+        assert ["oldest", "oldest"] == [server_of(Ranker, "Model"), server_of(next_version)]
+
+
 async def test_a_stub_of_a_name_has_the_timeout_of_its_cluster(session: Session) -> None:
     cluster = liferaft.Client(timeout=77)
     async with await liferaft.aserve(Model("a"), ANY_PORT, register="model"):

@@ -34,7 +34,7 @@ def test_up_restarts_a_killed_node_stops_on_ctrl_c_and_keeps_its_data(tmp_path: 
     assert "no cluster runs in liferaft-data" in up.run("kill", "n1").stderr
     assert (
         f"liferaft: liferaft-data holds the data of 3 nodes with {TODO} and the recipes. To keep"
-        f" using it, add `{TODO} --recipes` to this command. For a new cluster, add --reset to"
+        f" using it, run this command with `{TODO} --recipes`. For a new cluster, add --reset to"
         " delete the data, or --data FOLDER to use another folder\n"
     ) == up.run("up").stderr
 

@@ -13,6 +13,7 @@ from liferaft.cli.up_data import Contents, UpData
 from liferaft.errors import ConfigurationError, DataDirectoryError
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk
+from tests.signals import Timeout, interrupted_by, interrupting_after
 
 ADDRESSES = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]
 CART = Contents(ADDRESSES, {"Cart": "shop:Cart"})
@@ -40,7 +41,7 @@ def test_the_advice_names_what_the_command_lacks(
 ) -> None:
     folder.write(held)
 
-    with pytest.raises(ConfigurationError, match=f"add `{advice}` to this command"):
+    with pytest.raises(ConfigurationError, match=f"run this command with `{advice}`"):
         folder.check_fits(size, objects)
 
 
@@ -62,6 +63,17 @@ def test_objects_may_be_added_and_a_reset_forgets_the_old_ones(folder: UpData) -
     folder.reset()
 
     assert Contents() == folder.read()
+
+
+def test_a_second_reset_completes_an_interrupted_one(folder: UpData, tmp_path: Path) -> None:
+    for name in "abcdefgh":
+        (tmp_path / "n1" / name).mkdir()
+    for _ in range(8):
+        with interrupted_by(Timeout), interrupting_after("rmtree"):
+            folder.reset()
+    folder.reset()
+
+    assert [] == list(tmp_path.iterdir())
 
 
 @pytest.fixture

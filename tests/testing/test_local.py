@@ -1,16 +1,21 @@
 """`local_cluster`: clusters of real processes in a user's test."""
 
+import asyncio
 import os
 import signal
+from pathlib import Path
 from typing import Any
 
 import pytest
+from typing_extensions import override
 
 import liferaft
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
 from liferaft.recipes.todo import Todo, TodoList
-from liferaft.testing.local import LocalClusterFactory, object_options
+from liferaft.testing.local import LocalClusterFactory, RunningCluster, object_options
+from liferaft.testing.processes import LocalCluster
+from tests.signals import Timeout, interrupt, interrupted_by
 
 
 @pytest.mark.slow
@@ -94,3 +99,20 @@ def test_a_class_that_the_nodes_cannot_import_is_refused() -> None:
 
 def test_described_returns_the_form_of_the_command_line() -> None:
     assert ["Todo=liferaft.recipes.todo:TodoList"] == object_options({"Todo": TodoList})
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_an_interrupt_ends_the_start_and_leaves_no_process(tmp_path: Path) -> None:
+    class Interrupted(LocalCluster):
+        @override
+        async def start_all(self) -> None:
+            await super().start_all()
+            asyncio.get_running_loop().call_soon(interrupt)
+            await asyncio.Event().wait()
+
+    local = Interrupted(1, objects=object_options(Bank), directory=tmp_path)
+    with interrupted_by(Timeout):
+        RunningCluster(local).__enter__()
+
+    assert not local.is_running("n1")

@@ -89,8 +89,8 @@ class UpData:
         what = "1 node" if held_size == 1 else f"{held_size} nodes"
         what += f" with {' and '.join(hosted)}" if hosted else ""
         raise ConfigurationError(
-            f"{self._path} holds the data of {what}. To keep using it, add `{' '.join(needed)}` to"
-            f" this command. For a new cluster, {START_ANEW}"
+            f"{self._path} holds the data of {what}. To keep using it, run this command with"
+            f" `{' '.join(needed)}`. For a new cluster, {START_ANEW}"
         )
 
     def reset(self) -> None:
@@ -102,7 +102,18 @@ class UpData:
             if IS_WINDOWS:  # It cannot delete a directory that has an open file.
                 locks.close()
             for directory in directories:
-                shutil.rmtree(directory)
+                _delete(directory)
 
     def _node_directories(self) -> list[Path]:
         return sorted(each.parent for each in self._path.glob("n[1-9]/identity"))
+
+
+def _delete(directory: Path) -> None:
+    # The identity is deleted last, so that the next reset finds what an interrupted one has left.
+    for each in sorted(directory.iterdir(), key=lambda each: each.name == "identity"):
+        if each.is_dir() and not each.is_symlink():
+            shutil.rmtree(each)
+        else:
+            each.unlink()
+    if not directory.is_symlink():
+        directory.rmdir()

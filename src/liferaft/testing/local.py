@@ -43,8 +43,13 @@ class RunningCluster:
     def __enter__(self) -> Self:
         try:
             self._run(self.local.__aenter__())
-        except BaseException:
+        except Exception:
             self._runner.close()
+            raise
+        except BaseException:
+            # An interrupt does not wait for the cleanup of the start, and closing would cancel it.
+            with self._runner:
+                self._run(self.local.stop())
             raise
         return self
 

@@ -789,7 +789,8 @@ def _has_methods_of(bind: wire.Bind, dispatcher: Dispatcher) -> bool:
 def _description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
     """Return the object's description if the client has other signatures, otherwise `b""`.
 
-    Raises `InterfaceMismatch` if the client has none of the object's methods.
+    Raises `InterfaceMismatch` if the client has none of the object's methods, or if it has found
+    another class in a registry.
     """
     interface, asked = dispatcher.interface, frame.signatures
     if asked.items() <= interface.signatures.items():
@@ -799,5 +800,13 @@ def _description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
         raise InterfaceMismatch(
             f"{interface.name} has no method {theirs}: it has {', '.join(interface.methods)}. Check"
             " the address and the name of the object"
+        )
+    # Unrelated classes often share a method such as `health`, and the client can try other servers.
+    is_chosen = frame.object or frame.interface == interface.name
+    if frame.registered_as and not (is_chosen or _has_methods_of(frame, dispatcher)):
+        raise InterfaceMismatch(
+            f"this server has a {interface.name}, which lacks methods of the client's class: it has"
+            f" {', '.join(interface.methods)}. If that is another version of the class, pass the"
+            " object's name as name="
         )
     return encoded_description(interface)
