@@ -77,6 +77,15 @@ class Impatient(Batcher):
         asyncio.run(asyncio.sleep(0))
 
 
+def lifespan():
+    yield Table()
+
+
+def hanging():
+    print("making the object", flush=True)
+    threading.Event().wait()
+
+
 class Stuck:
     async def get(self) -> int:
         print("blocked", flush=True)
@@ -146,6 +155,7 @@ def test_mistakes_are_reported_with_advice(up: Up) -> None:
         assert "--listen sets the address" in up.run("serve", "model:model").stderr
     assert "serve it as module:name" in up.run("serve", "model:Model").stderr
     assert "To choose the place" in up.run("serve", "model:Impatient").stderr
+    assert "must return the object" in up.run("serve", "model:lifespan").stderr
 
 
 @pytest.mark.parametrize(("options", "most"), [([], 1), (["--concurrent"], 2)])
@@ -195,6 +205,15 @@ def test_reload_shows_where_the_constructor_fails_and_serves_the_corrected_class
         save(SOURCE.replace("select 1", "select 2"))
         assert any("Table is ready" in line for line in lines)
         assert 2 == get(up, "Table")
+        server.terminate()
+
+        assert 0 == server.wait(DEADLINE)
+
+
+def test_one_signal_stops_a_reloading_server_that_is_not_ready(up: Up) -> None:
+    command = (*LIFERAFT, "serve", "model:hanging", "--reload")
+    with running(*command, stderr=STDOUT, env=up.env, cwd=up.directory) as server:
+        assert any("making the object" in line for line in output_of(server))
         server.terminate()
 
         assert 0 == server.wait(DEADLINE)

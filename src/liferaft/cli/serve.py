@@ -6,7 +6,7 @@ import shlex
 import sys
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict
 from functools import partial
@@ -21,7 +21,7 @@ from liferaft import api
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.cli.supervisor import Supervisor, follow_supervisor, supervised_command
+from liferaft.cli.supervisor import StopRequest, Supervisor, supervised_command
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.loader import find_named
@@ -115,7 +115,7 @@ def serve(
         command = supervised_command(["serve", served], options, reload=True)
         supervisor = Supervisor(command, 1, reload=True, status_after_ctrl_c=ExitStatus.OK)
         return asyncio.run(supervisor.run())
-    stop = follow_supervisor() if supervised else Future[None]()
+    request = StopRequest(is_supervised=supervised)
     raise_limit()
     file = find_config(connection.config)
     tokens = read_sources(file, {"tokens": tokens or None}, {"tokens": str}).get("tokens", "")
@@ -149,12 +149,13 @@ def serve(
 
     with catching_sigterm(_interrupt), _own_loop() as loop:
         server, name = loop.run(start())
+        stop = request.accept()
         with suppress(KeyboardInterrupt):
             text = _announcement(name, server.address, register, connection, concurrent)
             report(json, {"address": server.address, "object": name}, text)
             while not stop.done():
                 wait([stop], WAIT_SLICE)
-        _say_what_runs(server)
+        _say_what_runs(server, drain)
         loop.run(server.astop(drain=drain))
     return ExitStatus.OK
 
@@ -177,6 +178,12 @@ async def _make(found: object, pool: ThreadPool) -> object:
         methods = Interface.of(found).methods.values()
         is_async = any(runs_on_loop(e.function, is_declared_async=e.is_async) for e in methods)
     elif inspect.isfunction(found):
+        inner = inspect.unwrap(found)
+        if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
+            raise ConfigurationError(
+                f"{found.__name__}() yields, but must return the object. To clean up after the"
+                " server has stopped, call `liferaft.serve` in your own program"
+            )
         is_async = inspect.iscoroutinefunction(found)
     else:
         return found
@@ -201,10 +208,11 @@ async def _make(found: object, pool: ThreadPool) -> object:
         raise failed_to_load(text, error) from error
 
 
-def _say_what_runs(server: CalleeStub) -> None:
+def _say_what_runs(server: CalleeStub, drain: float) -> None:
     if counts := Counter(running_methods(server)):
         calls = (name if n == 1 else f"{name} ({n} calls)" for name, n in counts.items())
-        print(f"Waiting for {', '.join(calls)}. A second Ctrl-C stops at once.", file=sys.stderr)
+        limit = f"The limit is {drain:g} s (--drain), and a second Ctrl-C stops at once."
+        print(f"Waiting for {', '.join(calls)}. {limit}", file=sys.stderr)
 
 
 def _announcement(

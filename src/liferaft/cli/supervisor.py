@@ -13,6 +13,7 @@ import threading
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from liferaft.cli.exits import ExitStatus
@@ -38,19 +39,31 @@ def supervised_command(
     return [*python, "-m", "liferaft", *words, "--supervised", *flags]
 
 
-def follow_supervisor() -> Future[None]:
-    """Return the supervisor's request to stop, and end this process when the pipe is closed."""
-    stop = Future[None]()
-    pipe = take_stdin()
+class StopRequest:
+    """The supervisor's request that this process stops. Without a supervisor, it never comes.
 
-    def read() -> None:
+    Until `accept` is called, it ends the process at once: no method runs yet, and an import or a
+    constructor may never return. The process also ends when the supervisor closes the pipe.
+    """
+
+    def __init__(self, *, is_supervised: bool) -> None:
+        self._future: Future[None] | None = None
+        if is_supervised:
+            read = partial(self._read, take_stdin())
+            threading.Thread(target=read, name="liferaft-supervisor", daemon=True).start()
+
+    def accept(self) -> Future[None]:
+        """Return a future that the request completes. The caller must then stop the process."""
+        self._future = Future()
+        return self._future
+
+    def _read(self, pipe: int) -> None:
         while os.read(pipe, 4096):
-            if not stop.done():
-                stop.set_result(None)
+            if self._future is None:
+                exit_with_descendants(ExitStatus.OK)
+            if not self._future.done():
+                self._future.set_result(None)
         exit_with_descendants(TERMINATED)
-
-    threading.Thread(target=read, name="liferaft-supervisor", daemon=True).start()
-    return stop
 
 
 class Supervisor:

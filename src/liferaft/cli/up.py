@@ -150,8 +150,9 @@ def up(
         folder.reset()
     folder.check_fits(len(addresses), names)
     contents = Contents(list(addresses.values()), own, has_recipes)
+    held = folder.read()
     # The classes are noted when the cluster is ready, because the nodes may refuse them.
-    folder.write(replace(folder.read(), addresses=contents.addresses))
+    folder.write(replace(held, addresses=contents.addresses))
     cluster = LocalCluster(
         len(addresses),
         objects=classes,
@@ -174,6 +175,8 @@ def up(
         steps += ["liferaft kv put color blue"] * has_recipes
         steps += [f"liferaft describe {names[0]}"] * bool(classes)
         lines = [f"The cluster is ready at {contacts}", f"It hosts {', '.join(names)}."]
+        if held.objects:
+            lines += ["It continues with the data of its last run; --reset starts without it."]
         if endpoints:
             facts["etcd"] = ",".join(endpoints.values())
             lines += [f"The etcd API is at {facts['etcd']}"]

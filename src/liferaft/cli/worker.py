@@ -2,7 +2,6 @@
 
 import asyncio
 import sys
-from concurrent.futures import Future
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Literal
@@ -13,7 +12,7 @@ from cyclopts.validators import Number
 from liferaft.actors.worker.worker import CONCURRENCY, Worker
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.supervisor import Supervisor, follow_supervisor, supervised_command
+from liferaft.cli.supervisor import StopRequest, Supervisor, supervised_command
 from liferaft.errors import ConfigurationError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
@@ -66,7 +65,7 @@ def worker(
             command, processes or 1, reload=reload, status_after_ctrl_c=ExitStatus.INTERRUPTED
         )
         return asyncio.run(supervisor.run())
-    stop = follow_supervisor() if supervised else Future[None]()
+    request = StopRequest(is_supervised=supervised)
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     set_up_django()
     found = [_find_class(each) for each in classes]
@@ -75,7 +74,7 @@ def worker(
     running = Worker(
         found, cluster=connection.client(), concurrency=concurrency, time_limit=time_limit
     )
-    stop.add_done_callback(lambda _: running.stop())
+    request.accept().add_done_callback(lambda _: running.stop())
     running.run()
     return ExitStatus.OK
 
