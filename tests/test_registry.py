@@ -5,7 +5,8 @@ import multiprocessing
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -236,6 +237,42 @@ def test_names_on_a_secure_cluster(tmp_path: Path, capsys: pytest.CaptureFixture
             stub = liferaft.connect(Model, "name:model", cluster=client)
             assert "a" == stub.name()
             liferaft.close(stub)
+
+
+def test_servers_and_stubs_of_a_name_refuse_revoked_certificates(tmp_path: Path) -> None:
+    def failure_of(call: Callable[[], object]) -> str:
+        try:
+            with liferaft.deadline(1):
+                call()
+        except liferaft.LiferaftError as error:
+            return str(error)
+        return ""
+
+    address, http = free_addresses(2)
+    folders = ("--worker=model", "--client=web", "--client=early", f"--directory={tmp_path}")
+    assert 0 == main.run(["init", f"n1={address}", *folders])
+    admin, model, web, early, client = (
+        liferaft.Client(config=tmp_path / name / "liferaft.toml", timeout=60)
+        for name in ("admin", "model", "web", "early", "client")
+    )
+    options = (f"--config={tmp_path}/n1/liferaft.toml", f"--http-listen={http}")
+    with running(*LIFERAFT, "node", *options, "--segment-bytes=65536"), ExitStack() as stack:
+        revoke = liferaft.Admin(admin).revoke
+        revoke("early")
+        server = liferaft.serve(Model("a"), ANY_PORT, register="model", cluster=model)
+        stack.enter_context(server)
+        with pytest.raises(liferaft.Unauthenticated, match="early was revoked"):
+            early.stub_creator(Model).connect(server.address)
+        direct = web.stub_creator(Model).connect(server.address)
+        stack.callback(liferaft.close, direct)
+        named = liferaft.connect(Model, "name:model", cluster=client)
+        stack.callback(liferaft.close, named)
+
+        revoke("web")
+        assert wait_until(lambda: "web was revoked" in failure_of(direct.name))
+        assert "a" == named.name()
+        revoke("model")
+        assert wait_until(lambda: f"{server.address} was revoked" in failure_of(named.name))
 
 
 def test_a_server_that_cannot_register_frees_its_address() -> None:

@@ -9,8 +9,8 @@ closed.
 when it is needed, so a program that gives its addresses starts faster.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, closing
+from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
@@ -26,7 +26,7 @@ from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.server.access import Tokens
-from liferaft.rpc.server.callee_stub import CalleeStub
+from liferaft.rpc.server.callee_stub import Announce, CalleeStub
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 from liferaft.rpc.server.server import Limits
 from liferaft.transport.address import NAME_PREFIX
@@ -184,7 +184,7 @@ def _check_instance(implementation: object, interface: object) -> None:
 
 def _registration(
     name: str, cluster: "str | Client", advertise: str, tls: Tls | None
-) -> Callable[[str], AbstractAsyncContextManager[None]] | None:
+) -> Announce | None:
     if not name:
         if cluster or advertise:
             option = "cluster=" if cluster else "advertise="

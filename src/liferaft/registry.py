@@ -2,14 +2,19 @@
 
 A server renews its registration for as long as it serves, and a stub watches the servers of its
 name. A registration outlives a killed server, whose port another one may take. So the handshake
-checks the name too. This module is imported only when a program uses a name.
+checks the name too.
+
+Servers and stubs refuse the names that the cluster has revoked, which the nodes send to all their
+clients. They never forget one, because a node that is behind sends fewer.
+
+This module is imported only when a program uses a name.
 """
 
 import asyncio
 import ipaddress
 import logging
 import re
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager, nullcontext
 from functools import partial
 from typing import Final
@@ -29,6 +34,7 @@ from liferaft.recipes.coordination import Claim, Coordination
 from liferaft.recipes.helpers.base import AsyncHelper, persist
 from liferaft.recipes.helpers.grant import RENEWALS_PER_LEASE
 from liferaft.recipes.helpers.session import AsyncSession
+from liferaft.rpc.client.router import Router
 from liferaft.rpc.context.deadline import deadline, time_left
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.runtime.typed_calls import acall
@@ -40,6 +46,9 @@ _log: Final = logging.getLogger("liferaft.rpc")
 TTL: Final = 15.0
 """Seconds after its last renewal at which a server leaves the registry."""
 
+REVOKED_INTERVAL: Final = 1.0
+"""Seconds between two looks at the revoked names that have arrived. This sends no message."""
+
 _ADDRESS_ADVICE: Final = (
     "Listen on the host name or IP address by which clients reach this machine (--listen), or"
     " give it as advertise= (--advertise)"
@@ -48,9 +57,16 @@ _ADDRESS_ADVICE: Final = (
 
 @asynccontextmanager
 async def registered(
-    name: str, cluster: Client, advertise: str, tls: Tls | None, listening: str
+    name: str,
+    cluster: Client,
+    advertise: str,
+    tls: Tls | None,
+    listening: str,
+    revoke: Callable[[frozenset[str]], None],
 ) -> AsyncIterator[None]:
     """Keep a server's address in the registry during a block. It waits for the cluster.
+
+    `revoke` gets all revoked names after each change.
 
     Raises `ConfigurationError` for an address to which clients cannot connect, and
     `PermissionDenied` if the credentials of `cluster` lack the role.
@@ -59,7 +75,7 @@ async def registered(
     if not _can_be_registered(address):
         raise ConfigurationError(f"{address} cannot be registered. {_ADDRESS_ADVICE}")
     _check_loopback(address, cluster.address)
-    async with _Registration(cluster, name, address) as registration:
+    async with _Registration(cluster, name, address, revoke) as registration:
         await registration.check_role()
         # This process may use loopback for a cluster that other machines reach too.
         _check_loopback(address, await registration.nodes())
@@ -103,11 +119,15 @@ def _check_certificate(address: Address, tls: Tls) -> None:
 class _Registration(AsyncHelper[Coordination]):
     """The entry of one server in the registry."""
 
-    def __init__(self, cluster: Client, name: str, address: Address) -> None:
+    def __init__(
+        self, cluster: Client, name: str, address: Address, revoke: Callable[[frozenset[str]], None]
+    ) -> None:
         super().__init__(Coordination, cluster)
         self._name = name
         self._address = str(address)
         self._owner = cluster.process.new_name()
+        self._revoke = revoke
+        self._revoked = frozenset[str]()
 
     async def check_role(self) -> None:
         """Wait for the cluster; raise `PermissionDenied` unless this client may register."""
@@ -130,6 +150,8 @@ class _Registration(AsyncHelper[Coordination]):
         """Register the server, and renew that until the block ends."""
         stub = await self._connected(None)
         await persist(partial(self._register, stub))
+        self._refuse_revoked(stub)
+        self._start(self._follow_revoked(stub))
         renewing = self._start(self._renew(stub))
         try:
             yield
@@ -139,6 +161,16 @@ class _Registration(AsyncHelper[Coordination]):
 
     async def _register(self, stub: Coordination) -> None:
         await acall(stub.register_server, self._name, self._owner, self._address, TTL)
+
+    def _refuse_revoked(self, stub: Coordination) -> None:
+        if new := _revoked_names(stub) - self._revoked:
+            self._revoked |= new
+            self._revoke(self._revoked)
+
+    async def _follow_revoked(self, stub: Coordination) -> None:
+        while True:
+            await asyncio.sleep(REVOKED_INTERVAL)
+            self._refuse_revoked(stub)
 
     async def _renew(self, stub: Coordination) -> None:
         has_failed = False
@@ -177,13 +209,41 @@ async def find(name: str, cluster: Client, timeout: float | None) -> str:  # noq
     return addresses
 
 
-async def follow(name: str, cluster: Client) -> AsyncGenerator[str, None]:
-    """Yield the addresses of the servers of this name, and again after each change."""
-    async with AsyncSession(cluster) as session, aclosing(session.watch(name)) as changes:
-        async for members in changes:
-            # Servers that have only lost the cluster still work, so a stub keeps the last ones.
-            if addresses := _addresses_of(name, members):
-                yield addresses
+async def follow(name: str, cluster: Client) -> AsyncGenerator[str | frozenset[str], None]:
+    """Yield the addresses of the servers of this name and the revoked names, after each change."""
+    revoked = frozenset[str]()
+    async with _Follower(cluster) as follower, aclosing(follower.watch(name)) as changes:
+        change = asyncio.ensure_future(anext(changes))
+        try:
+            while True:
+                await asyncio.wait([change], timeout=REVOKED_INTERVAL)
+                if new := follower.revoked - revoked:
+                    revoked |= new
+                    yield revoked
+                if not change.done():
+                    continue
+                # Servers that have only lost the cluster still work, so a stub keeps the last ones.
+                if addresses := _addresses_of(name, change.result()):
+                    yield addresses
+                change = asyncio.ensure_future(anext(changes))
+        finally:
+            change.cancel()
+            await asyncio.gather(change, return_exceptions=True)
+
+
+class _Follower(AsyncSession):
+    """The connection of a stub to the registry."""
+
+    @property
+    def revoked(self) -> set[str]:
+        return set() if self._stub is None else _revoked_names(self._stub)
+
+
+def _revoked_names(stub: Coordination) -> set[str]:
+    connection = core_of(stub).connection
+    # A simulated client has other connections, and no credentials.
+    connections = connection.connections if isinstance(connection, Router) else []
+    return {name for each in connections for name in each.revoked}
 
 
 def _addresses_of(name: str, members: list[Claim]) -> str:

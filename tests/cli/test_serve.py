@@ -143,8 +143,10 @@ def test_a_command_does_not_send_the_token_of_the_cluster_to_a_registered_server
     serve = (*LIFERAFT, "serve", "model:model", "--register=model", "--tokens=tokens", "--json")
     with up.start(*serve) as server, up.cluster():
         address = json.loads(line_of(server))["address"]
+        direct, named = (up.run("describe", each) for each in (address, "name:model"))
 
-        assert [0, 5] == [up.run("describe", each).returncode for each in (address, "name:model")]
+        assert (0, 5) == (direct.returncode, named.returncode)
+        assert f"give the address {address}" in named.stderr
 
 
 def test_mistakes_are_reported_with_advice(up: Up) -> None:

@@ -20,12 +20,13 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, SnapshotSource
 from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
-from liferaft.cluster.members.revocation import CheckedNetwork, Revocations
+from liferaft.cluster.members.revocation import Revocations
 from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
 from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.raft.types import Configuration
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.transport.address import parse_address
+from liferaft.transport.checked import CheckedNetwork
 from liferaft.transport.system import SystemNetwork
 from tests.cli.harness import DEADLINE, TODO
 from tests.cli.provisioned import NODES, Provisioned
@@ -189,7 +190,8 @@ async def test_a_node_keeps_no_connection_to_a_server_with_a_revoked_certificate
     cluster = Cluster(tmp_path, ExitStack())
     empty, address = Configuration(("n1", "n2")), f"{cluster.host('n2')}:7400"
     revocations = Revocations(empty, empty, lambda: "ours")
-    network = CheckedNetwork(SystemNetwork(tls=cluster.tls("n1")), revocations)
+    network = CheckedNetwork(SystemNetwork(tls=cluster.tls("n1")))
+    revocations.listeners.append(network.revoke)
     async with await liferaft.aserve(TodoList(), Todo, address, tls=cluster.tls("n2")):
         transport = await network.connect(parse_address(address))
         revocations.note_reported("ours", ["web"])

@@ -139,7 +139,8 @@ def drop_authority(*, directory: Path = Path("cluster"), json: Json = False) -> 
     folders = provisioning.end_authority_change(directory)
     text = (
         f"Copy authority.crt to the machines of {', '.join(folders)}.\nThen restart the nodes one"
-        " by one, and the clients. A process trusts the old authority until it restarts."
+        " by one, and all servers and clients. A process trusts the old authority until it"
+        " restarts."
     )
     report(json, {"folders": folders}, text)
     return ExitStatus.OK

@@ -97,7 +97,7 @@ def init(
     for role, group in (("client", client), ("worker", worker), ("admin", admin)):
         provisioning.add_clients(directory, dict.fromkeys(group, role))
     rows += [(f"{directory / name}", "copy it to its application") for name in client]
-    rows += [(f"{directory / name}", "copy it to its workers of actors") for name in worker]
+    rows += [(f"{directory / name}", "copy it to its workers or servers") for name in worker]
     rows += [(f"{directory / name}", _FOR_ADMIN) for name in admin]
     checking = "admin" if machines else names[0]
     steps += [f"Check it with: liferaft status --config {directory / checking / 'liferaft.toml'}"]

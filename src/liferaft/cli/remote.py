@@ -16,7 +16,14 @@ import msgspec
 
 from liferaft.api import aclose, aconnect
 from liferaft.cli.connection import ConnectionOptions
-from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, NoSuchObject
+from liferaft.client.client import Client
+from liferaft.errors import (
+    ConfigurationError,
+    InvalidArgument,
+    LiferaftError,
+    NoSuchObject,
+    Unauthenticated,
+)
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.stub import core_of, method_of_stub
@@ -91,7 +98,7 @@ class RemoteServer:
         is_name = self.address.startswith(NAME_PREFIX)
         self._registry = dataclasses.replace(connection, address="").client() if is_name else None
         self._tls = connection.credentials()
-        self._connect = partial(
+        self._aconnect = partial(
             aconnect,
             cluster=self._registry or "",
             timeout=connection.timeout,
@@ -111,6 +118,23 @@ class RemoteServer:
             await aclose(each.stub)
         while self._actors:
             await self._actors.pop().aclose()
+
+    async def _connect(self, interface: Any, address: str, **options: Any) -> Any:
+        try:
+            return await self._aconnect(interface, address, **options)
+        except Unauthenticated as error:
+            if self._registry is None:
+                raise
+            # If the cluster itself has refused the client, this raises its error.
+            addresses = await self._registered(self._registry)
+            raise Unauthenticated(
+                f"{error}. A command sends no token to a name: give the address {addresses} instead"
+            ) from error
+
+    async def _registered(self, cluster: Client) -> str:
+        from liferaft import registry  # noqa: PLC0415 - slow to import
+
+        return await registry.find(self.address.removeprefix(NAME_PREFIX), cluster, self.timeout)
 
     async def actors(self, name: str) -> "Actors[Any]":
         """Return the actors of a class that a worker has described; raises `NoSuchObject`."""
@@ -153,14 +177,11 @@ class RemoteServer:
         """Ask each server of a name. A command has no class by which the handshake could choose."""
         if self._registry is None:
             return None
-        from liferaft import registry  # noqa: PLC0415 - slow to import
-
-        registered_as = self.address.removeprefix(NAME_PREFIX)
         creator: CallerStubCreator[ObjectDirectory] = CallerStubCreator(
             ObjectDirectory,
             name=DIRECTORY_OBJECT,
             timeout=self.timeout,
-            registered_as=registered_as,
+            registered_as=self.address.removeprefix(NAME_PREFIX),
             tls=self._tls,
         )
 
@@ -174,7 +195,7 @@ class RemoteServer:
             except LiferaftError:
                 return None  # If no server fits, the command reports the answer of the oldest.
 
-        addresses = await registry.find(registered_as, self._registry, self.timeout)
+        addresses = await self._registered(self._registry)
         found = await asyncio.gather(*map(ask, addresses.split(",")))
         return next((each for each in found if each and _has_method(each, method)), None)
 

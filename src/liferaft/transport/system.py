@@ -7,6 +7,7 @@ from liferaft.errors import AddressError, ConfigurationError
 from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
+from liferaft.transport.checked import CheckedNetwork
 from liferaft.transport.exposure import Exposure, check_exposure
 from liferaft.transport.names import NameConnector
 from liferaft.transport.stream import FRAME_TIMEOUT
@@ -104,6 +105,8 @@ def refusal_of(network: Network) -> str:
     A server cannot send that reason if the TLS handshake fails. It follows from what the client
     lacks.
     """
+    if isinstance(network, CheckedNetwork):
+        network = network.inner
     if not isinstance(network, SystemNetwork):
         return ""
     if network.tls is None:

@@ -49,7 +49,7 @@ GOLDEN: list[tuple[wire.Frame, str]] = [
     (wire.Pong(), "920e90"),
     (wire.Goodbye("r", is_final=True), "930fa172c3"),
     (wire.Leaving(), "9110"),
-    (wire.Members(("a",)), "921191a161"),
+    (wire.Members(("a",), ("b",)), "931191a16191a162"),
     (wire.Chunk(7, 1, 3, [RAW, RAW], is_last=True), "961207010392c0c0c3"),
     (wire.Credit(7, 1, 5, 1000, is_closed=False), "9613070105cd03e8c2"),
 ]

@@ -3,7 +3,8 @@
 A client or node is known by the names of its certificate and its token. The configuration lists the
 names that an operator has revoked, and the removed members. So the list reaches each node with the
 log or a snapshot, also while the state machine applies nothing. A node refuses connections from
-these names, and makes none to them.
+these names, and makes none to them. It also sends the list to its clients, so that registered
+servers and their stubs do the same (`registry`).
 
 Names are never taken off the list. So a node whose log is behind can add those that other members
 report: it asks them before it listens, and `cluster.status.links` asks them every second.
@@ -22,13 +23,10 @@ from msgspec.structs import replace
 
 from liferaft.cluster.members.founding import Reach, configured_name
 from liferaft.cluster.members.stale_disk import MEMBERS_WAIT_MAX
-from liferaft.errors import LiferaftError, TlsFailed
+from liferaft.errors import LiferaftError
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.rpc.context.deadline import deadline
-from liferaft.transport.address import Address
-from liferaft.transport.base import Listener, Network, Transport
-from liferaft.transport.tls import Certificate
 
 REMOVAL_OBJECT: Final = "_removal"
 """The name of every node's `RemovalSource`."""
@@ -166,43 +164,3 @@ async def wait_removed(
                             return
             except (LiferaftError, OSError) as error:
                 _log.debug("node %s: %s did not answer: %s", node_id, address, error)
-
-
-class CheckedNetwork:
-    """A `Network` that keeps no connection to a server whose certificate is revoked.
-
-    Otherwise a leader would send new entries to a removed host that answers at a member's address.
-    """
-
-    def __init__(self, network: Network, revocations: Revocations) -> None:
-        self.certificates: Final[dict[Address, Certificate]] = {}
-        """The certificate that the server at each address has presented last."""
-        self._network = network
-        self._revocations = revocations
-        self._open: list[Transport] = []
-        revocations.listeners.append(self._abort_revoked)
-
-    async def connect(self, address: Address) -> Transport:
-        """See `Network`."""
-        transport = await self._network.connect(address)
-        if self._is_revoked(transport):
-            transport.abort()
-            raise TlsFailed(
-                f"the certificate of the server at {address} was revoked: it needs a new one"
-            )
-        if transport.certificate is not None:
-            self.certificates[address] = transport.certificate
-            self._open = [each for each in (*self._open, transport) if not each.is_closed]
-        return transport
-
-    async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
-        """See `Network`."""
-        return await self._network.listen(address, accept)
-
-    def _is_revoked(self, transport: Transport) -> bool:
-        found = transport.certificate
-        return found is not None and not self._revocations.names.isdisjoint(found.names)
-
-    def _abort_revoked(self, _: frozenset[str]) -> None:
-        for transport in filter(self._is_revoked, self._open):
-            transport.abort()

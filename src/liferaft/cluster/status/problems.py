@@ -54,7 +54,7 @@ class _Wording(msgspec.Struct, frozen=True):
 _FREE_SPACE: Final = (
     (
         "on the machine of {node}, free space or stop other users of the disk. Do not delete files"
-        " in the data directory"
+        " in the data directory, except for replaced-* after a restore"
     ),
     "a-disk-is-full-or-slow",
     "df -h {data:quoted}",

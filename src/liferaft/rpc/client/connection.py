@@ -142,6 +142,8 @@ class ClientConnection(CallDriver):
         )
         self._is_tls_failure = False
         self._network = network
+        self.revoked: tuple[str, ...] = ()
+        """The revoked names that a node of a cluster has sent last."""
         self._attempts = Attempts(network, lambda: self.addresses)
         self.on_refused: Callable[[NothingListens], None] = lambda _: None
         """Called each time that an address refuses the connection."""
@@ -381,6 +383,7 @@ class ClientConnection(CallDriver):
         elif isinstance(effect, Connected):
             self._connected()
         elif isinstance(effect, MembersChanged):
+            self.revoked = effect.revoked
             self._members_changed(effect.addresses)
         else:
             self._leave(effect)

@@ -20,12 +20,13 @@ from liferaft.rpc.runtime.stub import StubCore, new_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.transport.address import Address, parse_addresses
 from liferaft.transport.base import Network
+from liferaft.transport.checked import CheckedNetwork
 from liferaft.transport.system import choose_network
 from liferaft.transport.tls import Tls
 
 InterfaceT = TypeVar("InterfaceT")
 
-Updates = Callable[[], AsyncGenerator[str, None]]
+Updates = Callable[[], AsyncGenerator[str | frozenset[str], None]]
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -94,10 +95,11 @@ class CallerStubCreator(Generic[InterfaceT]):
         self._balance: Balance = balance
         self._interceptors = interceptors
         self._is_token_exposed = bool(token) and tls is None and not is_insecure
+        self._network = choose_network(network, tls, is_insecure=is_insecure)
         self._make = functools.partial(
             ClientConnection,
             interface=self._interface,
-            network=choose_network(network, tls, is_insecure=is_insecure),
+            network=self._network,
             random=random_module.SystemRandom(),
             object=name + read_mode_suffix(reads),
             timeout=timeout,
@@ -115,7 +117,8 @@ class CallerStubCreator(Generic[InterfaceT]):
         Args:
             address: the address of the server, or of several servers, separated by commas.
             updates: an async generator function for servers that come and go. While the stub is
-                open, each text that it yields replaces `address`.
+                open, each text that it yields replaces `address`. A `frozenset` has the names
+                of all revoked certificates, whose servers the stub then refuses.
 
         Returns:
             A connected stub whose methods block. Close it with `liferaft.close`.
@@ -181,10 +184,14 @@ class CallerStubCreator(Generic[InterfaceT]):
     def _connector(self, address: str, updates: Updates | None = None) -> Callable[[], Connection]:
         """Check the address, and return a function that makes a connection to it."""
         addresses = self._checked(address)
-        follow = None if updates is None else functools.partial(self._follow, updates)
 
         def new_connection() -> Connection:
-            connection = Router(addresses, self._make, self._balance, follow)
+            make, follow = self._make, None
+            if updates is not None:
+                network = CheckedNetwork(self._network)
+                make = functools.partial(make, network=network)
+                follow = functools.partial(self._follow, updates, network)
+            connection = Router(addresses, make, self._balance, follow)
             if self._interceptors:
                 return InterceptedConnection(connection, self._interceptors)
             return connection
@@ -200,11 +207,14 @@ class CallerStubCreator(Generic[InterfaceT]):
             )
         return addresses
 
-    async def _follow(self, updates: Updates, router: Router) -> None:
-        async with contextlib.aclosing(updates()) as addresses:
-            async for address in addresses:
+    async def _follow(self, updates: Updates, network: CheckedNetwork, router: Router) -> None:
+        async with contextlib.aclosing(updates()) as changes:
+            async for change in changes:
+                if isinstance(change, frozenset):
+                    network.revoke(change)
+                    continue
                 try:
-                    router.set_addresses(self._checked(address))
+                    router.set_addresses(self._checked(change))
                 except (AddressError, ConfigurationError) as error:
                     logger.warning("the %s stub keeps its servers: %s", self._interface.name, error)
 

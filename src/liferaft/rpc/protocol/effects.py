@@ -39,9 +39,10 @@ class Connected(msgspec.Struct, frozen=True):
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
-    """The server has named the addresses of all nodes of its cluster."""
+    """The server has named the addresses of all nodes of its cluster, and the revoked names."""
 
     addresses: tuple[str, ...]
+    revoked: tuple[str, ...]
 
 
 class ServerLeaving(msgspec.Struct, frozen=True):

@@ -635,7 +635,7 @@ class OutgoingCalls(Generic[WaiterT]):
             case wire.Redirect() if self._is_unanswered(frame.number):
                 self._disconnect(redirection_of(frame))
             case wire.Members():
-                self.effects.append(MembersChanged(frame.addresses))
+                self.effects.append(MembersChanged(frame.addresses, frame.revoked))
             case wire.Pong():
                 self._transit.ponged(now)
                 # The server does not have these waiting queries, so their answers were lost.

@@ -35,6 +35,9 @@ OWN_CALL_DRAIN: Final = 5.0
 their replies."""
 
 
+Announce = Callable[[str, Callable[[frozenset[str]], None]], AbstractAsyncContextManager[object]]
+
+
 class WithThreads(NamedTuple):
     """Takes the place of an object whose blocking methods must run on the pool that has made it."""
 
@@ -69,7 +72,8 @@ class CalleeStub:
         memory: limits for stored replies, running calls and streams.
         tokens: the accepted tokens and their roles; by default clients need no token.
         announce: takes the address, and returns a context that tells clients where the server is.
-            The server enters it when it listens, and leaves it before it drains and stops.
+            The server enters it when it listens, and leaves it before it drains and stops. Its
+            second argument is a function that locks out certificates and tokens by their names.
         registered_as: the name of this server in a registry. It refuses clients that ask for
             another one.
 
@@ -107,7 +111,7 @@ class CalleeStub:
         limits: Limits | None = None,
         memory: MemoryLimits | None = None,
         tokens: Tokens | None = None,
-        announce: Callable[[str], AbstractAsyncContextManager[object]] | None = None,
+        announce: Announce | None = None,
         registered_as: str = "",
     ) -> None:
         declared: object = interface
@@ -238,7 +242,9 @@ class CalleeStub:
         await server.start()
         if self._announce is not None:
             try:
-                await self._announcement.enter_async_context(self._announce(str(server.address)))
+                await self._announcement.enter_async_context(
+                    self._announce(str(server.address), server.revoke)
+                )
             except BaseException:
                 self._server = server
                 await self._stop(0.0)

@@ -404,9 +404,9 @@ class Server:
         if timer is not None:
             timer.cancel()
 
-    def announce_members(self, addresses: tuple[str, ...]) -> None:
-        """Tell the present and future clients at which addresses the cluster's nodes are."""
-        self.members = encode(wire.Members(addresses))
+    def announce_members(self, addresses: tuple[str, ...], revoked: tuple[str, ...]) -> None:
+        """Send the addresses of the nodes and the revoked names to present and future clients."""
+        self.members = encode(wire.Members(addresses, revoked))
         for served in list(self._clients):
             served.send(self.members)
 

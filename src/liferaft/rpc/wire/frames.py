@@ -100,9 +100,13 @@ class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class Members(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """The addresses of the nodes of a cluster; sent after `Bound`, and whenever they change."""
+    """The addresses of the nodes of a cluster; sent after `Bound`, and whenever they change.
+
+    `revoked` has the names of the certificates and tokens that the cluster refuses for good.
+    """
 
     addresses: tuple[str, ...]
+    revoked: tuple[str, ...] = ()
 
 
 EXPIRED: Final = "expired"
