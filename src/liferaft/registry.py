@@ -241,7 +241,7 @@ class _Follower(AsyncSession):
 
 def _revoked_names(stub: Coordination) -> set[str]:
     connection = core_of(stub).connection
-    # A simulated client has other connections, and no credentials.
+    # A `SimulatedClient` has no router, and no credentials that could be revoked.
     connections = connection.connections if isinstance(connection, Router) else []
     return {name for each in connections for name in each.revoked}
 

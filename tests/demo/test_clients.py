@@ -1,7 +1,23 @@
 """The record of all clients' calls."""
 
-from liferaft.demo.clients import Added, AddStarted, CallCounts, Completed, Failed, Listed, Record
+from pathlib import Path
+
+import pytest
+
+from liferaft.api import aserve
+from liferaft.demo.clients import (
+    Added,
+    AddStarted,
+    CallCounts,
+    Clients,
+    Completed,
+    Failed,
+    Listed,
+    Record,
+)
 from liferaft.demo.verification import ClientResults
+from liferaft.recipes.todo import TodoList
+from liferaft.transport.leaky import Leak
 
 
 def test_an_item_without_an_acknowledgement_is_unknown() -> None:
@@ -43,3 +59,16 @@ def test_each_client_has_its_own_tally() -> None:
     }
 
     assert expected == record.call_counts
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_start_ends_only_when_the_clients_work(tmp_path: Path) -> None:
+    async with await aserve(TodoList(), "127.0.0.1:0", name="Todo") as server:
+        clients = Clients(1, address=server.address, seed=2, leak=Leak(), directory=tmp_path)
+        try:
+            await clients.start()
+
+            assert CallCounts() != clients.record.call_counts["client 1"]
+        finally:
+            await clients.stop()

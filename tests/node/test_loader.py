@@ -21,6 +21,8 @@ def test_objects_get_the_given_name_or_the_name_of_their_class() -> None:
     [
         ([], "no object is named"),
         (["Todo"], "'Todo' is not of the form NAME=module:Class"),
+        ([".\\shop.py:Cart"], "such as shop:Cart"),
+        (["shop.py:Cart"], "such as shop:Cart"),
         (["Todo=:TodoList"], "not of the form"),
         (["no_such_module:Thing"], "there is no module 'no_such_module'"),
         (["liferaft.recipes.todo:Nothing"], "has no 'Nothing'"),

@@ -92,3 +92,9 @@ def test_an_invalid_variable_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_clients_know_the_name_of_each_setting_of_a_node() -> None:
     assert {each.name for each in fields(NodeSettings)} == NODE_NAMES
+
+
+def test_a_file_may_begin_with_a_byte_order_mark(tmp_path: Path) -> None:
+    (tmp_path / "node.toml").write_text('id = "n1"', encoding="utf-8-sig")
+
+    assert "n1" == read_settings(tmp_path / "node.toml")["id"]

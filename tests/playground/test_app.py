@@ -1,6 +1,7 @@
 """The playground's server: its files, its tabs, and the requests that it refuses."""
 
 import asyncio
+import mimetypes
 import threading
 from collections.abc import AsyncIterator
 from typing import Any
@@ -18,6 +19,7 @@ OPEN = {"type": "Open", "run": {"size": 1}}
 
 @pytest.fixture
 async def client() -> AsyncIterator[httpx.AsyncClient]:
+    mimetypes.add_type("text/plain", ".js")  # as in the registry of some Windows machines
     app = playground_app(TodoList)
     # httpx sends no lifespan events, which close the playgrounds.
     async with (
@@ -93,3 +95,9 @@ async def test_all_tabs_share_one_thread_so_that_no_tab_runs_without_the_rule_of
     await asyncio.gather(*(ask(client, tab, OPEN) for tab in range(4)))
 
     assert 1 == len(threads)
+
+
+async def test_scripts_have_their_type_on_each_system(client: httpx.AsyncClient) -> None:
+    response = await client.get("/dashboard/api.js")
+
+    assert response.headers["content-type"].startswith("text/javascript")

@@ -231,7 +231,7 @@ def _folders(directory: Path) -> list[str]:
 def _recorded(directory: Path) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the settings that all nodes share, and the addresses of the nodes."""
     try:
-        recorded = tomllib.loads((directory / "admin" / CONFIG_DEFAULT).read_text(encoding="utf-8"))
+        recorded = tomllib.loads((directory / "admin" / CONFIG_DEFAULT).read_text("utf-8-sig"))
         peers: dict[str, str] = recorded["peers"]
     except (ValueError, KeyError) as error:
         raise ConfigurationError(
@@ -282,7 +282,7 @@ def _write_clients(directory: Path, shared: dict[str, Any], peers: Mapping[str, 
         if name == "admin" or not config.exists():
             continue
         try:
-            settings = tomllib.loads(config.read_text(encoding="utf-8"))
+            settings = tomllib.loads(config.read_text("utf-8-sig"))
         except ValueError as error:
             raise ConfigurationError(f"{config} is damaged: {error}") from error
         if "id" not in settings:  # A node learns the addresses from the log.

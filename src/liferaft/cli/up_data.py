@@ -102,7 +102,13 @@ class UpData:
             if IS_WINDOWS:  # It cannot delete a directory that has an open file.
                 locks.close()
             for directory in directories:
-                _delete(directory)
+                try:
+                    _delete(directory)
+                except OSError as error:
+                    raise ConfigurationError(
+                        f"only a part of the data was deleted: {error}. Close the programs that use"
+                        f" {directory}, and repeat --reset"
+                    ) from error
 
     def _node_directories(self) -> list[Path]:
         return sorted(each.parent for each in self._path.glob("n[1-9]/identity"))

@@ -34,6 +34,7 @@ from liferaft.dashboard.history import History, key_of
 from liferaft.dashboard.objects import Objects
 from liferaft.errors import LiferaftError, NoSuchObject, PermissionDenied, Refused
 from liferaft.http.guard import OriginGuard
+from liferaft.http.media_types import register_media_types
 from liferaft.recipes.helpers.session import AsyncSession
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.server.access import new_token
@@ -104,6 +105,7 @@ class Dashboard:
             exception_handlers={HTTPException: _refuse, LiferaftError: _refuse},
             max_body_size=1024 * 1024,
         )
+        register_media_types()
         routes = [
             Route("/", self._index),
             Route("/guide", self._guide),

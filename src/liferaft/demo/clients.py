@@ -262,13 +262,16 @@ class Clients:
         self._readers: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        """Start all clients."""
+        """Start all clients, and wait until each has the outcome of a call, or has ended."""
+        tried = {name: asyncio.Event() for name in self.names}
         for number, name in enumerate(self.names, start=1):
             child = await ChildProcess.start(
                 self._command(number, name), log=self._directory / f"client-{number}.log"
             )
             self._children[name] = child
-            self._readers.append(asyncio.create_task(self._read(name, child)))
+            self._readers.append(asyncio.create_task(self._read(name, child, tried[name])))
+        for each in tried.values():
+            await each.wait()
 
     async def finish(self) -> tuple[str, ...]:
         """Let all clients finish their calls and exit; return a sentence for each that failed."""
@@ -282,10 +285,16 @@ class Clients:
         for child in self._children.values():
             await child.kill()
 
-    async def _read(self, name: str, child: ChildProcess) -> None:
+    async def _read(self, name: str, child: ChildProcess, tried: asyncio.Event) -> None:
         loop = asyncio.get_running_loop()
-        async for line in child.lines():
-            self.record.add(name, decode_report(line), loop.time())
+        try:
+            async for line in child.lines():
+                report = decode_report(line)
+                self.record.add(name, report, loop.time())
+                if not isinstance(report, AddStarted):
+                    tried.set()
+        finally:
+            tried.set()
 
     def _command(self, number: int, name: str) -> Sequence[str]:
         options = ClientOptions(name, self._address, self._seed * 1000 + number, self._leak)

@@ -190,9 +190,12 @@ class Demo:
         return summary
 
     async def _inject_faults(self) -> None:
-        duration = self._options.seconds
+        duration, passed = self._options.seconds, 0.0
         for fault, fraction in FAULT_TIMES.items():
-            await asyncio.sleep(self._started_at + duration * fraction - self._now())
+            # On a slow machine, the restart may end late. Each later phase still takes some time.
+            left = self._started_at + duration * fraction - self._now()
+            await asyncio.sleep(max(left, duration * (fraction - passed) / 2))
+            passed = fraction
             self._fault_times[fault] = self._now()
             await self._inject(fault)
         await asyncio.sleep(self._started_at + duration - self._now())

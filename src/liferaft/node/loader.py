@@ -53,7 +53,8 @@ def make_objects(classes: Mapping[str, type]) -> dict[str, object]:
 def find_named(path: str) -> object:
     """Return the object that `module:name` names; raises `ConfigurationError` if it is missing."""
     module_name, colon, name = path.partition(":")
-    if not (module_name and colon and name):
+    is_file = module_name.endswith(".py") or any(each in path for each in "/\\")
+    if is_file or not (module_name and colon and name):
         raise ConfigurationError(f"{path!r} is not of the form module:name, {_EXAMPLE}")
     try:
         module = importlib.import_module(module_name)

@@ -16,6 +16,7 @@ from starlette.responses import FileResponse, Response
 from starlette.routing import Route
 
 from liferaft.http.guard import OriginGuard
+from liferaft.http.media_types import register_media_types
 from liferaft.playground.actions import RUN_BYTES_MAX
 from liferaft.playground.requests import Tab
 
@@ -36,6 +37,7 @@ def page_files() -> dict[str, Path]:
 
 def playground_app(cls: type) -> Starlette:
     """Return an ASGI app with the playground for a class. It has no authentication."""
+    register_media_types()
     files = page_files()
     tabs: dict[str, Tab] = {}
     # A simulation needs a thread without an event loop. There is only one, because a run that has

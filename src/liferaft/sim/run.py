@@ -31,7 +31,7 @@ from liferaft.sim.costly import COSTLY, Costly
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
 from liferaft.sim.faults.blobs import draw_damage
-from liferaft.sim.faults.conditions import draw_conditions, draw_timing
+from liferaft.sim.faults.conditions import SEGMENT_BYTES, draw_conditions, draw_timing
 from liferaft.sim.faults.deployments import draw_deployments, finish_deployment
 from liferaft.sim.faults.membership import draw_changes
 from liferaft.sim.faults.queries import draw_queries
@@ -226,6 +226,7 @@ class Simulation:
         schedule += queries
         conditions = draw_conditions(seed, options, len(schedule), becomes_calm=becomes_calm)
         schedule += conditions
+        self._segment_bytes = SEGMENT_BYTES if conditions else 0
         schedule += draw_damage(seed, options, len(schedule))
         self._has_costly = bool(queries or conditions)
         self.schedule = options.kept(sorted(schedule, key=lambda step: step.at))
@@ -254,6 +255,7 @@ class Simulation:
             self._observers,
             self._fault_log,
             timing=draw_timing(self._seed),
+            segment_bytes=self._segment_bytes,
             compares_each_command=bool(options.target),
             has_releases=self._has_releases,
             has_blobs=options.has_blobs,

@@ -178,6 +178,7 @@ class World:
         *,
         settings: Settings | None = None,
         timing: RaftConfig | None = None,
+        segment_bytes: int = 0,
         lease_clock_error: float | None = None,
         compares_each_command: bool = False,
         has_releases: bool = False,
@@ -196,6 +197,8 @@ class World:
         settings = settings or draw_settings(self.random)
         if timing is not None:
             settings = settings.with_timing(timing)
+        if segment_bytes:
+            settings = replace(settings, segment_bytes=segment_bytes)
         if has_releases:
             settings = replace(settings, compare_interval=2.0)
         self.settings: Final = settings.with_leases(lease_clock_error)

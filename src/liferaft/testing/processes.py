@@ -415,7 +415,10 @@ class LocalCluster:
                 line = await child.read_line()  # A node prints its first line when it listens.
         except TimeoutError:
             await child.kill()
-            line = ""
+            raise NodeDidNotStart(
+                f"node {node} did not start within {START_TIMEOUT:g} s: the machine may be too"
+                f" busy. The last line of its log is: {self.last_log_line(node)}"
+            ) from None
         if not line:
             await child.stop()
             raise NodeDidNotStart(f"node {node} did not start: {self.last_log_line(node)}")

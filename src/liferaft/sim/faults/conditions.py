@@ -33,6 +33,10 @@ KIND: Final = "lasting conditions"
 EVENTFUL: Final = RaftConfig(election_timeout=0.3, disk_stall_max=3.0)
 """The timing of most runs. Faults last about a second, so they cause many elections with it."""
 
+SEGMENT_BYTES: Final = 512 * 1024
+"""The segment size of runs with this step. A new segment costs several syncs. With the small ones
+of other runs, each write may need one, and a leader with slow syncs rightly steps down."""
+
 PAUSE_INTERVAL: Final = 2.0
 COMMANDS: Final = 4
 FAILOVER_SECONDS: Final = 30.0
