@@ -63,7 +63,9 @@ def draw(recording: Recording, summary: Summary, path: Path) -> None:
         f" {options.loss:.0%} of all messages are lost",
         loc="left",
     )
-    nodes.set_title("yellow: asks for votes", loc="right", fontsize="medium", color="gray")
+    nodes.set_title(
+        "gray: no answer; yellow: asks for votes", loc="right", fontsize="small", color="gray"
+    )
     for row, node in enumerate(states[0].nodes):
         _draw_roles(nodes, row, node, states)
     nodes.set_yticks(range(options.nodes), list(states[0].nodes))
