@@ -5,8 +5,8 @@ import multiprocessing
 import shlex
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -273,6 +273,25 @@ def test_servers_and_stubs_of_a_name_refuse_revoked_certificates(tmp_path: Path)
         assert "a" == named.name()
         revoke("model")
         assert wait_until(lambda: f"{server.address} was revoked" in failure_of(named.name))
+        # The server is still registered, as it would be if it had asked for a long lease.
+        coordination = admin.connect(Coordination)
+        stack.callback(liferaft.close, coordination)
+        coordination.register_server("model", "owner", server.address, 3600)
+        with liferaft.serve(Model("b"), ANY_PORT, register="model", cluster=admin):
+            new = liferaft.connect(Model, "name:model", cluster=client)
+            stack.callback(liferaft.close, new)
+            assert "b" == new.name()
+
+
+async def test_a_server_refuses_clients_until_it_is_registered() -> None:
+    @asynccontextmanager
+    async def announce(address: str, _revoke: object) -> AsyncIterator[None]:
+        with pytest.raises(liferaft.LiferaftError):
+            await liferaft.aconnect(Model, address, timeout=0.5)
+        yield
+
+    async with await liferaft.CalleeStub(Model(), ANY_PORT, announce=announce).astart() as server:
+        await liferaft.aclose(await liferaft.aconnect(Model, server.address))
 
 
 def test_a_server_that_cannot_register_frees_its_address() -> None:

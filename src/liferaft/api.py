@@ -226,8 +226,8 @@ async def _look_up(
     """Return the present addresses of "name:NAME", and the source of the later ones."""
     from liferaft import registry  # noqa: PLC0415 - see the module's docstring
 
-    name, client = address.removeprefix(NAME_PREFIX), _client_of(cluster)
-    return await registry.find(name, client, timeout), partial(registry.follow, name, client)
+    servers = registry.Servers(address.removeprefix(NAME_PREFIX), _client_of(cluster))
+    return await servers.find(timeout), servers.follow
 
 
 def connect(

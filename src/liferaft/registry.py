@@ -188,47 +188,63 @@ class _Registration(AsyncHelper[Coordination]):
                 has_failed = False
 
 
-async def find(name: str, cluster: Client, timeout: float | None) -> str:  # noqa: ASYNC109 - as in `connect`
-    """Wait for a server of this name, and return the addresses of all.
+class Servers:
+    """The servers of one name, for one stub. A forked child inherits the revoked names."""
 
-    Raises `Unreachable` if there is none after `timeout` seconds, and the errors of the cluster.
-    """
-    has_answered = False
-    async with AsyncSession(cluster) as session, aclosing(session.watch(name)) as changes:
-        try:
-            with nullcontext() if timeout is None or time_left() is not None else deadline(timeout):
-                while not (addresses := _addresses_of(name, await anext(changes))):
-                    has_answered = True
-        except (DeadlineExceeded, Unreachable) as error:
-            if not has_answered:
-                raise
-            raise Unreachable(
-                f"no server is registered as {name!r} in the cluster at {cluster.address}: start"
-                f" one with `liferaft serve module:Class --register {name}`"
-            ) from error
-    return addresses
+    def __init__(self, name: str, cluster: Client) -> None:
+        self._name = name
+        self._cluster = cluster
+        self._revoked = frozenset[str]()
 
+    async def find(self, timeout: float | None) -> str:  # noqa: ASYNC109 - as in `connect`
+        """Wait for a server, and return the addresses of all.
 
-async def follow(name: str, cluster: Client) -> AsyncGenerator[str | frozenset[str], None]:
-    """Yield the addresses of the servers of this name and the revoked names, after each change."""
-    revoked = frozenset[str]()
-    async with _Follower(cluster) as follower, aclosing(follower.watch(name)) as changes:
-        change = asyncio.ensure_future(anext(changes))
-        try:
-            while True:
-                await asyncio.wait([change], timeout=REVOKED_INTERVAL)
-                if new := follower.revoked - revoked:
-                    revoked |= new
-                    yield revoked
-                if not change.done():
-                    continue
-                # Servers that have only lost the cluster still work, so a stub keeps the last ones.
-                if addresses := _addresses_of(name, change.result()):
-                    yield addresses
-                change = asyncio.ensure_future(anext(changes))
-        finally:
-            change.cancel()
-            await asyncio.gather(change, return_exceptions=True)
+        Raises `Unreachable` if there is none after `timeout` seconds, and the cluster's errors.
+        """
+        name, has_answered = self._name, False
+        limit = nullcontext() if timeout is None or time_left() is not None else deadline(timeout)
+        async with _Follower(self._cluster) as follower, aclosing(follower.watch(name)) as changes:
+            try:
+                with limit:
+                    while not (addresses := _addresses_of(name, await anext(changes))):
+                        has_answered = True
+            except (DeadlineExceeded, Unreachable) as error:
+                if not has_answered:
+                    raise
+                raise Unreachable(
+                    f"no server is registered as {name!r} in the cluster at"
+                    f" {self._cluster.address}: start one with `liferaft serve module:Class"
+                    f" --register {name}`"
+                ) from error
+            self._revoked |= follower.revoked
+        return addresses
+
+    async def known_revoked(self) -> AsyncGenerator[frozenset[str], None]:
+        """Yield the revoked names once. These are the `updates` of a stub for a single server."""
+        yield self._revoked
+
+    async def follow(self) -> AsyncGenerator[str | frozenset[str], None]:
+        """Yield the revoked names and the addresses of the servers, and again after each change."""
+        # This needs no network, so the stub has the names before its first connection.
+        yield self._revoked
+        name = self._name
+        async with _Follower(self._cluster) as follower, aclosing(follower.watch(name)) as changes:
+            change = asyncio.ensure_future(anext(changes))
+            try:
+                while True:
+                    await asyncio.wait([change], timeout=REVOKED_INTERVAL)
+                    if new := follower.revoked - self._revoked:
+                        self._revoked |= new
+                        yield self._revoked
+                    if not change.done():
+                        continue
+                    # Servers that have only lost the cluster still work: a stub keeps the last.
+                    if addresses := _addresses_of(name, change.result()):
+                        yield addresses
+                    change = asyncio.ensure_future(anext(changes))
+            finally:
+                change.cancel()
+                await asyncio.gather(change, return_exceptions=True)
 
 
 class _Follower(AsyncSession):

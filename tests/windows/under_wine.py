@@ -104,7 +104,9 @@ class Terminal:
     def interrupt(self) -> int:
         self.press_ctrl_c()
         status = self.wait()
-        assert "Traceback" not in self.output
+        # Python prints this note if Ctrl-C cannot send to asyncio's wakeup socket. Under Wine, that
+        # happens when asyncio sends to it at the same moment, which wakes the loop too.
+        assert "Traceback" not in self.output.replace("signal wakeup fd:\nTraceback", "")
         return status
 
     def close(self) -> None:

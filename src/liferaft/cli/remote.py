@@ -36,6 +36,7 @@ from liferaft.transport.address import NAME_PREFIX
 
 if TYPE_CHECKING:
     from liferaft.actors.stubs import Actors
+    from liferaft.registry import Servers
 
 ACTOR_STORE: Final = "ActorStore"
 
@@ -126,15 +127,15 @@ class RemoteServer:
             if self._registry is None:
                 raise
             # If the cluster itself has refused the client, this raises its error.
-            addresses = await self._registered(self._registry)
+            addresses = await self._servers(self._registry).find(self.timeout)
             raise Unauthenticated(
                 f"{error}. A command sends no token to a name: give the address {addresses} instead"
             ) from error
 
-    async def _registered(self, cluster: Client) -> str:
-        from liferaft import registry  # noqa: PLC0415 - slow to import
+    def _servers(self, cluster: Client) -> "Servers":
+        from liferaft.registry import Servers  # noqa: PLC0415 - slow to import
 
-        return await registry.find(self.address.removeprefix(NAME_PREFIX), cluster, self.timeout)
+        return Servers(self.address.removeprefix(NAME_PREFIX), cluster)
 
     async def actors(self, name: str) -> "Actors[Any]":
         """Return the actors of a class that a worker has described; raises `NoSuchObject`."""
@@ -177,6 +178,7 @@ class RemoteServer:
         """Ask each server of a name. A command has no class by which the handshake could choose."""
         if self._registry is None:
             return None
+        servers = self._servers(self._registry)
         creator: CallerStubCreator[ObjectDirectory] = CallerStubCreator(
             ObjectDirectory,
             name=DIRECTORY_OBJECT,
@@ -187,7 +189,7 @@ class RemoteServer:
 
         async def ask(address: str) -> Description | None:
             try:
-                directory = await creator.aconnect(address)
+                directory = await creator.aconnect(address, updates=servers.known_revoked)
                 try:
                     return read_description(await directory.describe(name))
                 finally:
@@ -195,7 +197,7 @@ class RemoteServer:
             except LiferaftError:
                 return None  # If no server fits, the command reports the answer of the oldest.
 
-        addresses = await self._registered(self._registry)
+        addresses = await servers.find(self.timeout)
         found = await asyncio.gather(*map(ask, addresses.split(",")))
         return next((each for each in found if each and _has_method(each, method)), None)
 

@@ -239,6 +239,7 @@ class CalleeStub:
                 # previous run.
                 self._dispatchers[name] = self._makers[name]()
             server.host(name, self._dispatchers[name])
+        server.is_registering = self._announce is not None
         await server.start()
         if self._announce is not None:
             try:
@@ -249,6 +250,7 @@ class CalleeStub:
                 self._server = server
                 await self._stop(0.0)
                 raise
+            server.is_registering = False
         self._stopped.clear()
         self._server, self._runner = server, LoopRunner(server.loop)
         return self

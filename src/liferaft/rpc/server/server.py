@@ -139,6 +139,8 @@ class Server:
         `registered_as` is the server's name in a registry.
         """
         self.registered_as: Final = registered_as
+        self.is_registering = False
+        """Meanwhile the server refuses all clients, because it does not know the revoked names."""
         self.cluster = cluster
         self.members = b""
         """The encoded `Members` frame, if the server is a node of a cluster."""
@@ -706,13 +708,18 @@ class ServedConnection:
         self._binding.add(frame.object)
         self._server.spawn(self._admit(frame))
 
+    def _check_may_bind(self, asked: str) -> None:
+        if self._refusal and asked not in self._server.public_names:
+            self._server.on_refused(self.transport.peer, self._refusal)
+            raise Unauthenticated(self._refusal)
+        if self._server.is_registering:
+            raise Refused("the server waits until its cluster has registered it")
+
     async def _admit(self, frame: wire.Bind) -> None:
         session, asked = self.session, frame.object
         assert session is not None
         try:
-            if self._refusal and asked not in self._server.public_names:
-                self._server.on_refused(self.transport.peer, self._refusal)
-                raise Unauthenticated(self._refusal)
+            self._check_may_bind(asked)
             name, dispatcher = self._server.find(asked, frame)
             description = _description_for(frame, dispatcher)
             if self._server.refuses(session, dispatcher):
