@@ -134,6 +134,10 @@ class TraceDigest:
 PROGRESS_SECONDS: Final = 30.0
 """Virtual seconds within which a cluster must work again after the last fault has ended."""
 
+PROGRESS_FETCH_BYTES: Final = 100_000
+"""The cluster also gets the time to fetch so many bytes, because some runs allow only 2 kB/s. A
+snapshot of all recipes has 37 kB, and a fetch begins again when the leader changes."""
+
 WATCH_INTERVAL: Final = 0.5
 """Virtual seconds between calls of `Workload.check_now`, which checks the replicas."""
 
@@ -275,7 +279,7 @@ class Simulation:
         if world.releases is not None:
             await finish_deployment(world)
         _raise_first(world)
-        judge = WorkloadClient(world, "judge", timeout=PROGRESS_SECONDS)
+        judge = WorkloadClient(world, "judge", timeout=_progress_seconds(world))
         await self._check_end(world, judge)
         for client in (*clients, judge):
             await client.leave()
@@ -320,7 +324,7 @@ class Simulation:
     async def _check_end(self, world: World, judge: WorkloadClient) -> None:
         """Check that the cluster answers, the clients' results are right, and replicas agree."""
         try:
-            async with asyncio.timeout(PROGRESS_SECONDS):
+            async with asyncio.timeout(_progress_seconds(world)):
                 await self._workload.check_end(judge, world)
         except (TimeoutError, LiferaftError) as error:
             _raise_first(world)
@@ -333,12 +337,12 @@ class Simulation:
         await self._settle(world)
         await self._check_replicas(world)
         if world.blobs is not None:
-            await world.blobs.check_end(PROGRESS_SECONDS)
+            await world.blobs.check_end(_progress_seconds(world))
         self._digest.add(dict(self._workload.outcomes()))
 
     async def _settle(self, world: World) -> None:
         """Wait until membership changes are complete and all removed nodes have ended."""
-        deadline = running_loop().true_time + PROGRESS_SECONDS
+        deadline = running_loop().true_time + _progress_seconds(world)
         while (unaware := _removed(world)) or not world.members.are_settled:
             _raise_first(world)
             await _discard_lost(world)
@@ -356,7 +360,7 @@ class Simulation:
 
     async def _check_replicas(self, world: World) -> None:
         """Wait until every node has applied all entries, and compare their states."""
-        deadline = running_loop().true_time + PROGRESS_SECONDS
+        deadline = running_loop().true_time + _progress_seconds(world)
         may_intervene = world.may_differ
         while late := behind(world) or _unhealed(world):
             _raise_first(world)
@@ -365,7 +369,7 @@ class Simulation:
                 # A last change of the members has removed the nodes with the right state.
                 may_intervene = False
                 await finish_deployment(world)
-                deadline = running_loop().true_time + PROGRESS_SECONDS
+                deadline = running_loop().true_time + _progress_seconds(world)
             elif is_late:
                 raise PropertyViolated(
                     "progress",
@@ -432,6 +436,10 @@ async def _discard_lost(world: World) -> None:
         if is_removed and not world.members.can_be_notified(core) and node_id in world.nodes:
             world.marks.hit("a removed node knows no current member")
             await world.discard(node_id)
+
+
+def _progress_seconds(world: World) -> float:
+    return PROGRESS_SECONDS + PROGRESS_FETCH_BYTES / world.settings.snapshots.fetch_bytes_per_second
 
 
 def _network_counts(world: World) -> dict[str, int]:

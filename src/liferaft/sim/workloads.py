@@ -389,7 +389,7 @@ def _short(value: bytes | None) -> str | None:
 
 RETRY_INTERVAL: Final = 0.1
 """Virtual seconds that `UserWorkload.check_end` waits before it retries an unanswered call.
-`Simulation` cancels the retries after `PROGRESS_SECONDS`."""
+`Simulation` cancels the retries if the cluster makes no progress."""
 
 WAIT_MAX: Final = 15.0
 """Virtual seconds after which a step is cancelled if it still waits for a query or a watch. The
