@@ -281,13 +281,19 @@ def test_servers_and_stubs_of_a_name_refuse_revoked_certificates(tmp_path: Path)
             new = liferaft.connect(Model, "name:model", cluster=client)
             stack.callback(liferaft.close, new)
             assert "b" == new.name()
+            child = multiprocessing.get_context("fork").Process(
+                target=lambda: sys.exit(new.name() != "b")
+            )
+            child.start()
+            child.join()
+            assert 0 == child.exitcode
 
 
 async def test_a_server_refuses_clients_until_it_is_registered() -> None:
     @asynccontextmanager
     async def announce(address: str, _revoke: object) -> AsyncIterator[None]:
-        with pytest.raises(liferaft.LiferaftError):
-            await liferaft.aconnect(Model, address, timeout=0.5)
+        with pytest.raises(liferaft.Unreachable, match="until its cluster has registered it"):
+            await liferaft.aconnect(Model, address, timeout=3)
         yield
 
     async with await liferaft.CalleeStub(Model(), ANY_PORT, announce=announce).astart() as server:

@@ -703,23 +703,21 @@ class ServedConnection:
             text = "the server at this address is not registered under the requested name"
             self.send(encode(wire.Unbound(frame.object, wire.OTHER_SERVER, text)))
             return
+        if self._server.is_registering:
+            self.end("the server waits until its cluster has registered it", is_final=False)
+            return
         if frame.object in self._binding:
             return  # a duplicate `Bind`; the original is still being processed
         self._binding.add(frame.object)
         self._server.spawn(self._admit(frame))
 
-    def _check_may_bind(self, asked: str) -> None:
-        if self._refusal and asked not in self._server.public_names:
-            self._server.on_refused(self.transport.peer, self._refusal)
-            raise Unauthenticated(self._refusal)
-        if self._server.is_registering:
-            raise Refused("the server waits until its cluster has registered it")
-
     async def _admit(self, frame: wire.Bind) -> None:
         session, asked = self.session, frame.object
         assert session is not None
         try:
-            self._check_may_bind(asked)
+            if self._refusal and asked not in self._server.public_names:
+                self._server.on_refused(self.transport.peer, self._refusal)
+                raise Unauthenticated(self._refusal)
             name, dispatcher = self._server.find(asked, frame)
             description = _description_for(frame, dispatcher)
             if self._server.refuses(session, dispatcher):
