@@ -264,6 +264,7 @@ export class Connection {
         else if (call.resendAt <= now) {
           this.#sendCall(call, Math.min(2 * call.interval, BACKOFF_MAX_MS));
         }
+        if (this.#isTransferring(now)) continue;
         for (const stream of call.outgoing) stream.repeat(call.send, now);
       }
     }
@@ -522,6 +523,8 @@ export class Connection {
   }
 
   #working(number, isWaiting = false) {
+    // The server still receives a frame of this client, and copies would only wait behind it.
+    if (number === 0) this.#partReceivedAt = Date.now();
     const call = this.#pending.get(number);
     if (!call) return;
     call.isWaiting ||= isWaiting;

@@ -9,8 +9,9 @@ import pytest
 
 import liferaft
 from liferaft.errors import DeadlineExceeded
+from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN
 from liferaft.rpc.server.server import Limits
-from liferaft.transport.base import BYTES_PER_SECOND_MIN, Network
+from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from tools.memory_network import MemoryNetwork
 
@@ -107,6 +108,51 @@ async def test_large_items_of_streams_cross_a_slow_connection(rate: int) -> None
         assert least <= put_at - began_at < 4 * least
         assert least <= loop.time() - put_at < 4 * least
         assert (transport,) == network.transports, "the connection must stay open"
+
+
+@pytest.mark.parametrize("rate", [30_000, 1_024])
+async def test_a_value_that_fits_into_the_buffers_crosses_a_very_slow_connection(rate: int) -> None:
+    """The client's sending never pauses, so only the server can tell that the call arrives."""
+    inside = MemoryNetwork()
+    slow = LeakyNetwork(inside, seed=1, incoming=Leak(bytes_per_second=rate))
+    loop = asyncio.get_running_loop()
+    async with store_at(slow, inside) as (stub, _):
+        began_at = loop.time()
+        assert 200_000 == await stub.put(bytes(200_000))
+        assert 1 == await stub.put(b"x")
+
+        assert loop.time() - began_at < 1.1 * 200_000 / rate + 1, "no copy was sent"
+
+
+async def test_a_client_keeps_its_connection_while_its_own_leak_delays_a_call() -> None:
+    inside = MemoryNetwork()
+    network = LeakyNetwork(inside, seed=1, outgoing=Leak(bytes_per_second=10_000))
+    async with store_at(inside, network) as (stub, _):
+        assert 200_000 == await stub.put(bytes(200_000))
+
+
+@pytest.mark.parametrize("is_upload", [True, False])
+async def test_the_chunks_of_a_stream_are_not_repeated_while_they_are_on_their_way(
+    is_upload: bool,
+) -> None:
+    leak = Leak(bytes_per_second=20_000)
+    inside = MemoryNetwork()
+    slow = LeakyNetwork(inside, seed=1, incoming=leak)
+    loop = asyncio.get_running_loop()
+
+    async def items() -> AsyncIterator[bytes]:
+        for _ in range(30):
+            yield bytes(50_000)
+
+    async with store_at(*((slow, inside) if is_upload else (inside, slow))) as (stub, _):
+        began_at = loop.time()
+        if is_upload:
+            size = await stub.put_all(items())
+        else:
+            size = sum([len(item) async for item in stub.get_all(30, 50_000)])
+
+        assert 1_500_000 == size
+        assert loop.time() - began_at < 85, "the items alone need 75 s"
 
 
 async def test_a_server_keeps_a_connection_while_a_large_call_is_arriving() -> None:

@@ -21,6 +21,7 @@ class Recorder:
         self.ends: list[LiferaftError | None] = []
         self.pressure: list[str] = []
         self.parts = 0
+        self.slow_frames = 0
         self._changed = asyncio.Event()
         transport.start(self)
 
@@ -38,6 +39,10 @@ class Recorder:
         assert not self.ends, "connection_closed is the last callback"
         self.parts += 1
         self._changed.set()
+
+    def frame_is_slow(self) -> None:
+        assert not self.ends, "connection_closed is the last callback"
+        self.slow_frames += 1
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
         self.ends.append(reason)

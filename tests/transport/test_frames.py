@@ -103,9 +103,9 @@ def test_the_splitter_reports_the_incomplete_frame() -> None:
     told = []
     for chunk in (b"", stream[:3], stream[3:4], stream[4:303], stream[303:], stream + stream[:1]):
         splitter.feed(chunk)
-        told.append((splitter.is_inside_frame, splitter.announced_bytes))
+        told.append(splitter.is_inside_frame)
 
-    assert [(False, 0), (True, 0), (True, 300), (True, 300), (False, 0), (True, 0)] == told
+    assert [False, True, True, True, False, True] == told
 
 
 @pytest.mark.parametrize("size_bytes", [0, FRAME_BYTES_MAX + 1])

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from liferaft.errors import ConnectionLost, LiferaftError, ProtocolError
-from liferaft.transport.base import BYTES_PER_SECOND_MIN
 from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX
 from liferaft.transport.stream import (
     JOINED_BYTES_MAX,
@@ -367,10 +366,11 @@ class TestPressure:
 
         assert [(True, False), (False, False)] == held
 
-    @pytest.mark.parametrize("is_accepted", [True, False])
+    @pytest.mark.parametrize(("is_accepted", "seconds"), [(True, 266.0), (False, 10.0)])
     async def test_the_connection_is_closed_if_the_peer_accepts_no_data_for_too_long(
-        self, is_accepted: bool
+        self, is_accepted: bool, seconds: float
     ) -> None:
+        """A server sees only that a slow client has read 256 KiB, and not each byte."""
         transport = make_transport(is_accepted=is_accepted)
         stream = FakeTransport(transport, unsent_bytes=2_000_000)
         recorder = Recorder(transport)
@@ -378,13 +378,26 @@ class TestPressure:
         transport.pause_writing()
         for _ in range(3):  # the peer has time as long as it accepts some data
             stream.unsent_bytes -= 1
-            await asyncio.sleep(FRAME_TIMEOUT)
+            await asyncio.sleep(seconds)
         is_open = not transport.is_closed
-        await asyncio.sleep(2 * FRAME_TIMEOUT)
+        await asyncio.sleep(2 * seconds)
 
         assert is_open
         assert isinstance(recorder.ends[0], ProtocolError)
-        assert "accepted no data for 10.0 s" in str(recorder.ends[0])
+        assert f"accepted no data for {seconds} s" in str(recorder.ends[0])
+
+    async def test_a_client_waits_for_its_socket_while_the_server_sends_something(self) -> None:
+        """The kernel of a client may hold megabytes, and takes more only when many have left."""
+        transport = make_transport()
+        FakeTransport(transport, unsent_bytes=2_000_000)
+        Recorder(transport)
+        await pass_turns()
+        transport.pause_writing()
+        for _ in range(60):
+            transport.data_received(encode_frame(b"still receiving", 100))
+            await asyncio.sleep(1)
+
+        assert not transport.is_closed
 
     async def test_the_unsent_bytes_of_all_connections_are_limited(self) -> None:
         shares = StreamShares()
@@ -421,6 +434,7 @@ class Ignore:
     def frames_received(self, frames: list[bytes]) -> None: ...
     def connection_closed(self, reason: LiferaftError | None) -> None: ...
     def bytes_received(self) -> None: ...
+    def frame_is_slow(self) -> None: ...
     def sending_paused(self) -> None: ...
     def sending_resumed(self) -> None: ...
 
@@ -436,9 +450,9 @@ class TestHalfFrames:
         transport.data_received(b"\x00\x00")
         reason = await end_of(there)
 
-        assert FRAME_TIMEOUT == pytest.approx(now() - began)
+        assert FRAME_TIMEOUT <= now() - began < FRAME_TIMEOUT + 1
         assert isinstance(reason, ProtocolError)
-        assert "the peer: a frame was still incomplete after 10.0 s" == str(reason)
+        assert "the peer: a frame arrived at less than 1024 bytes per second" == str(reason)
 
     async def test_a_part_of_a_frame_shows_that_the_peer_is_alive(self) -> None:
         transport = make_transport()
@@ -465,17 +479,70 @@ class TestHalfFrames:
 
         assert now() - began <= FRAME_TIMEOUT + 2
 
-    async def test_a_large_frame_has_more_time(self) -> None:
+    @pytest.mark.parametrize(("rate", "count"), [(1024, 1), (800, 0)])
+    async def test_a_frame_must_arrive_at_one_kibibyte_a_second(
+        self, rate: int, count: int
+    ) -> None:
+        transport = make_transport()
+        FakeTransport(transport)
+        there = Recorder(transport)
+        await pass_turns()
+        frame = encode_frame(bytes(100_000), FRAME_BYTES_MAX)
+        for at in range(0, len(frame), 5 * rate):
+            if not transport.is_closed:
+                transport.data_received(frame[at : at + 5 * rate])
+            await asyncio.sleep(5)
+
+        assert count == len(there.frames)
+
+    async def test_a_frame_has_no_more_time_because_it_claims_to_be_large(self) -> None:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
         await pass_turns()
         began = now()
-        length = 20 * BYTES_PER_SECOND_MIN
-        transport.data_received(length.to_bytes(4, "big"))
+        transport.data_received((60_000_000).to_bytes(4, "big"))
         await end_of(there)
 
-        assert FRAME_TIMEOUT + 20 == pytest.approx(now() - began)
+        assert now() - began < FRAME_TIMEOUT + 1
+
+    async def test_the_time_in_which_a_server_reads_nothing_does_not_count(self) -> None:
+        transport = make_transport(is_accepted=True)
+        FakeTransport(transport, unsent_bytes=2_000_000)
+        Recorder(transport)
+        await pass_turns()
+        transport.data_received(b"\x00\x00")
+        transport.pause_writing()
+        await asyncio.sleep(3 * FRAME_TIMEOUT)
+
+        assert not transport.is_closed
+
+    async def test_a_frame_is_reported_as_slow_until_its_bytes_stop_arriving(self) -> None:
+        transport = make_transport()
+        FakeTransport(transport)
+        there = Recorder(transport)
+        await pass_turns()
+        transport.data_received((1_000_000).to_bytes(4, "big") + bytes(500_000))
+        await asyncio.sleep(1)
+        at_first = there.slow_frames
+        await asyncio.sleep(FRAME_TIMEOUT)
+        later = there.slow_frames
+        await asyncio.sleep(FRAME_TIMEOUT)
+
+        assert 4 == at_first
+        assert later == there.slow_frames
+
+    async def test_frames_that_arrive_quickly_in_parts_are_not_reported_as_slow(self) -> None:
+        transport = make_transport()
+        FakeTransport(transport)
+        there = Recorder(transport)
+        await pass_turns()
+        transport.data_received(b"\x00")
+        for _ in range(100):
+            await asyncio.sleep(0.01)
+            transport.data_received(b"\x00\x00\x01x\x00")
+
+        assert 0 == there.slow_frames
 
     async def test_the_timeout_starts_anew_for_each_frame(self) -> None:
         """A connection may stay open although new frames begin before the last one ends."""
@@ -492,7 +559,7 @@ class TestHalfFrames:
         await end_of(there)
 
         assert was_alive
-        assert FRAME_TIMEOUT == pytest.approx(now() - began)
+        assert FRAME_TIMEOUT <= now() - began < FRAME_TIMEOUT + 1
 
     async def test_an_idle_connection_stays_open(self) -> None:
         transport = make_transport()

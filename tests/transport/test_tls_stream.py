@@ -228,7 +228,10 @@ class TestRecords:
         assert isinstance(reason.__cause__, ssl.SSLError)
         assert [b"good"] == scene.recorder.frames
 
-    async def test_a_client_that_reads_nothing_is_disconnected(self, files: Files) -> None:
+    async def test_a_client_that_reads_nothing_is_disconnected(
+        self, files: Files, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("liferaft.transport.stream.UNSEEN_BYTES_MAX", 0)
         network = SystemNetwork(tls=files.both(), frame_timeout=0.01)
         client, server, listener = await make_pair(network, ANY_PORT)
         recorder = Recorder(server)

@@ -25,8 +25,8 @@ a peer make this process allocate gigabytes."""
 FRAME_BYTES_CEILING = 2 * 1024**3
 """The highest limit that a server may set."""
 
-BYTES_PER_SECOND_MIN = 128 * 1024
-"""Slowest rate at which a large frame may arrive: 1 Mbit/s, a poor mobile connection."""
+SLOW_FRAME_INTERVAL = 0.25
+"""Seconds between two calls of `Receiver.frame_is_slow`."""
 
 HIGH_WATER_BYTES = 1024 * 1024
 LOW_WATER_BYTES = 256 * 1024
@@ -49,6 +49,12 @@ class Receiver(Protocol):
 
     def bytes_received(self) -> None:
         """Handle the arrival of a part of a frame, which shows that the peer is alive."""
+
+    def frame_is_slow(self) -> None:
+        """Handle a frame that is still arriving; repeated every `SLOW_FRAME_INTERVAL` seconds.
+
+        The peer's later frames wait behind it, so they are late but not lost.
+        """
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
         """Handle the end of the connection. This is the last callback; it is called exactly once.

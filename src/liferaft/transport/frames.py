@@ -91,11 +91,6 @@ class FrameSplitter:
         """Whether a frame is incomplete."""
         return self.held_bytes > 0
 
-    @property
-    def announced_bytes(self) -> int:
-        """The length of the incomplete frame; 0 until its header is complete."""
-        return self._length
-
     def feed(self, chunk: bytes) -> list[bytes]:
         """Take the next bytes of the stream and return the frames that are now complete.
 

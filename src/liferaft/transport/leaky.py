@@ -18,7 +18,6 @@ import itertools
 import math
 from collections.abc import Callable
 from random import Random
-from typing import Final
 
 import msgspec
 
@@ -27,6 +26,7 @@ from liferaft.transport.address import Address
 from liferaft.transport.base import (
     HIGH_WATER_BYTES,
     LOW_WATER_BYTES,
+    SLOW_FRAME_INTERVAL,
     Listener,
     Network,
     Receiver,
@@ -41,10 +41,6 @@ REORDER_SECONDS_MIN = 0.02
 HELD_BYTES_MAX = 64 * 1024 * 1024
 """Maximum total size of the delayed frames of one direction. Further frames are dropped, as by a
 router whose queue is full."""
-
-PROGRESS_INTERVAL: Final = 0.25
-"""Seconds between two `bytes_received` callbacks while `bytes_per_second` delays a large frame. A
-real connection delivers such a frame in parts, and the peer must not seem dead meanwhile."""
 
 
 class Leak(msgspec.Struct, frozen=True, kw_only=True):
@@ -480,6 +476,7 @@ class LeakySocket:
         if not self.is_closed:
             # Copy the frame, because the sender may reuse its buffers while the frame is delayed.
             self._outgoing.take([joined(frame)])
+            self._schedule_progress()
         if is_urgent:
             self.flush()
 
@@ -551,6 +548,11 @@ class LeakySocket:
         if self._receiver is not None and not self.is_closed and not self.incoming.is_cut:
             self._receiver.bytes_received()
 
+    def frame_is_slow(self) -> None:
+        """Forward the callback, unless the incoming direction is cut."""
+        if self._receiver is not None and not self.is_closed and not self.incoming.is_cut:
+            self._receiver.frame_is_slow()
+
     def sending_paused(self) -> None:
         """Record that the inner connection has too many unsent bytes."""
         self._is_connection_paused = True
@@ -578,14 +580,24 @@ class LeakySocket:
             self.incoming = msgspec.structs.replace(self.incoming, is_cut=is_cut)
 
     def _schedule_progress(self) -> None:
-        """Report progress regularly while the bandwidth limit delays a frame."""
-        if self._progress_timer is None and self._incoming.is_transmitting(self._loop.time()):
-            self._progress_timer = self._loop.call_later(PROGRESS_INTERVAL, self._report_progress)
+        """Report progress regularly while the bandwidth limit delays a frame.
+
+        A real connection delivers such a frame in parts, and its receiver tells the sender so.
+        Neither end must seem dead meanwhile.
+        """
+        if self._progress_timer is None and self._is_transmitting():
+            self._progress_timer = self._loop.call_later(SLOW_FRAME_INTERVAL, self._report_progress)
+
+    def _is_transmitting(self) -> bool:
+        now = self._loop.time()
+        is_sending = self._outgoing.is_holding and self._outgoing.is_transmitting(now)
+        return is_sending or self._incoming.is_transmitting(now)
 
     def _report_progress(self) -> None:
         self._progress_timer = None
-        if not self._is_ended and self._incoming.is_transmitting(self._loop.time()):
+        if not self._is_ended and self._is_transmitting():
             self.bytes_received()
+            self.frame_is_slow()
             self._schedule_progress()
 
     def _settle(self) -> None:

@@ -14,13 +14,13 @@ Limits for the peer:
 
 - Until `start` is called, the socket is read only once. A peer that sends more must wait when the
   kernel's buffers are full.
-- A frame must be complete within a time that depends on its length; otherwise the connection is
-  closed.
+- A frame that has begun must arrive at `KEPT_BYTES_PER_SECOND` or faster; otherwise the connection
+  is closed.
 - If many frames arrive at once, most of them wait for a turn (`fairness.Turns`), and the socket is
   not read until they have been delivered.
-- A server stops reading from a client that does not read its replies. If the client reads nothing
-  for `frame_timeout` seconds, the connection is closed. A client keeps reading even if its own
-  write buffer is full, because the connection would deadlock if both ends stopped reading.
+- A server stops reading from a client that does not read its replies. If the client reads more
+  slowly than that rate, the connection is closed. A client keeps reading even if its own write
+  buffer is full, because the connection would deadlock if both ends stopped reading.
 - All connections of one listener share a memory limit (`fairness.Budget`).
 - After `close`, a peer that reads nothing cannot keep the socket open.
 
@@ -39,10 +39,10 @@ from liferaft.operating_system import CAN_LEND_SOCKETS
 from liferaft.transport.accept_loop import AcceptLoop
 from liferaft.transport.address import Address
 from liferaft.transport.base import (
-    BYTES_PER_SECOND_MIN,
     FRAME_BYTES_MAX,
     HIGH_WATER_BYTES,
     LOW_WATER_BYTES,
+    SLOW_FRAME_INTERVAL,
     Receiver,
     Transport,
 )
@@ -51,11 +51,23 @@ from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX, 
 from liferaft.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
 from liferaft.transport.loan import SocketLoan
 from liferaft.transport.tls import Certificate, certificate_of
+from liferaft.transport.tls_session import RECORD_BYTES_MAX
 from liferaft.transport.tls_stream import Handshakes, TlsStream
 
 FRAME_TIMEOUT = 10.0
-"""Seconds that a peer has to finish sending a frame, plus the frame's transfer time at
-`BYTES_PER_SECOND_MIN`. The same timeout applies to a peer that has stopped reading."""
+"""Seconds by which a frame may fall behind `KEPT_BYTES_PER_SECOND`. The same timeout applies to a
+peer that has stopped reading."""
+
+KEPT_BYTES_PER_SECOND = 1024
+"""The lowest transfer rate at which a connection stays open."""
+
+UNSEEN_BYTES_MAX = 256 * 1024
+"""Bytes that a client may have to read before the server's socket accepts more data. The kernels of
+both machines free their buffers in large steps."""
+
+SLOW_FRAME_AFTER = 0.05
+"""Seconds after which an incomplete frame is reported as slow. The report must reach the sender
+before that repeats a chunk of a stream."""
 
 UNCOUNTED_BYTES_MAX = 16 * 1024
 """Bytes that each connection may hold without being counted in a budget."""
@@ -150,6 +162,7 @@ class StreamTransport(asyncio.Protocol):
         self._loan: SocketLoan | None = None
         self._receiver: Receiver | None = None
         self._is_started = False
+        self._read_count = 0
         # Data that was read before `start`.
         self._early: list[bytes] = []
         # Becomes True on `close`, on `abort`, on invalid data, or when the connection ends.
@@ -171,7 +184,6 @@ class StreamTransport(asyncio.Protocol):
         self._is_alternating = False
         self._frame_since: float | None = None
         self._frame_timer: asyncio.TimerHandle | None = None
-        self._close_timer: asyncio.TimerHandle | None = None
         self._sending_timer: asyncio.TimerHandle | None = None
 
     @property
@@ -312,9 +324,8 @@ class StreamTransport(asyncio.Protocol):
         self._is_closed = True
         self.flush()
         self._stream.close()
-        waiting_bytes = self._stream.get_write_buffer_size()
-        if waiting_bytes:
-            self._watch_closing(waiting_bytes)
+        if self._stream.get_write_buffer_size():
+            self._watch_sending()
 
     def abort(self) -> None:
         """Close the connection at once and drop unsent frames."""
@@ -356,6 +367,7 @@ class StreamTransport(asyncio.Protocol):
             self._stream.pause_reading()
             self._early.append(data)
             return
+        self._read_count += 1
         self._is_alternating = self._sent_count == 1
         self._sent_count = 0
         try:
@@ -364,7 +376,8 @@ class StreamTransport(asyncio.Protocol):
             self._fail(str(error))
             return
         held_bytes = self._splitter.held_bytes
-        if not held_bytes:
+        # Empty data stands for a part of a TLS record.
+        if data and not held_bytes:
             self._frame_since = None
         else:
             if frames or self._frame_since is None:
@@ -389,16 +402,15 @@ class StreamTransport(asyncio.Protocol):
         self._is_sending_paused = True
         if self._accept is not None:
             self._pause_reading()
-        self._watch_sending(self._taken_bytes())
+        self._watch_sending()
         if self._receiver is not None and not self._is_closed:
             self._receiver.sending_paused()
 
     def resume_writing(self) -> None:
         """Handle unsent bytes below the low-water mark."""
         self._is_sending_paused = False
-        if self._sending_timer is not None:
+        if self._sending_timer is not None and not self._is_closed:
             self._sending_timer.cancel()
-            self._sending_timer = None
         self._resume_reading()
         if self._receiver is not None and not self._is_closed:
             self._receiver.sending_resumed()
@@ -494,9 +506,11 @@ class StreamTransport(asyncio.Protocol):
         """Read from the socket again, unless too many received frames or unsent replies wait."""
         if self._loan is not None:
             return  # The thread reads. The end of the loan resumes reading.
-        is_held = self._is_backlog_long or (self._is_sending_paused and self._accept is not None)
-        if self._receiver is not None and not is_held and not self._stream.is_closing():
+        if self._receiver is not None and not self._is_held() and not self._stream.is_closing():
             self._stream.resume_reading()
+
+    def _is_held(self) -> bool:
+        return self._is_backlog_long or (self._is_sending_paused and self._accept is not None)
 
     def _write_large(self, waiting: list[bytes | memoryview]) -> None:
         small: list[bytes | memoryview] = []
@@ -541,54 +555,67 @@ class StreamTransport(asyncio.Protocol):
         return ConnectionLost(f"{self.peer} closed the connection{within}")
 
     def _stop_timers(self) -> None:
-        for timer in (self._frame_timer, self._close_timer, self._sending_timer):
+        for timer in (self._frame_timer, self._sending_timer):
             if timer is not None:
                 timer.cancel()
 
     def _watch_frame(self) -> None:
         """Record when the incomplete frame began. One timer serves all frames of the connection."""
-        self._frame_since = self._loop.time()
+        self._frame_since = now = self._loop.time()
         if self._frame_timer is None and not self._is_closed:
-            self._frame_timer = self._loop.call_later(self._frame_timeout, self._check_frame)
+            self._check_frame_in(SLOW_FRAME_AFTER, read_at=now)
 
-    def _check_frame(self) -> None:
+    def _check_frame_in(self, seconds: float, *, read_at: float) -> None:
+        self._frame_timer = self._loop.call_later(
+            seconds, self._check_frame, self._frame_since, self._read_count, read_at
+        )
+
+    def _check_frame(self, since_before: float, read_count_before: int, read_at: float) -> None:
+        """Close the connection if the incomplete frame is too slow, or tell the receiver of it."""
         self._frame_timer = None
-        if self._frame_since is None:
+        if self._frame_since is None or self._is_closed:
             return
-        allowed = self._frame_timeout + self._splitter.announced_bytes / BYTES_PER_SECOND_MIN
-        due = self._frame_since + allowed
-        if self._loop.time() < due:
-            self._frame_timer = self._loop.call_at(due, self._check_frame)
+        now = self._loop.time()
+        if self._is_held():
+            self._frame_since = now  # The delay is not the peer's.
+        if self._read_count != read_count_before:
+            read_at = now
+        # TLS delivers nothing of a record before all of it has arrived.
+        unseen_bytes = RECORD_BYTES_MAX if isinstance(self._stream, TlsStream) else 0
+        moved_bytes = self._splitter.held_bytes + unseen_bytes
+        if now - self._frame_since >= self._frame_timeout + moved_bytes / KEPT_BYTES_PER_SECOND:
+            self._fail(f"a frame arrived at less than {KEPT_BYTES_PER_SECOND} bytes per second")
+        elif self._frame_since != since_before:
+            self._check_frame_in(SLOW_FRAME_AFTER, read_at=read_at)
         else:
-            self._fail(f"a frame was still incomplete after {allowed:.1f} s")
+            self._check_frame_in(SLOW_FRAME_INTERVAL, read_at=read_at)
+            # A sender whose bytes no longer arrive must notice that, and connect again.
+            if now - read_at < self._frame_timeout and self._receiver is not None:
+                self._receiver.frame_is_slow()
 
-    def _taken_bytes(self) -> int:
-        """Return how many bytes have left this process since the start."""
-        return self._written_bytes - self._stream.get_write_buffer_size()
+    def _progress(self) -> tuple[int, int]:
+        """Return how many bytes have left this process, and how often it has received some."""
+        return self._written_bytes - self._stream.get_write_buffer_size(), self._read_count
 
-    def _watch_sending(self, taken_bytes: int) -> None:
+    def _watch_sending(self) -> None:
+        """Close the connection if the peer neither accepts nor sends data for too long."""
+        seconds = self._frame_timeout
+        if self._accept is not None and not self._is_closed:
+            # A server reads nothing meanwhile, so it does not hear from a slow client.
+            seconds += UNSEEN_BYTES_MAX / KEPT_BYTES_PER_SECOND
+        if self._sending_timer is not None:
+            self._sending_timer.cancel()
         self._sending_timer = self._loop.call_later(
-            self._frame_timeout, self._check_sending, taken_bytes
+            seconds, self._check_sending, self._progress(), seconds
         )
 
-    def _check_sending(self, taken_bytes_before: int) -> None:
-        taken_bytes = self._taken_bytes()
-        if taken_bytes > taken_bytes_before:
-            self._watch_sending(taken_bytes)
+    def _check_sending(self, before: tuple[int, int], seconds: float) -> None:
+        taken_bytes, read_count = self._progress()
+        taken_bytes_before, read_count_before = before
+        if taken_bytes > taken_bytes_before or read_count > read_count_before:
+            self._watch_sending()
         else:
-            self._fail(f"the peer accepted no data for {self._frame_timeout:.1f} s")
-
-    def _watch_closing(self, waiting_bytes: int) -> None:
-        self._close_timer = self._loop.call_later(
-            self._frame_timeout, self._check_closing, waiting_bytes
-        )
-
-    def _check_closing(self, waiting_bytes_before: int) -> None:
-        waiting_bytes = self._stream.get_write_buffer_size()
-        if waiting_bytes < waiting_bytes_before:
-            self._watch_closing(waiting_bytes)
-        else:
-            self._stream.abort()
+            self._fail(f"the peer accepted no data for {seconds:.1f} s")
 
 
 _listening: dict[Address, int] = {}

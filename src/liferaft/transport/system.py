@@ -19,10 +19,9 @@ from liferaft.transport.unix import connect_unix, listen_unix
 class SystemNetwork:
     """A `Network` that uses the sockets of the operating system.
 
-    `frame_timeout` limits, in seconds, how long a frame may stay incomplete (large frames get more
-    time, in proportion to their length) and how long the peer may accept no data. With `tls`, TCP
-    connections are encrypted. Without `tls`, `listen` refuses any address that other machines can
-    reach, unless `is_insecure` is true.
+    `frame_timeout` limits, in seconds, how far a frame may fall behind a rate of 1 KiB per second,
+    and how long a server may accept no data. With `tls`, TCP connections are encrypted. Without
+    `tls`, `listen` refuses any address that other machines can reach, unless `is_insecure` is true.
     """
 
     def __init__(

@@ -134,7 +134,11 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         """Continue the handshake, or decrypt and deliver."""
         if self._is_established:
             self.session.decrypt(data)
-            self._deliver()
+            if data and self.session.is_idle and self._may_deliver():
+                # On a slow connection a record takes seconds, and the peer must not seem dead.
+                self._inner.data_received(b"")
+            else:
+                self._deliver()
         else:
             self._continue_handshake(data)
 

@@ -12,11 +12,10 @@ from liferaft.errors import (
     NoLeader,
     Unreachable,
 )
-from liferaft.rpc.protocol.retransmission import travel_time
+from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN, travel_time
 from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
-from liferaft.transport.base import BYTES_PER_SECOND_MIN
 from tests.rpc.manual_client import INCREMENT, VALUE, ManualClient
 
 

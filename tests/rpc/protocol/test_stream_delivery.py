@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from liferaft.errors import ProtocolError
 from liferaft.rpc.protocol import stream_delivery
-from liferaft.rpc.protocol.retransmission import LARGE_BYTES_PER_SECOND
+from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN, LARGE_BYTES_PER_SECOND
 from liferaft.rpc.protocol.stream_delivery import (
     RESEND_FIRST,
     WINDOW,
@@ -20,7 +20,6 @@ from liferaft.rpc.protocol.stream_delivery import (
 )
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.frames import Chunk, Credit
-from liferaft.transport.base import BYTES_PER_SECOND_MIN
 
 CHANNEL = 1
 

@@ -85,6 +85,10 @@ class FakeRequest:
     def is_connected(self) -> bool:
         return True
 
+    @property
+    def is_congested(self) -> bool:
+        return False
+
     def flush(self) -> None:
         self.working()
 

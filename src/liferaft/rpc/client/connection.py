@@ -321,6 +321,10 @@ class ClientConnection(CallDriver):
             self._leave(Disconnect(error))
         self._flush()
 
+    def _frame_is_slow(self) -> None:
+        self._calls.liveness.note_slow_frame(self._loop.time())
+        self._protocol.report_slow_frame()
+
     def _start_protocol(self) -> None:
         """Create the `RpcProtocol`.
 
@@ -590,7 +594,9 @@ class ClientConnection(CallDriver):
     async def _use(self, transport: Transport) -> "_ConnectionEvents":
         """Run the connection until either side ends it."""
         opened_at = self._loop.time()
-        events = _ConnectionEvents(self._calls, self.frames_received, self._flush)
+        events = _ConnectionEvents(
+            self._calls, self.frames_received, self._frame_is_slow, self._flush
+        )
         self.transport, self._events, self._send = transport, events, transport.send
         transport.start(events)
         silent = Unreachable("the server does not answer the handshake")
@@ -646,7 +652,11 @@ class _ConnectionEvents:
     """Receives the events of one network connection, and ignores them once it has ended."""
 
     def __init__(
-        self, calls: OutgoingCalls[Any], on_frames: Callable[..., None], flush: Callable[[], None]
+        self,
+        calls: OutgoingCalls[Any],
+        on_frames: Callable[..., None],
+        on_slow_frame: Callable[[], None],
+        flush: Callable[[], None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.ended: Final[asyncio.Future[LiferaftError | None]] = self._loop.create_future()
@@ -654,6 +664,7 @@ class _ConnectionEvents:
         self.is_unfit = False
         # The transport calls `on_frames` directly, because it runs for every socket read.
         self.frames_received = on_frames
+        self._on_slow_frame = on_slow_frame
         self._calls, self._flush = calls, flush
         self._is_current = True
 
@@ -681,6 +692,11 @@ class _ConnectionEvents:
         """See `Receiver`."""
         if self._is_current:
             self._calls.liveness.bytes_received(self._loop.time())
+
+    def frame_is_slow(self) -> None:
+        """See `Receiver`."""
+        if self._is_current:
+            self._on_slow_frame()
 
     def sending_paused(self) -> None:
         """See `Receiver`. New calls are still accepted: `UNANSWERED_MAX` limits their number."""

@@ -151,6 +151,9 @@ class _Probe:
     def bytes_received(self) -> None:
         """See `Receiver`. Nothing to do, as the answers are small."""
 
+    def frame_is_slow(self) -> None:
+        """See `Receiver`."""
+
     def sending_paused(self) -> None:
         """See `Receiver`. A probe sends too little data to need backpressure."""
 

@@ -29,6 +29,7 @@ from liferaft.rpc.protocol.dispatch import (
     SessionDispatcher,
 )
 from liferaft.rpc.protocol.incoming import Refusals
+from liferaft.rpc.protocol.retransmission import CONGESTED_FOR
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of
 from liferaft.rpc.wire.call_limits import excess_text
@@ -122,6 +123,10 @@ class RpcProtocol:
         # Maps the number of each waiting query of the peer to the function that drops the query.
         self.waiting: Final[dict[int, Callable[[], None]]] = {}
         self.is_closed = False
+        self.is_sending_paused = False
+        """Whether the connection's write buffer is full. A server sets it."""
+        self._clock = clock
+        self._in_transit_at = -math.inf
         self.refusals: Final = Refusals(clock)
         self.bound: Final[dict[str, Dispatcher]] = {}
         # Frames such as `Cancel` and `Chunk` do not name an object, so they are passed to every
@@ -149,6 +154,16 @@ class RpcProtocol:
         self.is_closed = True
         for abandon in list(self.waiting.values()):
             abandon()
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether frames wait in the connection, so that a copy of one would only delay them."""
+        return self.is_sending_paused or self._clock() - self._in_transit_at < CONGESTED_FOR
+
+    def report_slow_frame(self) -> None:
+        """Tell the peer that one of its frames is still arriving."""
+        self._in_transit_at = self._clock()
+        self.send(encode(wire.STILL_RECEIVING))
 
     def redirect(self, number: int, address: str | None) -> wire.Redirect:
         """Return the frame that redirects the client to another server."""
@@ -199,6 +214,9 @@ class RpcProtocol:
                 unsigned = msgspec.structs.replace(frame, number=abs(frame.number))
                 for dispatcher in self.session_dispatchers:
                     dispatcher.stream(session, unsigned)
+            case wire.STILL_RECEIVING:
+                self._in_transit_at = now
+                self._on_answer(frame, now)
             case wire.Failure() | wire.Working() | wire.Chunk() | wire.Credit():
                 self._on_answer(frame, now)
             case wire.Cancel() if frame.number in self.waiting:
@@ -296,6 +314,10 @@ class _Request(msgspec.Struct, eq=False):
     @property
     def is_connected(self) -> bool:
         return not self.protocol.is_closed
+
+    @property
+    def is_congested(self) -> bool:
+        return self.protocol.is_congested
 
     def answer(self, frame: CallFrame) -> None:
         if self.is_answered:

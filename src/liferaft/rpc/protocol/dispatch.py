@@ -98,6 +98,10 @@ class Request(Protocol):
     def is_connected(self) -> bool:
         """Whether an answer can still reach the client over this request's connection."""
 
+    @property
+    def is_congested(self) -> bool:
+        """Whether frames wait in this request's connection, so that none should be repeated."""
+
     def answer(self, frame: CallFrame) -> None:
         """Send an encoded `Reply` or `Failure` with this call's number."""
 

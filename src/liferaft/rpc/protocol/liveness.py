@@ -1,12 +1,10 @@
 """Decides when a client pings its server, and when the server has been silent for too long."""
 
 import math
-from typing import Final
 
 import msgspec
 
-LARGE_REPLY_GAP_MAX: Final = 1.0
-"""No call is resent for this many seconds after a part of a large reply has arrived."""
+from liferaft.rpc.protocol.retransmission import CONGESTED_FOR
 
 
 class Timing(msgspec.Struct, frozen=True):
@@ -35,8 +33,8 @@ class Liveness:
         self._pinged_at = 0.0
         # When the first call or ping after an idle period was sent.
         self._asked_at = 0.0
-        # When a part of a large frame last arrived.
-        self._bytes_at = -math.inf
+        # When a large frame was last known to be on its way, in either direction.
+        self._in_transit_at = -math.inf
         # Whether the transport has paused sending because its write buffer is full.
         self._is_sending_paused = False
 
@@ -52,7 +50,11 @@ class Liveness:
 
     def bytes_received(self, now: float) -> None:
         """Record that a part of a large frame was received."""
-        self.received_at = self._bytes_at = now
+        self.received_at = self._in_transit_at = now
+
+    def note_slow_frame(self, now: float) -> None:
+        """Record that a frame is still on its way, in either direction."""
+        self._in_transit_at = now
 
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether the transport's write buffer is full, and restart the silence timer."""
@@ -60,8 +62,8 @@ class Liveness:
         self._asked_at = self._pinged_at = now
 
     def is_congested(self, now: float) -> bool:
-        """Whether to delay resends: the write buffer is full, or a large reply is arriving."""
-        return self._is_sending_paused or now - self._bytes_at < LARGE_REPLY_GAP_MAX
+        """Whether to delay resends: the write buffer is full, or a large frame is on its way."""
+        return self._is_sending_paused or now - self._in_transit_at < CONGESTED_FOR
 
     def ask(self, now: float) -> None:
         """Start the silence timer for a request, unless an earlier request has started it."""

@@ -350,7 +350,9 @@ class OutgoingCalls(Generic[WaiterT]):
     def send_streams(self, call: PendingCall[WaiterT], now: float) -> None:
         """Send the chunks and credit that the streams of a call have ready."""
         if self.state.is_bound and call.sent_count and call.streams is not None:
-            self.effects += call.streams.frames(self._stream_sign * call.number, now)
+            number = self._stream_sign * call.number
+            is_congested = self.liveness.is_congested(now)
+            self.effects += call.streams.frames(number, now, is_congested=is_congested)
             self._wake_at(call.streams.due())
 
     def cancel(self, call: PendingCall[WaiterT]) -> None:
@@ -668,6 +670,9 @@ class OutgoingCalls(Generic[WaiterT]):
             self.receive_reply(frame, now)
 
     def _working(self, frame: wire.Working, now: float) -> None:
+        if frame == wire.STILL_RECEIVING:
+            self.liveness.note_slow_frame(now)
+            return
         if frame.is_waiting and self.handshake.is_durable:
             self._start_waiting(frame.number, now)
             return

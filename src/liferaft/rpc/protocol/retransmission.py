@@ -8,7 +8,6 @@ import math
 from typing import Final
 
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.transport.base import BYTES_PER_SECOND_MIN
 
 ESTIMATE_MIN: Final = 0.05
 """The shortest resend interval, in seconds.
@@ -38,6 +37,11 @@ PACKET_BYTES: Final = 1400
 SLOW_FRAME_BYTES: Final = 64 * 1024
 LARGE_BYTES_PER_SECOND: Final = 1024 * 1024
 """The assumed transfer rate of a large call, so that it is not resent while still in transit."""
+BYTES_PER_SECOND_MIN: Final = 128 * 1024
+"""The lowest transfer rate that a sender assumes by itself: 1 Mbit/s. On a slower connection, the
+receiver reports that a frame is still arriving (`frames.STILL_RECEIVING`)."""
+CONGESTED_FOR: Final = 1.0
+"""Nothing is resent for this many seconds after a sign that a frame is still on its way."""
 WORKING_INTERVAL: Final = 2.0
 """Seconds between repetitions of a call that the server is executing."""
 

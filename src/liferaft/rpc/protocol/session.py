@@ -9,7 +9,7 @@ import msgspec
 
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.protocol.liveness import Liveness
-from liferaft.rpc.protocol.retransmission import SLOW_FRAME_BYTES
+from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN, SLOW_FRAME_BYTES
 from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import MethodSignature
@@ -17,7 +17,6 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of, with_outline
 from liferaft.rpc.wire.call_limits import too_large
 from liferaft.rpc.wire.codec import TIME_LEFT_MAX, decode_frame, encode
-from liferaft.transport.base import BYTES_PER_SECOND_MIN
 from liferaft.transport.frames import joined
 
 WaiterT = TypeVar("WaiterT")

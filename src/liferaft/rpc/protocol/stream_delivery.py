@@ -24,10 +24,13 @@ from typing import Final
 import msgspec
 
 from liferaft.errors import ProtocolError
-from liferaft.rpc.protocol.retransmission import BACKOFF_MAX, LARGE_BYTES_PER_SECOND
+from liferaft.rpc.protocol.retransmission import (
+    BACKOFF_MAX,
+    BYTES_PER_SECOND_MIN,
+    LARGE_BYTES_PER_SECOND,
+)
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Chunk, Credit
-from liferaft.transport.base import BYTES_PER_SECOND_MIN
 
 RESULT: Final = 0
 """The channel number of a call's result stream."""
@@ -74,6 +77,8 @@ class Sender:
         self._sent: deque[_Sent] = deque()
         self._interval = RESEND_FIRST
         self._resend_at = 0.0
+        # Whether the last credit told nothing new, so that the receiver lacks a chunk.
+        self._is_credit_repeated = False
         # Assumed speed of large chunks, in bytes per second.
         self._rate: float = LARGE_BYTES_PER_SECOND
 
@@ -112,12 +117,15 @@ class Sender:
         """Process a `Credit` frame. Stale and duplicate frames have no effect."""
         if credit.received > self._next_sequence:
             raise ProtocolError("a credit acknowledges items that were never sent")
+        self._is_credit_repeated = True
         if credit.until > self._until:
+            self._is_credit_repeated = False
             self._until = credit.until
             self._interval = RESEND_FIRST
             self._resend_at = 0.0
         while self._sent and self._sent[0].end <= credit.received:
             self._held_bytes -= self._sent.popleft().size_bytes
+            self._is_credit_repeated = False
             self._interval = RESEND_FIRST
             self._resend_at = 0.0
         if credit.is_closed and not self.is_closed:
@@ -133,6 +141,11 @@ class Sender:
             return 0.0
         return self._resend_at if self._is_waiting else None
 
+    def postpone_resend(self, now: float) -> None:
+        """Wait for another interval, because the chunks or their credit are still on their way."""
+        if 0.0 < self._resend_at <= now:
+            self._resend_at = now + BACKOFF_MAX
+
     def chunks(self, number: int, channel: int, now: float) -> Iterator[Chunk]:
         """Return the chunks to send now: new ones, and those not acknowledged in time."""
         if self._is_waiting and 0.0 < self._resend_at <= now:
@@ -143,7 +156,11 @@ class Sender:
                 self._rate = max(self._rate / 2, BYTES_PER_SECOND_MIN)
             self._resend_at = now + self._resend_after
             probe = Chunk(number, channel, self._next_sequence - 1, [], is_last=False)
-            yield from [sent.chunk for sent in self._sent] or [probe]
+            missing = [sent.chunk for sent in self._sent] or [probe]
+            # Silence alone may mean that the connection is slow, and a copy of the whole window
+            # would delay it further.
+            is_cheap = self._held_bytes <= CHUNK_BYTES
+            yield from missing if self._is_credit_repeated or is_cheap else missing[:1]
         while self._offered or self._is_end_offered:
             chunk = self._next_chunk(number, channel)
             self._sent.append(_Sent(chunk, self._next_sequence, now))
@@ -302,13 +319,15 @@ class CallStreams:
                 raise ProtocolError(f"channel {frame.channel} of a call accepts no credit")
             sender.take_credit(frame)
 
-    def frames(self, number: int, now: float) -> list[bytes]:
-        """Return the encoded frames to send now."""
+    def frames(self, number: int, now: float, *, is_congested: bool = False) -> list[bytes]:
+        """Return the encoded frames to send now; with `is_congested`, repeat no chunk."""
         found: list[bytes] = []
         for channel, receiver in self.receivers.items():
             if receiver.needs_credit:
                 found.append(encode(receiver.credit(number, channel)))
         for channel, sender in self.senders.items():
+            if is_congested:
+                sender.postpone_resend(now)
             found += map(encode, sender.chunks(number, channel, now))
         return found
 

@@ -531,7 +531,8 @@ class ServedStreams:
         if self._has_ended:
             return
         request = self._request()
-        for frame in self._streams.frames(self._sign * request.call.number, self._loop.time()):
+        number, now = self._sign * request.call.number, self._loop.time()
+        for frame in self._streams.frames(number, now, is_congested=request.is_congested):
             request.push(frame)
         if self._timer is not None:
             self._timer.cancel()

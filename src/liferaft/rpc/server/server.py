@@ -541,7 +541,6 @@ class ServedConnection:
         loop = server.loop
         self.transport = transport
         self.received_at = loop.time()
-        self.is_paused = False
         self._protocol = RpcProtocol(
             Side.SERVER,
             peer=transport.peer,
@@ -569,6 +568,11 @@ class ServedConnection:
     def session(self) -> bytes | None:
         """The client's session; None before its `Hello`."""
         return self._protocol.session
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the server reads nothing, because the client has not taken its replies yet."""
+        return self._protocol.is_sending_paused
 
     # Events of the connection.
 
@@ -626,13 +630,18 @@ class ServedConnection:
         """See `Receiver`."""
         self.received_at = self._server.loop.time()
 
+    def frame_is_slow(self) -> None:
+        """See `Receiver`."""
+        if self._protocol.bound:
+            self._protocol.report_slow_frame()
+
     def sending_paused(self) -> None:
         """See `Receiver`. The transport stops reading from the client until sending resumes."""
-        self.is_paused = True
+        self._protocol.is_sending_paused = True
 
     def sending_resumed(self) -> None:
         """See `Receiver`."""
-        self.is_paused = False
+        self._protocol.is_sending_paused = False
         self.received_at = self._server.loop.time()
 
     def end(self, reason: str, *, is_final: bool) -> None:

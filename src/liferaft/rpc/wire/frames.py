@@ -200,6 +200,14 @@ class Working(msgspec.Struct, frozen=True, array_like=True, tag=10):
     is_waiting: bool = False
 
 
+STILL_RECEIVING: Final = Working(0)
+"""Says that a frame of the other end has begun to arrive, and is not complete yet.
+
+That end gets no answers meanwhile, because its pings wait behind the frame. Without this notice it
+would consider the connection dead, or fill it with copies of the frame.
+"""
+
+
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=11):
     """The client no longer needs the reply to this call."""
 
