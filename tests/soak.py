@@ -41,7 +41,7 @@ WORKLOADS = {
     " --invariant examples.bank.bank:no_money_lost",
 }
 FIGURES = ("seeds", "virtual_hours", "events", "elections", "applied")
-ATTACKS = 11
+ATTACKS = 16
 MACHINES = (
     "tests/transport/test_transport_machine.py",
     "tests/rpc/protocol/test_session_machine.py",

@@ -150,6 +150,9 @@ class MemoryTransport:
         """See `Transport`. Received frames are in memory already, so they need no check."""
         self._frame_bytes_max = max(bytes_max, FRAME_BYTES_MAX)
 
+    def restrict(self, frame_bytes_max: int) -> None:
+        """Do nothing, because the frames are in memory already."""
+
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 

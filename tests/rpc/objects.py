@@ -13,6 +13,7 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub, core_of
 from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises
+from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.server import Limits, Server
 from liferaft.transport.address import parse_address, parse_addresses
 from liferaft.transport.base import Network
@@ -94,7 +95,9 @@ class RestartableServer:
         limits: Limits | None = None,
         memory: MemoryLimits | None = None,
         threads: int = 0,
+        tokens: Tokens | None = None,
     ) -> None:
+        self._tokens = tokens
         self._network = network
         self._implementation = implementation
         self._interface = interface
@@ -112,7 +115,11 @@ class RestartableServer:
             memory=self._memory,
         )
         self.current = Server(
-            self._address, network=self._network, random=self._random, limits=self._limits
+            self._address,
+            network=self._network,
+            random=self._random,
+            limits=self._limits,
+            tokens=self._tokens,
         )
         self.current.host(self._interface.__name__, self.dispatcher)
         await self.current.start()

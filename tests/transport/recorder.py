@@ -43,6 +43,12 @@ class Recorder:
     def frame_is_slow(self) -> None:
         assert not self.ends, "connection_closed is the last callback"
         self.slow_frames += 1
+        self._changed.set()
+
+    async def wait_slow_frame(self) -> None:
+        while not self.slow_frames:
+            self._changed.clear()
+            await self._changed.wait()
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
         self.ends.append(reason)

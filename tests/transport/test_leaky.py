@@ -323,6 +323,8 @@ class ScriptedTransport:
     def limit_frames(self, bytes_max: int) -> None:
         """Do nothing, because the frames are in memory already."""
 
+    def restrict(self, frame_bytes_max: int) -> None: ...
+
     def prefer(self) -> None:
         pass
 

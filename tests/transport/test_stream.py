@@ -348,6 +348,74 @@ class TestTurns:
         assert [] == recorder.frames
 
 
+class TestRestricted:
+    """A peer without access."""
+
+    async def test_a_larger_frame_is_refused_until_access_is_granted(self) -> None:
+        stranger, granted = make_transport(is_accepted=True), make_transport(is_accepted=True)
+        for transport in (stranger, granted):
+            FakeTransport(transport)
+            transport.restrict(100)
+            transport.start(Ignore())
+        granted.limit_frames(1000)
+        await pass_turns()
+        for transport in (stranger, granted):
+            transport.data_received((101).to_bytes(4))
+
+        assert stranger.is_closed
+        assert not granted.is_closed
+
+    async def test_the_rest_of_a_read_is_not_split_after_the_receiver_has_closed(self) -> None:
+        transport = make_transport(is_accepted=True)
+        FakeTransport(transport)
+        transport.restrict(100)
+        counts: list[int] = []
+
+        class Closing(Ignore):
+            def frames_received(self, frames: list[bytes]) -> None:
+                counts.append(len(frames))
+                transport.close()
+
+        transport.start(Closing())
+        await pass_turns()
+        transport.data_received(encode_frame(b"tiny", 100) * 30_000)
+
+        assert [512] == counts
+
+    async def test_no_frame_is_lost_if_access_is_granted_within_a_read(self) -> None:
+        transport = make_transport(is_accepted=True)
+        FakeTransport(transport)
+        transport.restrict(100)
+
+        class Granting(Recorder):
+            def frames_received(self, frames: list[bytes]) -> None:
+                transport.limit_frames(1000)
+                super().frames_received(frames)
+
+        recorder = Granting(transport)
+        await pass_turns()
+        frames = [*numbered(2_000), bytes(1000)]
+        transport.data_received(b"".join(encode_frame(frame, 1000) for frame in frames))
+
+        assert frames == await recorder.wait_frames(len(frames))
+
+    async def test_incomplete_frames_have_a_small_budget_that_spares_other_clients(self) -> None:
+        shares = StreamShares()
+        transports = [make_transport(is_accepted=True, shares=shares) for _ in range(21)]
+        granted, *strangers = transports
+        for transport in transports:
+            FakeTransport(transport)
+            transport.start(Ignore())
+        await pass_turns()
+        granted.data_received((2**20).to_bytes(4) + bytes(100_000))
+        for transport in strangers:
+            transport.restrict(2**20)
+            transport.data_received((2**20).to_bytes(4) + bytes(1_000_000))
+
+        assert 16 == sum(not each.is_closed for each in strangers)
+        assert not granted.is_closed
+
+
 @pytest.mark.looptime
 class TestPressure:
     """A peer that does not read."""

@@ -3,7 +3,7 @@
 import asyncio
 import errno
 import socket
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -13,7 +13,7 @@ from liferaft.transport.base import Transport
 from liferaft.transport.stream import StreamTransport
 from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tcp import is_connected_to_itself
-from tests.transport.recorder import Acceptor, Recorder, end_all, make_pair
+from tests.transport.recorder import TIMEOUT, Acceptor, Recorder, end_all, make_pair
 
 
 async def test_the_listener_has_the_port_that_the_system_chose() -> None:
@@ -36,6 +36,23 @@ async def test_a_host_name_with_several_addresses_gets_one_port(host: str) -> No
 
     assert host == address.host
     assert str(address) == connecting.peer
+
+
+async def test_waiting_connections_are_accepted_a_few_at_a_time() -> None:
+    """Otherwise they would take all descriptors before the server can close any."""
+    acceptor = Acceptor()
+    listener = await SystemNetwork().listen(parse_address("127.0.0.1:0"), acceptor)
+    with ExitStack() as clients:
+        for _ in range(30):
+            target = "127.0.0.1", listener.address.port
+            clients.enter_context(socket.create_connection(target, TIMEOUT))
+        accepted = [await acceptor.next_transport()]
+        at_once = acceptor.waiting
+        accepted += [await acceptor.next_transport() for _ in range(29)]
+        await end_all(*accepted)
+    await listener.close()
+
+    assert at_once < 20
 
 
 async def test_a_listener_on_windows_survives_an_error_of_accept(

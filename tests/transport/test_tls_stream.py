@@ -140,6 +140,57 @@ class TestHandshake:
 
         assert 0 == acceptor.waiting
 
+    @pytest.mark.parametrize("limit", ["count", "descriptors"])
+    async def test_the_oldest_unfinished_handshake_makes_room_for_a_new_one(
+        self, files: Files, monkeypatch: pytest.MonkeyPatch, limit: str
+    ) -> None:
+        monkeypatch.setattr(HANDSHAKE_TIMEOUT, 1000.0)
+        if limit == "count":
+            monkeypatch.setattr("liferaft.transport.tls_stream.HANDSHAKES_MAX", 2)
+        else:
+            monkeypatch.setattr("liferaft.transport.tls_stream.HANDSHAKES_MIN", 2)
+            monkeypatch.setattr(descriptors, "connections_max", lambda: 0)
+        acceptor = Acceptor()
+        listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, acceptor)
+        oldest, *others = [Peer(files, listener.address) for _ in range(3)]
+        with oldest.socket:
+            assert b"" == await oldest.read()
+        for peer in others:
+            with peer.socket:
+                await peer.begin_handshake()
+                peer.socket.sendall(peer.session.take_records())
+                await end_all(await acceptor.next_transport())
+        await listener.close()
+
+    async def test_many_clients_may_shake_hands_at_once_while_descriptors_are_free(
+        self, files: Files
+    ) -> None:
+        acceptor = Acceptor()
+        listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, acceptor)
+        peers = [Peer(files, listener.address) for _ in range(20)]
+        for peer in peers:
+            await peer.begin_handshake()
+        for peer in peers:
+            with peer.socket:
+                peer.socket.sendall(peer.session.take_records())
+                await end_all(await acceptor.next_transport())
+        await listener.close()
+
+    async def test_a_client_that_sends_a_huge_first_message_is_disconnected(
+        self, files: Files, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(HANDSHAKE_TIMEOUT, 1000.0)
+        listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, Acceptor())
+        peer = Peer(files, listener.address)
+        # Three records with the beginning of a ClientHello of 100,000 bytes (RFC 8446, 4 and 5.1).
+        header = b"\x16\x03\x01" + (16_000).to_bytes(2)
+        first = header + b"\x01" + (100_000).to_bytes(3) + bytes(15_996)
+        with peer.socket, contextlib.suppress(ConnectionResetError):
+            records = first + 2 * (header + bytes(16_000))
+            await asyncio.get_running_loop().sock_sendall(peer.socket, records)
+            assert b"" == await peer.read()
+        await listener.close()
+
     @pytest.mark.parametrize("turns", range(5))
     async def test_a_listener_closes_its_unfinished_handshakes(
         self, files: Files, monkeypatch: pytest.MonkeyPatch, turns: int
@@ -227,6 +278,16 @@ class TestRecords:
         assert isinstance(reason, ConnectionLost)
         assert isinstance(reason.__cause__, ssl.SSLError)
         assert [b"good"] == scene.recorder.frames
+
+    async def test_a_part_of_a_record_shows_that_the_peer_is_alive(self, scene: Scene) -> None:
+        record = scene.peer.record(b"slow")
+        scene.peer.socket.sendall(record[:-1])
+        async with asyncio.timeout(TIMEOUT):
+            await scene.recorder.wait_slow_frame()
+        scene.peer.socket.sendall(record[-1:])
+
+        assert 1 == scene.recorder.parts
+        assert [b"slow"] == await scene.recorder.wait_frames(1)
 
     async def test_a_client_that_reads_nothing_is_disconnected(
         self, files: Files, monkeypatch: pytest.MonkeyPatch

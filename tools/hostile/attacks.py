@@ -1,7 +1,8 @@
 """Attacks by clients that know only the address of a server.
 
 They write to plain sockets, so the library on their side does not enforce the protocol. They have
-no certificate and no token. Against a server with TLS, the attacks on frames run inside of TLS.
+no token, and no certificate or a revoked one. Against a server with TLS, the attacks on frames run
+inside of TLS.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from typing import Final
 import msgspec
 
 from liferaft.cluster.members.envelope import NodeInfo, encode_envelope
+from liferaft.cluster.members.revocation import REMOVAL_OBJECT
 from liferaft.cluster.peers import PEER_OBJECT
 from liferaft.raft.messages import (
     AppendEntries,
@@ -27,6 +29,7 @@ from liferaft.raft.types import NodeId
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import FRAME_BYTES_MAX
+from liferaft.transport.tls import Tls
 from liferaft.transport.tls_session import TlsSession
 
 _LENGTH: Final = struct.Struct(">I")
@@ -53,6 +56,8 @@ class Target(msgspec.Struct, frozen=True):
     cluster: str = ""
     node_ids: tuple[NodeId, ...] = ()
     has_tls: bool = False
+    revoked: Tls | None = None
+    """The certificate and the key of a former client."""
 
 
 class Attacker:
@@ -65,6 +70,8 @@ class Attacker:
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.context.check_hostname = False
         self.context.verify_mode = ssl.CERT_NONE
+        if target.revoked is not None and target.revoked.certificate:
+            self.context.load_cert_chain(target.revoked.certificate, target.revoked.key)
         self._reached = asyncio.Event()
 
     def add_actions(self, count: int = 1) -> None:
@@ -114,6 +121,8 @@ class Attack(msgspec.Struct, frozen=True):
     is_for_nodes: bool = False
     is_for_tls: bool = False
     """Whether it attacks TLS itself. It gets a plain socket to a server with TLS."""
+    lacks_access: bool = False
+    """Whether it attacks a secure node that has few files, with a revoked certificate."""
 
 
 def framed(frame: wire.Frame) -> bytes:
@@ -164,6 +173,7 @@ async def length_bombs(
 ) -> None:
     """Announce a frame of the maximum size or larger, and send only a part. Counts frames."""
     writer.write(_greeting(attacker))
+    await reader.readexactly(_LENGTH.size)  # Only a welcomed client may send large frames.
     if attacker.random.random() < 0.5:
         writer.write(_LENGTH.pack(attacker.random.choice((FRAME_BYTES_MAX + 1, 2**32 - 1))))
     else:
@@ -278,6 +288,60 @@ async def tls_records(
     await _until_closed(reader)
 
 
+def _many_signatures(count: int) -> bytes:
+    """Return a `Bind` with this many signatures, which take 15 times their size when decoded."""
+    signatures = dict.fromkeys(map("{:x}".format, range(count)), "")
+    return framed(wire.Bind("", signatures, is_resumed=False))
+
+
+_BIND_BELOW_LIMIT: Final = _many_signatures(140_000)
+
+
+async def large_binds(
+    attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Send frames of almost 1 MiB that are costly to decode, or begin a larger one. Counts them."""
+    writer.write(_greeting(attacker, REMOVAL_OBJECT))
+    larger = _LENGTH.pack(60_000_000) + _BIND_BELOW_LIMIT
+    for frame in (_BIND_BELOW_LIMIT, attacker.random.choice((_BIND_BELOW_LIMIT, larger))):
+        writer.write(frame)
+        attacker.add_actions()
+        await writer.drain()
+    await _until_closed(reader)
+
+
+async def unfinished_binds(
+    attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Send a frame of almost 1 MiB without its last byte. Counts frames."""
+    writer.write(_BIND_BELOW_LIMIT[:-1])
+    attacker.add_actions()
+    await writer.drain()
+    await _until_closed(reader)
+
+
+async def one_way_calls(
+    attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Bind the object that needs no access, and flood it with invalid calls. Counts calls."""
+    writer.write(_greeting(attacker, REMOVAL_OBJECT))
+    for _ in ("Welcome", "Bound"):
+        await reader.readexactly(_LENGTH.unpack(await reader.readexactly(_LENGTH.size))[0])
+    count = 10_000
+    writer.write(framed(wire.Notify(REMOVAL_OBJECT, "missing", wire.NOTHING)) * count)
+    attacker.add_actions(count)
+    await _until_closed(reader)
+
+
+async def reserve(
+    attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Bind the reserved object that needs no access, and stay. Counts connections."""
+    writer.write(_greeting(attacker, REMOVAL_OBJECT))
+    attacker.add_actions()
+    await _until_closed(reader)
+
+
 async def huge_numbers(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
@@ -343,4 +407,9 @@ ATTACKS: Final[Mapping[str, Attack]] = {
     "tls-stalls": Attack(tls_stalls, connections=500, is_for_tls=True),
     "tls-records": Attack(tls_records, connections=50, is_for_tls=True),
     "huge-numbers": Attack(huge_numbers, connections=4, is_for_nodes=True),
+    "few-files": Attack(tls_stalls, connections=300, is_for_tls=True, lacks_access=True),
+    "reserve": Attack(reserve, connections=300, lacks_access=True),
+    "large-binds": Attack(large_binds, connections=20, lacks_access=True),
+    "unfinished-binds": Attack(unfinished_binds, connections=150, lacks_access=True),
+    "one-way-calls": Attack(one_way_calls, connections=20, lacks_access=True),
 }

@@ -6,6 +6,7 @@ The server and the attackers run in separate processes, the normal clients in th
 import asyncio
 import contextlib
 import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -21,12 +22,15 @@ from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.child import ChildProcess
 from liferaft.rpc.wire.codec import encode
 from liferaft.sim.dictionary import Dictionary
-from liferaft.testing.processes import LocalCluster
+from liferaft.testing.processes import LocalCluster, free_addresses
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.stream import LARGE_FRAMES_MAX
 from liferaft.transport.tls import Tls
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 from tools.processes import resident_bytes
+
+NAME: Final = "Pairs"
+"""The name of the served object."""
 
 CLIENTS: Final = 4
 IN_FLIGHT: Final = 4
@@ -34,6 +38,11 @@ IN_FLIGHT: Final = 4
 
 THROUGHPUT_MIN: Final = 0.5
 GROWTH_BYTES_MAX: Final = 100 * 1024 * 1024
+
+LOG_LINES_PER_SECOND_MAX: Final = 20
+
+FEW_FILES: Final = 256
+"""The limit of open files of the node that clients without access attack."""
 
 BASELINE_SECONDS_MAX: Final = 10.0
 BEGIN_SECONDS_MAX: Final = 60.0
@@ -54,6 +63,7 @@ class Outcome(msgspec.Struct, frozen=True):
     memory_before: int
     memory_peak: int
     is_alive: bool
+    log_lines: int = 0
 
     @property
     def kept(self) -> float:
@@ -79,7 +89,23 @@ class Outcome(msgspec.Struct, frozen=True):
             and self.failures == 0
             and self.kept >= THROUGHPUT_MIN
             and self.growth_bytes < self.growth_bytes_max
+            and self.has_quiet_log
         )
+
+    @property
+    def has_quiet_log(self) -> bool:
+        """Whether the attack added few lines to the log. The first lines are never left out."""
+        return self.log_lines < 100 + LOG_LINES_PER_SECOND_MAX * self.seconds
+
+
+class _Attacked(msgspec.Struct, frozen=True):
+    """A running server: its process, and how attackers and normal clients reach it."""
+
+    pid: int
+    log: Path
+    target: Target
+    address: str
+    tls: Tls | None = None
 
 
 async def measure(name: str, seconds: float, *, has_tls: bool = False) -> Outcome:
@@ -88,27 +114,30 @@ async def measure(name: str, seconds: float, *, has_tls: bool = False) -> Outcom
     `has_tls` does not apply to attacks on nodes, and attacks on TLS imply it.
     Raises `TimeoutError` if the attackers do not begin.
     """
-    async with _serve(name, has_tls=has_tls) as (pid, target, address, tls):
+    async with _serve(name, has_tls=has_tls) as server:
+        pid, address, tls = server.pid, server.address, server.tls
         load = Load()
         async with contextlib.AsyncExitStack() as stack:
             for number in range(CLIENTS):
-                stub: Any = await api.aconnect(Dictionary, address, name="KeyValue", tls=tls)
+                stub: Any = await api.aconnect(Dictionary, address, name=NAME, tls=tls)
                 stack.push_async_callback(api.aclose, stub)
                 load.add(stub, number)
             async with load:
                 calls_before = await load.throughput(min(seconds, BASELINE_SECONDS_MAX))
                 memory_before = resident_bytes(pid)
-                attackers = await _start_attackers(name, target)
+                lines_before = server.log.read_bytes().count(b"\n")
+                attackers = await _start_attackers(name, server.target)
                 watch = asyncio.create_task(_watch_memory(pid))
                 async with asyncio.timeout(BEGIN_SECONDS_MAX):
                     await attackers.read_line()
                 await asyncio.sleep(SETTLING_SECONDS)
                 calls_under = await load.throughput(seconds)
                 memory_peak = max(await _ended(watch), resident_bytes(pid))
+                log_lines = server.log.read_bytes().count(b"\n") - lines_before
+                is_alive = await _answers(address, tls)
                 attackers.close_stdin()
                 done = int(await attackers.read_line() or 0)
                 await attackers.wait()
-                is_alive = await _answers(address, tls)
     return Outcome(
         attack=name,
         seconds=seconds,
@@ -119,6 +148,7 @@ async def measure(name: str, seconds: float, *, has_tls: bool = False) -> Outcom
         memory_before=memory_before,
         memory_peak=memory_peak,
         is_alive=is_alive,
+        log_lines=log_lines,
     )
 
 
@@ -165,17 +195,22 @@ class Load:
 
 
 @contextlib.asynccontextmanager
-async def _serve(name: str, *, has_tls: bool) -> AsyncIterator[tuple[int, Target, str, Tls | None]]:
+async def _serve(name: str, *, has_tls: bool) -> AsyncIterator[_Attacked]:
     """Start a cluster for an attack on nodes, otherwise a plain server."""
+    if ATTACKS[name].lacks_access:
+        with tempfile.TemporaryDirectory() as directory:
+            async with _secure_node(Path(directory)) as node:
+                yield node
+        return
     if ATTACKS[name].is_for_nodes:
         async with LocalCluster(
-            3, objects=["KeyValue=liferaft.sim.dictionary:Dictionary"]
+            3, objects=[f"{NAME}=liferaft.sim.dictionary:Dictionary"]
         ) as cluster:
             status = await cluster.wait_leader()
             leader = status.node_id
             others = tuple(node for node in cluster.nodes if node != leader)
             target = _target(cluster.addresses[leader], status.cluster_id, (leader, *others))
-            yield cluster.pid(leader), target, cluster.address, None
+            yield _Attacked(cluster.pid(leader), cluster.log_file(leader), target, cluster.address)
         return
     with tempfile.TemporaryDirectory() as directory:
         server_files: list[str] = []
@@ -185,24 +220,58 @@ async def _serve(name: str, *, has_tls: bool) -> AsyncIterator[tuple[int, Target
             issue_certificate(Path(directory), "server", hosts=("127.0.0.1",), days=30)
             server_files = [f"{directory}/server.crt", f"{directory}/server.key"]
             client_tls = Tls(authority=f"{directory}/authority.crt")
-        child = await _start("host", *server_files)
+        log = Path(directory, "server.log")
+        child = await _start("host", *server_files, log=log)
         try:
             address = await child.read_line()
             target = msgspec.structs.replace(_target(address), has_tls=client_tls is not None)
-            yield child.pid, target, address, client_tls
+            yield _Attacked(child.pid, log, target, address, client_tls)
         finally:
             await child.stop()
 
 
+@contextlib.asynccontextmanager
+async def _secure_node(folder: Path) -> AsyncIterator[_Attacked]:
+    """Start a node from `liferaft init` with `FEW_FILES`, and revoke the client "former"."""
+    address, http = free_addresses(2)
+    liferaft = [sys.executable, "-m", "liferaft"]
+
+    async def run(*arguments: str) -> None:
+        command = [*liferaft, *arguments]
+        await asyncio.to_thread(
+            subprocess.run, command, cwd=folder, check=True, stdout=subprocess.DEVNULL
+        )
+
+    def tls_of(name: str) -> Tls:
+        files = f"{name}.crt", f"{name}.key", "authority.crt"
+        return Tls(*(str(folder / "cluster" / name / each) for each in files))
+
+    await run("init", f"n1={address}", "--client=former", "--client=normal")
+    command = ["sh", "-c", f'ulimit -n {FEW_FILES} && exec "$@"', "sh", *liferaft, "node"]
+    command += [f"--config={folder}/cluster/n1/liferaft.toml", f"--http-listen={http}"]
+    command += [f"--object={NAME}=liferaft.sim.dictionary:Dictionary"]
+    log = folder / "node.log"
+    node = await ChildProcess.start(command, log=log)
+    try:
+        async with asyncio.timeout(BEGIN_SECONDS_MAX):
+            while not await _answers(address, tls_of("normal")):
+                if node.returncode is not None:
+                    raise ChildProcessError(log.read_text())
+        await run("revoke", "former", "--config=cluster/admin/liferaft.toml")
+        target = msgspec.structs.replace(_target(address), has_tls=True, revoked=tls_of("former"))
+        yield _Attacked(node.pid, log, target, address, tls_of("normal"))
+    finally:
+        await node.kill()
+
+
 def _target(address: str, cluster: str = "", node_ids: tuple[str, ...] = ()) -> Target:
     host, _, port = address.rpartition(":")
-    return Target(host, int(port), "KeyValue", "get", encode((b"0",)), cluster, node_ids)
+    return Target(host, int(port), NAME, "get", encode((b"0",)), cluster, node_ids)
 
 
-async def _start(*arguments: str) -> ChildProcess:
-    # The server logs every refused connection. The outcome already contains their effect.
+async def _start(*arguments: str, log: Path = Path(os.devnull)) -> ChildProcess:
     command = [sys.executable, "-m", "tools.hostile", *arguments]
-    return await ChildProcess.start(command, log=Path(os.devnull))
+    return await ChildProcess.start(command, log=log)
 
 
 async def _start_attackers(name: str, target: Target) -> ChildProcess:
@@ -212,7 +281,7 @@ async def _start_attackers(name: str, target: Target) -> ChildProcess:
 async def _answers(address: str, tls: Tls | None) -> bool:
     """Return whether the server accepts a new client."""
     try:
-        stub: Any = await api.aconnect(Dictionary, address, name="KeyValue", tls=tls)
+        stub: Any = await api.aconnect(Dictionary, address, name=NAME, tls=tls)
     except LiferaftError:
         return False
     await api.aclose(stub)
@@ -237,7 +306,7 @@ async def _ended(task: "asyncio.Task[int]") -> int:
 async def serve(ended: asyncio.Event, tell: "asyncio.Future[str]", tls: Tls | None) -> None:
     """Serve a `Dictionary` until `ended`."""
     async with await api.aserve(
-        Dictionary(), Dictionary, "127.0.0.1:0", name="KeyValue", threads=0, tls=tls
+        Dictionary(), Dictionary, "127.0.0.1:0", name=NAME, threads=0, tls=tls
     ) as host:
         tell.set_result(str(host.address))
         await ended.wait()
@@ -270,8 +339,9 @@ def table(outcomes: Sequence[Outcome]) -> str:
     for outcome in outcomes:
         verdict = "withstood" if outcome.is_withstood else "NOT WITHSTOOD"
         lines.append(
-            f"{outcome.attack:13} {outcome.attacks:>9,} actions  {outcome.calls_before:8,.0f} "
+            f"{outcome.attack:16} {outcome.attacks:>9,} actions  {outcome.calls_before:8,.0f} "
             f"calls/s before, {outcome.calls_under:8,.0f} during it ({outcome.kept:.0%}), "
-            f"{outcome.failures} failed, memory +{outcome.growth_bytes / 2**20:.0f} MB: {verdict}"
+            f"{outcome.failures} failed, memory +{outcome.growth_bytes / 2**20:.0f} MB, "
+            f"{outcome.log_lines} log lines: {verdict}"
         )
     return "\n".join(lines)

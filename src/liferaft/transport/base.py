@@ -103,6 +103,13 @@ class Transport(Protocol):
         Sent frames may have the larger one of the two sizes.
         """
 
+    def restrict(self, frame_bytes_max: int) -> None:
+        """Spend little on the peer, because it has no access yet; `limit_frames` ends that.
+
+        Received frames may have `frame_bytes_max` bytes. They are delivered a few at a time, so
+        that the receiver can close the connection before the others cause any work.
+        """
+
     def use_large_batches(self) -> None:
         """Prefer few large reads and writes, because the server handles the calls in batches."""
 

@@ -40,6 +40,12 @@ _sockets: Final[dict[int, tuple[int, int] | None]] = {}
 """The open sockets of liferaft: the device and inode of each descriptor."""
 
 
+def are_used_up() -> bool:
+    """Return whether liferaft's sockets use descriptors that should stay free for other files."""
+    count_max = connections_max()
+    return count_max is not None and len(_sockets) > count_max
+
+
 def close_on_fork(descriptor: int) -> Callable[[], None]:
     """Register a socket to be closed in forked children; return a function that unregisters it.
 

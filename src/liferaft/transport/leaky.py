@@ -488,6 +488,14 @@ class LeakySocket:
         """
         self._transport.limit_frames(bytes_max)
 
+    def restrict(self, frame_bytes_max: int) -> None:
+        """Let the wrapped connection spend little on its peer, until `limit_frames`.
+
+        Args:
+            frame_bytes_max: the size of the largest frame that it accepts meanwhile.
+        """
+        self._transport.restrict(frame_bytes_max)
+
     def use_large_batches(self) -> None:
         """Let the wrapped connection prefer few large reads and writes."""
         self._transport.use_large_batches()

@@ -21,7 +21,8 @@ Limits for the peer:
 - A server stops reading from a client that does not read its replies. If the client reads more
   slowly than that rate, the connection is closed. A client keeps reading even if its own write
   buffer is full, because the connection would deadlock if both ends stopped reading.
-- All connections of one listener share a memory limit (`fairness.Budget`).
+- All connections of one listener share a memory limit (`fairness.Budget`). Those without access
+  (`restrict`) share a smaller one, so that they cannot displace the others.
 - After `close`, a peer that reads nothing cannot keep the socket open.
 
 `connection_closed` is called once, as the last callback, and never from inside a method of the
@@ -79,6 +80,13 @@ With a budget of one frame, two concurrent transfers of 40 MB caused disconnects
 SPARE_BYTES = 1024 * 1024
 """Bytes that are added to each memory budget, beyond the space for `LARGE_FRAMES_MAX` frames."""
 
+RESTRICTED_BYTES_MAX = 16 * 1024 * 1024
+"""The memory budget for the incomplete frames of a listener's connections without access."""
+
+RESTRICTED_PIECE_BYTES = 4 * 1024
+"""A connection without access delivers its data in pieces of this size. Splitting a whole socket
+read of tiny frames would take about 10 ms."""
+
 ACCEPTED_HIGH_WATER_BYTES = 128 * 1024
 ACCEPTED_LOW_WATER_BYTES = 32 * 1024
 """A server stops reading from a client when its unsent replies exceed the high-water mark, and
@@ -110,11 +118,8 @@ class StreamShares:
         bytes_max = LARGE_FRAMES_MAX * FRAME_BYTES_MAX + SPARE_BYTES
         # If incomplete frames exceed the budget, close the connection of the slowest sender first,
         # so that faster senders can complete their frames.
-        self.receiving: Budget[StreamTransport] = Budget(
-            bytes_max,
-            measure=lambda transport: transport.incomplete_bytes,
-            priority=lambda transport: transport.receiving_rate,
-        )
+        self.receiving = _receiving_budget(bytes_max)
+        self.restricted = _receiving_budget(RESTRICTED_BYTES_MAX)
         # If unsent data exceeds the budget, close the connection with the most unsent bytes first.
         self.sending: Budget[StreamTransport] = Budget(
             bytes_max,
@@ -126,6 +131,14 @@ class StreamShares:
         """Make the budgets fit another size of frames."""
         size_bytes = LARGE_FRAMES_MAX * max(frame_bytes_max, FRAME_BYTES_MAX) + SPARE_BYTES
         self.receiving.bytes_max = self.sending.bytes_max = size_bytes
+
+
+def _receiving_budget(bytes_max: int) -> Budget["StreamTransport"]:
+    return Budget(
+        bytes_max,
+        measure=lambda transport: transport.incomplete_bytes,
+        priority=lambda transport: transport.receiving_rate,
+    )
 
 
 class StreamTransport(asyncio.Protocol):
@@ -144,8 +157,6 @@ class StreamTransport(asyncio.Protocol):
         accept: Callable[[Transport], None] | None = None,
         shares: StreamShares | None = None,
     ) -> None:
-        # Keep fewer than 30 attributes. With 30, CPython 3.11 gives each instance its own
-        # dictionary, which costs 1.3 KB more per connection.
         self._loop = asyncio.get_running_loop()
         self._frame_bytes_max = FRAME_BYTES_MAX
         self._frame_timeout = frame_timeout
@@ -162,6 +173,7 @@ class StreamTransport(asyncio.Protocol):
         self._loan: SocketLoan | None = None
         self._receiver: Receiver | None = None
         self._is_started = False
+        self._is_restricted = False
         self._read_count = 0
         # Data that was read before `start`.
         self._early: list[bytes] = []
@@ -292,6 +304,13 @@ class StreamTransport(asyncio.Protocol):
         self._frame_bytes_max = max(bytes_max, FRAME_BYTES_MAX)
         self._splitter.frame_bytes_max = bytes_max
         self._shares.allow(bytes_max)
+        self._shares.restricted.forget(self)
+        self._is_restricted = False
+
+    def restrict(self, frame_bytes_max: int) -> None:
+        """See `Transport`."""
+        self._splitter.frame_bytes_max = frame_bytes_max
+        self._is_restricted = True
 
     def use_large_batches(self) -> None:
         """See `Transport`."""
@@ -367,6 +386,9 @@ class StreamTransport(asyncio.Protocol):
             self._stream.pause_reading()
             self._early.append(data)
             return
+        if self._is_restricted and len(data) > RESTRICTED_PIECE_BYTES:
+            self._receive_in_pieces(data)
+            return
         self._read_count += 1
         self._is_alternating = self._sent_count == 1
         self._sent_count = 0
@@ -383,11 +405,15 @@ class StreamTransport(asyncio.Protocol):
             if frames or self._frame_since is None:
                 self._watch_frame()
             if held_bytes > UNCOUNTED_BYTES_MAX:
-                self._shares.receiving.note(self)
+                shares = self._shares
+                budget = shares.restricted if self._is_restricted else shares.receiving
+                budget.note(self)
         if not frames:
             self._receiver.bytes_received()
             return
-        if self._backlog or not self._shares.turns.is_served_at_once(len(frames), self):
+        if self._is_restricted:
+            self._receiver.frames_received(frames)  # Frames that wait for a turn take memory.
+        elif self._backlog or not self._shares.turns.is_served_at_once(len(frames), self):
             self._queue_for_turns(frames)
         else:
             self._receiver.frames_received(frames)
@@ -432,6 +458,7 @@ class StreamTransport(asyncio.Protocol):
         shares.turns.forget(self)
         shares.turns.preferred.discard(self)
         shares.receiving.forget(self)
+        shares.restricted.forget(self)
         shares.sending.forget(self)
         if is_closed_here:
             self._backlog.clear()
@@ -468,6 +495,14 @@ class StreamTransport(asyncio.Protocol):
             receiver.sending_paused()
         for data in early:
             self.data_received(data)
+
+    def _receive_in_pieces(self, data: bytes) -> None:
+        """Deliver until the receiver closes the connection. After access, deliver the rest."""
+        start = 0
+        while start < len(data) and not self._is_closed:
+            stop = start + RESTRICTED_PIECE_BYTES if self._is_restricted else len(data)
+            self.data_received(data[start:stop])
+            start = stop
 
     def _queue_for_turns(self, frames: list[bytes]) -> None:
         """Queue the frames after those that already wait for a turn."""

@@ -27,6 +27,10 @@ from liferaft.transport.tls_stream import Handshakes, TlsStream
 BACKLOG = 1024
 """Connections that may wait to be accepted. The kernel's limit (somaxconn) may be lower."""
 
+ACCEPTED_AT_ONCE_MAX = 4
+"""Connections that asyncio accepts in one iteration. A server can limit them only some iterations
+later, and meanwhile they must not take the descriptors of its other files."""
+
 KERNEL_UNSENT_BYTES_MAX = 128 * 1024
 """Maximum number of unsent bytes that the kernel buffers for an accepted connection. The kernel's
 default is several megabytes, and the server notices a client that never reads only when that buffer
@@ -117,9 +121,11 @@ async def listen_tcp(
     servers: list[asyncio.Server | AcceptLoop] = [
         AcceptLoop(each, make_protocol)
         if IS_WINDOWS
-        else await loop.create_server(make_protocol, sock=each, backlog=BACKLOG)
+        else await loop.create_server(make_protocol, sock=each, backlog=ACCEPTED_AT_ONCE_MAX)
         for each in sockets
     ]
+    for each in sockets:
+        each.listen(BACKLOG)  # The event loop has also used its number as the kernel's backlog.
     return StreamListener(servers, bound, handshakes)
 
 

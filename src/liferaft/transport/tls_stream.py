@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from liferaft.transport.descriptors import close_on_fork
+from liferaft.transport import descriptors
 from liferaft.transport.tls_session import TlsSession
 
 HANDSHAKE_TIMEOUT: Final = 10.0
@@ -21,6 +21,16 @@ A handshake takes seconds if round trips take 300 ms and packets are lost, or if
 return at once after a failover. A client whose handshake is abandoned begins another one, which
 adds to the load. So the limit only frees the sockets of peers that have stopped.
 """
+
+HANDSHAKE_BYTES_MAX: Final = 32 * 1024
+"""Bytes that a client may send during the handshake. A certificate takes about 1 KiB."""
+
+HANDSHAKES_MAX: Final = 1024
+"""Maximum number of unfinished handshakes of one listener. A process finishes about 1,000 in a
+second, so honest clients stay below it even if each needs a round trip of that length."""
+
+HANDSHAKES_MIN: Final = 8
+"""Unfinished handshakes that a listener allows even if connections use all their descriptors."""
 
 
 class TlsStream(asyncio.Protocol, asyncio.Transport):
@@ -43,6 +53,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._handshake_timer: asyncio.TimerHandle | None = None
         self._handshake_ended = asyncio.Event()
         self._handshake_error: Exception | None = None
+        self._handshake_bytes = 0
         self._is_established = False
         self._is_reading_paused = False
         self._is_lost = False
@@ -123,7 +134,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._socket = cast("asyncio.Transport", transport)
         if (socket := transport.get_extra_info("socket")) is not None:
             # `inner` registers the socket too, but only after the handshake.
-            self._socket_closed = close_on_fork(socket.fileno())
+            self._socket_closed = descriptors.close_on_fork(socket.fileno())
         self._handshake_timer = self._loop.call_later(HANDSHAKE_TIMEOUT, self._time_out)
         if self._handshakes is None:
             self._continue_handshake(b"")  # The client sends the first message.
@@ -182,6 +193,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     # Internals.
 
     def _continue_handshake(self, records: bytes) -> None:
+        self._handshake_bytes += len(records)
         has_succeeded = self.session.continue_handshake(records)
         self.write_records(self.session.take_records())
         if self.session.error is not None:
@@ -193,6 +205,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._inner.connection_made(self)
             if not self._socket.is_closing():
                 self.data_received(b"")  # Data may have arrived with the end of the handshake.
+        elif self._handshakes is not None and self._handshake_bytes > HANDSHAKE_BYTES_MAX:
+            self.abort()
 
     def _time_out(self) -> None:
         message = f"the TLS handshake did not finish within {HANDSHAKE_TIMEOUT:g} s"
@@ -227,27 +241,41 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 class Handshakes:
     """The unfinished handshakes of one listener.
 
-    The server does not know these connections yet, so the listener must close them.
+    The server does not know these connections yet, so the listener must limit and close them. It
+    drops the oldest first: a real client finishes in one round trip, and connects again if it is
+    dropped.
     """
 
     def __init__(self) -> None:
-        self._streams: set[TlsStream] = set()
+        # The oldest first.
+        self._running: dict[TlsStream, None] = {}
+        # These stay here until their sockets are closed.
+        self._dropped: set[TlsStream] = set()
         self._is_closed = False
 
     def add(self, stream: TlsStream) -> None:
         """Register an accepted connection, or abort it if the listener has just closed."""
-        self._streams.add(stream)
+        self._running[stream] = None
+        count = len(self._running)
         if self._is_closed:
-            stream.abort()
+            self._drop(stream)
+        elif count > HANDSHAKES_MAX or (count > HANDSHAKES_MIN and descriptors.are_used_up()):
+            self._drop(next(iter(self._running)))
 
     def discard(self, stream: TlsStream) -> None:
         """Forget a connection whose handshake has ended."""
-        self._streams.discard(stream)
+        self._running.pop(stream, None)
+        self._dropped.discard(stream)
 
     async def close(self) -> None:
         """Abort all unfinished handshakes, and wait until their sockets are closed."""
         self._is_closed = True
-        for stream in list(self._streams):
-            stream.abort()
-        while self._streams:
-            await next(iter(self._streams)).wait_handshake()
+        for stream in list(self._running):
+            self._drop(stream)
+        while self._dropped:
+            await next(iter(self._dropped)).wait_handshake()
+
+    def _drop(self, stream: TlsStream) -> None:
+        del self._running[stream]
+        self._dropped.add(stream)
+        stream.abort()

@@ -187,6 +187,30 @@ def test_unacknowledged_items_are_retransmitted_with_backoff() -> None:
     assert [0.0, RESEND_FIRST, 0.3, 0.7] == sent_at[:4]
 
 
+def test_the_whole_window_is_repeated_only_after_the_reader_has_shown_a_gap() -> None:
+    sender = Sender()
+    sender.take_credit(Credit(1, CHANNEL, received=0, until=WINDOW, is_closed=False))
+    for _ in range(5):
+        sender.offer(raw(70_000))
+    first = list(sender.chunks(1, CHANNEL, 1.0))
+    after_silence = list(sender.chunks(1, CHANNEL, 2.0))
+    sender.take_credit(Credit(1, CHANNEL, received=0, until=WINDOW, is_closed=False))
+    after_gap = list(sender.chunks(1, CHANNEL, 3.0))
+
+    assert 5 == len(first)
+    assert first[:1] == after_silence
+    assert first == after_gap
+
+
+def test_nothing_is_repeated_into_a_congested_connection() -> None:
+    writer, _ = pair()
+    writer.senders[CHANNEL].offer(raw(100))
+    sent = writer.frames(1, 1.0)
+
+    assert [] == writer.frames(1, 2.0, is_congested=True)
+    assert sent == writer.frames(1, 3.0)
+
+
 def test_closing_the_reader_stops_the_writer() -> None:
     writing, reading = pair()
     sender, receiver = writing.senders[CHANNEL], reading.receivers[CHANNEL]

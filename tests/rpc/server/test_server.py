@@ -4,7 +4,8 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Callable
+import tracemalloc
+from collections.abc import AsyncIterator, Callable
 from typing import Protocol
 
 import msgspec
@@ -12,9 +13,11 @@ import pytest
 
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.rpc.protocol.incoming import MemoryLimits
+from liferaft.rpc.runtime.limited_log import WARNINGS_MAX
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
-from liferaft.rpc.server.server import SWEEP_INTERVAL, WARNINGS_MAX, Limits
+from liferaft.rpc.server.access import Tokens
+from liferaft.rpc.server.server import SWEEP_INTERVAL, Limits
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.address import Address, parse_address
@@ -233,6 +236,171 @@ async def test_the_oldest_unbound_connection_is_closed_to_admit_a_new_one() -> N
         assert [True, False, False, False, False] == dropped
         assert [True, False, False, False] == [peer.is_closed for peer in peers[1:]]
         assert [wire.Pong()] == await again.say(wire.Ping(1))
+
+
+TOKENS = Tokens({"admin" * 4: ["admin"], "peer" * 4: ["peer"], "reader" * 4: ["reader"]})
+PUBLIC_BIND = wire.Bind("_public", {}, is_resumed=False)
+
+
+def hello_with(token: str) -> wire.Hello:
+    return wire.Hello("liferaft", 1, b"s" * 16, token)
+
+
+def host_reserved_objects(server: RestartableServer) -> None:
+    for name in ("_node", "_public"):
+        dispatcher = ObjectDispatcher(CounterObject(), Interface.of(Counter))
+        server.current.host(name, dispatcher, is_reserved=True)
+    server.current.public_names.add("_public")
+
+
+@pytest.mark.parametrize(
+    ("token", "name", "expected"),
+    [
+        ("admin" * 4, "_node", wire.Bound),
+        ("peer" * 4, "_node", wire.Bound),
+        ("revoked", "_public", wire.Bound),
+        ("reader" * 4, "_node", wire.Unbound),
+        ("reader" * 4, "_public", wire.Unbound),
+    ],
+)
+async def test_only_nodes_and_operators_use_the_reserve(
+    token: str, name: str, expected: type[wire.Frame]
+) -> None:
+    network, limits = MemoryNetwork(), Limits(connections_max=1)
+    async with serving(network, CounterObject(), Counter, limits=limits, tokens=TOKENS) as server:
+        host_reserved_objects(server)
+        client = await Peer().connect(network)
+        await client.say(hello_with("reader" * 4), BIND)
+        late = await Peer().connect(network)
+        await late.say(hello_with(token))
+        [answer] = await late.say(wire.Bind(name, {}, is_resumed=False))
+
+    assert expected is type(answer)
+
+
+async def test_a_client_of_one_node_is_not_told_the_addresses_of_the_others() -> None:
+    """It would ask another node for this node's status."""
+    network = MemoryNetwork()
+    async with serving(network, CounterObject(), Counter, tokens=TOKENS) as server:
+        host_reserved_objects(server)
+        client = await Peer().connect(network)
+        await client.say(hello_with("reader" * 4), wire.Bind("_node", {}, is_resumed=False))
+        server.current.announce_members(("memory:other",), ())
+
+        assert [] == await client.say()
+
+
+async def test_the_oldest_connection_without_access_makes_room_for_a_new_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("liferaft.rpc.server.server.STRANGERS_MAX", 2)
+    network = MemoryNetwork()
+    async with serving(network, CounterObject(), Counter, tokens=TOKENS):
+        peers = []
+        for token in ("reader" * 4, "wrong", "wrong", "wrong"):
+            peers.append(await Peer().connect(network))
+            await peers[-1].say(hello_with(token))
+
+        assert [False, True, False, False] == [peer.is_closed for peer in peers]
+
+
+@pytest.mark.parametrize(("token", "is_closed"), [("wrong", True), ("reader" * 4, False)])
+@pytest.mark.parametrize(
+    "frames",
+    [[wire.Ping(1)] * 200, [wire.Bind("", {"m": "t" * 900_000}, is_resumed=False)] * 3],
+    ids=["many", "large"],
+)
+async def test_a_client_without_access_may_send_only_little(
+    frames: list[wire.Frame], token: str, is_closed: bool
+) -> None:
+    network = MemoryNetwork()
+    async with serving(network, CounterObject(), Counter, tokens=TOKENS):
+        peer = await Peer().connect(network)
+        await peer.say(hello_with(token), *frames)
+
+        assert is_closed == peer.is_closed
+
+
+async def test_a_large_binding_without_access_is_refused_without_being_decoded() -> None:
+    signatures = {f"{number:x}": "" for number in range(100_000)}
+    frame = encode(wire.Bind("Counter", signatures, is_resumed=False))
+    network = MemoryNetwork()
+    async with serving(network, CounterObject(), Counter, tokens=TOKENS):
+        peer = await Peer().connect(network)
+        await peer.say(hello_with("wrong"))
+        tracemalloc.start()
+        peer.transport.send(frame)
+        [answer] = await peer.say()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+
+    assert isinstance(answer, wire.Unbound)
+    assert "Unauthenticated" == answer.code
+    assert peak_bytes < len(frame)
+
+
+async def test_a_large_call_without_access_closes_the_connection() -> None:
+    network = MemoryNetwork()
+    async with serving(network, CounterObject(), Counter, tokens=TOKENS) as server:
+        host_reserved_objects(server)
+        peer = await Peer().connect(network)
+        await peer.say(hello_with("wrong"), PUBLIC_BIND)
+        metadata = {str(number): "" for number in range(1_000)}
+        await peer.say(wire.Call(1, 1, "_public", "value", None, msgspec.Raw(b"\x90"), metadata))
+
+        assert peer.is_closed
+
+
+@pytest.mark.parametrize(("token", "expected"), [("wrong", [1]), ("reader" * 4, [1, 64])])
+async def test_frames_above_one_mebibyte_need_access(
+    monkeypatch: pytest.MonkeyPatch, token: str, expected: list[int]
+) -> None:
+    network, mebibytes = MemoryNetwork(), list[int]()
+    for name in ("restrict", "limit_frames"):
+        monkeypatch.setattr(MemoryTransport, name, lambda _, size: mebibytes.append(size >> 20))
+    async with serving(network, CounterObject(), Counter, tokens=TOKENS) as server:
+        host_reserved_objects(server)
+        peer = await Peer().connect(network)
+        await peer.say(hello_with(token), PUBLIC_BIND)
+
+    assert expected == mebibytes
+
+
+class Pages(Protocol):
+    def read(self) -> AsyncIterator[bytes]: ...
+
+
+class PagesObject:
+    async def read(self) -> AsyncIterator[bytes]:
+        yield b"page"
+
+
+async def test_a_stream_repeats_no_chunk_while_the_client_has_not_taken_the_earlier_ones() -> None:
+    network = MemoryNetwork()
+    async with serving(network, PagesObject(), Pages) as server:
+        peer = await Peer().connect(network)
+        await peer.say(HELLO, wire.Bind("", {}, is_resumed=False))
+        [served] = server.current._transports
+        served.sending_paused()
+        await peer.say(wire.Call(1, 1, "", "read", None, msgspec.Raw(b"\x90")))
+        await asyncio.sleep(5)
+
+        assert 1 == len(peer.heard)
+
+
+async def test_dropped_one_way_calls_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    network = MemoryNetwork()
+    call = wire.Notify("Counter", "x" * 10_000, msgspec.Raw(b"\x90"))
+    async with serving(network, CounterObject(), Counter):
+        peer = await Peer().connect(network)
+        await peer.say(HELLO, BIND)
+        with caplog.at_level(logging.WARNING, "liferaft.rpc"):
+            await peer.say(*[call] * 100)
+            await asyncio.sleep(SWEEP_INTERVAL)
+
+    assert WARNINGS_MAX + 1 == len(caplog.records)
+    assert "Counter: 80 more warnings like these were left out" == caplog.messages[-1]
+    assert len(caplog.messages[0]) < 400
 
 
 async def test_warnings_about_misbehaving_peers_are_rate_limited(

@@ -165,4 +165,6 @@ async def test_honest_calls_succeed_under_attack_and_bounds_hold(
 
 
 def test_every_attack_on_a_plain_server_is_tried() -> None:
-    assert {name for name, attack in ATTACKS.items() if not attack.is_for_nodes} == set(ENOUGH)
+    on_nodes = {name for name, each in ATTACKS.items() if each.is_for_nodes or each.lacks_access}
+
+    assert ATTACKS.keys() - on_nodes == set(ENOUGH)

@@ -66,6 +66,17 @@ async def test_a_server_withstands_length_bombs_within_its_memory_limit(*, has_t
     assert outcome.growth_bytes < outcome.growth_bytes_max
 
 
+@pytest.mark.parametrize("name", ["few-files", "large-binds", "unfinished-binds", "one-way-calls"])
+async def test_a_node_with_few_files_withstands_clients_without_access(name: str) -> None:
+    outcome = await measure(name, 1.0)
+
+    assert outcome.attacks > 0
+    assert outcome.is_alive
+    assert 0 == outcome.failures
+    assert outcome.growth_bytes < outcome.growth_bytes_max
+    assert outcome.has_quiet_log
+
+
 def test_the_command_prints_json_and_returns_the_result_as_its_status() -> None:
     command = [sys.executable, "-m", "tools.hostile", "--json", "--seconds", "0.2"]
     run = subprocess.run([*command, "--attack", "garbage"], capture_output=True, check=False)
@@ -82,8 +93,9 @@ def test_the_outcome_of_a_successful_attack_is_a_failure() -> None:
         msgspec.structs.replace(good, failures=1),
         msgspec.structs.replace(good, memory_peak=102 * 2**20),
         msgspec.structs.replace(good, is_alive=False),
+        msgspec.structs.replace(good, log_lines=1000),
     ]
 
-    assert [True, *[False] * 4] == [each.is_withstood for each in (good, *bad)]
+    assert [True, *[False] * 5] == [each.is_withstood for each in (good, *bad)]
     assert "(60%)" in table([good])
     assert "NOT WITHSTOOD" in table(bad)

@@ -27,9 +27,15 @@ from liferaft.errors import LiferaftError
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.protocol.incoming import MemoryLimits
 
 REMOVAL_OBJECT: Final = "_removal"
 """The name of every node's `RemovalSource`."""
+
+REMOVAL_MEMORY: Final = MemoryLimits(
+    sessions_max=1024, session_idle_max=60.0, reply_bytes_max=2**20
+)
+"""The limits of that object. They are low, because clients without access may call it."""
 
 ASK_INTERVAL: Final = 1.0
 """Seconds between two questions of a node that others refuse."""

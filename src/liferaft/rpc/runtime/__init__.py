@@ -17,6 +17,7 @@ Serving calls:
 - `object_dispatcher`: `ObjectDispatcher` serves the calls of one object
 - `workers`: runs methods as tasks or on threads
 - `stuck_calls`: logs the methods that keep an object from answering
+- `limited_log`: warnings that a client can provoke
 - `threads`: thread pools; one thread and context for a generator
 
 Both:

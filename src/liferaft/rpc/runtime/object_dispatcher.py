@@ -48,6 +48,7 @@ from liferaft.rpc.protocol.incoming import (
 from liferaft.rpc.protocol.stream_delivery import WINDOW, WINDOW_FIRST
 from liferaft.rpc.runtime.callbacks import SessionReferences
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, chained, invocation_of
+from liferaft.rpc.runtime.limited_log import LimitedLog
 from liferaft.rpc.runtime.references import ReferenceTable, Target
 from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.runtime.stuck_calls import Occupant, StuckCalls
@@ -201,6 +202,7 @@ class ObjectDispatcher:
         self._stream_count = 0
         self._places = 1 if is_serial else threads
         self._stuck = StuckCalls(self._places, self._occupants)
+        self._dropped = LimitedLog(logger, self._name)
 
     @property
     def is_durable(self) -> bool:
@@ -275,19 +277,19 @@ class ObjectDispatcher:
         try:
             target = self._target(session, notification.object)
         except NoSuchObject as error:
-            logger.warning("a one-way call was dropped: %s", error)
+            self._dropped.warning("a one-way call was dropped: %.300a", str(error))
             return
         signature = target.methods.get(method)
         if signature is None:
-            logger.warning("%s has no one-way method %s", self.interface.name, ascii(method))
+            self._dropped.warning("%s has no one-way method %.300a", self.interface.name, method)
             return
         if signature.roles and not is_allowed(signature.roles, sender.roles):
-            logger.warning("a one-way call was dropped: %s", denial(method, signature.roles))
+            self._dropped.warning("a one-way call was dropped: %s", denial(method, signature.roles))
             return
         try:
             values = self._decode(signature, notification.arguments)
         except (InvalidArgument, MemoryError) as error:
-            logger.warning("a one-way call was dropped: %s", ascii(str(error)))
+            self._dropped.warning("a one-way call was dropped: %.300a", str(error))
             return
         function, is_async = target.function(signature)
         job = _Notification(signature.prepare(function, values), None, name=method)
@@ -443,6 +445,7 @@ class ObjectDispatcher:
                 execution.streams.fail(OutcomeUnknown(STOPPING))
         self.references.stop()
         self._stuck.reset()
+        self._dropped.flush()
         await self.workers.stop()
 
     def _execute(self, request: Request, session: IncomingSession[_Execution]) -> None:

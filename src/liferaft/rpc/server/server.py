@@ -8,12 +8,16 @@ logs one warning and affects no one else.
 Ordinary clients cannot use up all connections. The server allows some extra connections for two
 purposes: to tell a refused client the reason, and to keep objects hosted with `is_reserved`
 reachable. In a cluster, the reserved objects serve the other nodes and administration.
+
+A client *has access* once the server has accepted the credentials of its certificate and its
+`Hello`. Until then it is a *stranger*, and must cost almost nothing: the server limits the number
+of strangers, their time, and the frames of each.
 """
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from random import Random
 from typing import Any, Final
 
@@ -32,7 +36,14 @@ from liferaft.errors import (
 )
 from liferaft.rpc.context.reads import READ_MODE_MARK
 from liferaft.rpc.protocol.core import RpcProtocol, Side, has_sessions
-from liferaft.rpc.protocol.dispatch import Dispatcher, Redirected, Roles, SessionDispatcher
+from liferaft.rpc.protocol.dispatch import (
+    Dispatcher,
+    Redirected,
+    Roles,
+    SessionDispatcher,
+    is_allowed,
+)
+from liferaft.rpc.runtime.limited_log import LimitedLog
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.compatibility import encoded_description
 from liferaft.rpc.server.access import (
@@ -45,7 +56,7 @@ from liferaft.rpc.server.access import (
 from liferaft.rpc.server.direct_calls import DirectServing, call_in
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.codec import abridge_greeting, encode
 from liferaft.transport import descriptors
 from liferaft.transport.address import Address
 from liferaft.transport.base import (
@@ -60,9 +71,6 @@ from liferaft.transport.stream import StreamTransport
 
 logger = logging.getLogger("liferaft.rpc")
 
-WARNINGS_MAX: Final = 20
-"""Maximum number of warnings about clients per `SWEEP_INTERVAL`. Further warnings are only counted,
-and the count is logged."""
 INCARNATION_BYTES: Final = 16
 LEAVING_INTERVAL: Final = 0.2
 """Seconds between the `Leaving` frames of a draining server. The server repeats the frame because
@@ -89,6 +97,17 @@ A graceful close waits until all frames have left, but the server needs the file
 RESERVED_MAX: Final = 64
 """The maximum number of extra connections, beyond `Limits.connections_max`, that the server allows
 for handshakes and for reserved objects."""
+RESERVE_ROLES: Final[Roles] = frozenset({"peer", "admin"})
+"""A connection to a reserved object counts as an ordinary client unless it has one of these."""
+
+STRANGERS_MAX: Final = 1024
+"""The maximum number of connections without access. The oldest is closed to admit a new one."""
+STRANGER_FRAMES_MAX: Final = 128
+STRANGER_BYTES_MAX: Final = 2 * wire.RECEIVED_BYTES_MIN
+"""What a connection without access may send in total. That suffices for a handshake with many lost
+frames, and for the question of a node whether it was removed."""
+STRANGER_DECODED_BYTES_MAX: Final = 2 * 1024
+"""Of a larger frame without access, the server decodes only what it needs for its refusal."""
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -162,6 +181,8 @@ class Server:
         self._transports: dict[ServedConnection, None] = {}
         # Connections that have not bound an object yet, the oldest first.
         self._greeting: dict[ServedConnection, None] = {}
+        # Those of them that have no access, the oldest first.
+        self._strangers: dict[ServedConnection, None] = {}
         # The connections that count towards the client limit, `_clients_max`.
         self._clients: dict[ServedConnection, None] = {}
         self._clients_max = self.limits.connections_max
@@ -171,7 +192,7 @@ class Server:
         # Connections that were closed to make room for new ones. They stay here until their sockets
         # are closed.
         self._dropped: dict[ServedConnection, None] = {}
-        self._warnings = 0
+        self._warnings = LimitedLog(logger, str(address))
         self._tasks: dict[asyncio.Task[None], None] = {}
         self.is_draining = False
         self._connection_ended = asyncio.Event()
@@ -210,8 +231,8 @@ class Server:
         """Serve an object under `name`.
 
         Names that begin with "_" or contain "@" are not listed. Connections to an `is_reserved`
-        object do not count as clients, and are accepted even if there are too many clients. Their
-        frames are processed first.
+        object with one of `RESERVE_ROLES` do not count as clients, and are accepted even if there
+        are too many clients. Their frames are processed first.
         """
         if not name:
             raise ConfigurationError("a served object needs a name")
@@ -228,6 +249,7 @@ class Server:
         self.loop = asyncio.get_running_loop()
         self._respect_descriptors()
         self._listener = await self._network.listen(self._asked_address, self._accept)
+        self._warnings.source = str(self.address)
         self._sweeper = self.loop.call_later(SWEEP_INTERVAL, self._sweep)
         if self._tokens is not None:
             self._watch_tokens()
@@ -313,7 +335,6 @@ class Server:
         for timer in self._ending.values():
             timer.cancel()
         self._ending.clear()
-        self._log_omitted_warnings()
         await listener.close()
         tasks = list(self._tasks)
         for task in tasks:
@@ -325,6 +346,7 @@ class Server:
             served.end("the server stops", is_final=False)
         for transport in transports:
             await transport.wait_closed()
+        self._warnings.flush()
 
     def end_loan(self) -> None:
         """Take back a lent socket. The loop must do this before it uses a dispatcher."""
@@ -374,6 +396,7 @@ class Server:
         """Remove a closed connection from the lists."""
         self._transports.pop(served, None)
         self._greeting.pop(served, None)
+        self._strangers.pop(served, None)
         self._clients.pop(served, None)
         self._dropped.pop(served, None)
         self._connection_ended.set()
@@ -410,18 +433,16 @@ class Server:
         """Send the addresses of the nodes and the revoked names to present and future clients."""
         self.members = encode(wire.Members(addresses, revoked))
         for served in list(self._clients):
-            served.send(self.members)
+            if served.follows_members:
+                served.send(self.members)
 
-    def is_reserved(self, name: str) -> bool:
-        """Return whether the object `name` was hosted with `is_reserved`."""
-        return name in self._reserved_names
+    def is_reserved_for(self, name: str, roles: Roles) -> bool:
+        """Return whether a client with these roles uses the reserve to reach the object `name`."""
+        return name in self._reserved_names and is_allowed(RESERVE_ROLES, roles)
 
-    def count_client(self, served: "ServedConnection", name: str) -> None:
-        """Count the connection towards the client limit, unless the object `name` is reserved.
-
-        Raises `Overloaded` if there are too many clients.
-        """
-        if served in self._clients or name in self._reserved_names:
+    def count_client(self, served: "ServedConnection") -> None:
+        """Count the connection towards the client limit; raises `Overloaded` if it is reached."""
+        if served in self._clients:
             return
         if len(self._clients) >= self._clients_max:
             self._refused_clients += 1
@@ -439,6 +460,11 @@ class Server:
                 retry_after=SWEEP_INTERVAL,
             )
         self._clients[served] = None
+
+    def grant_access(self, served: "ServedConnection") -> None:
+        """Lift the limits of a stranger, because its credentials are accepted."""
+        self._strangers.pop(served, None)
+        served.transport.limit_frames(max(self.frame_bytes_max, wire.RECEIVED_BYTES_MIN))
 
     def greeted(self, served: "ServedConnection") -> None:
         """Record that a connection has finished its handshake; `_make_room` will not close it."""
@@ -460,45 +486,38 @@ class Server:
             self._clients.pop(served, None)
 
     def warn(self, peer: str, what: str) -> None:
-        """Log a client's protocol violation, at most `WARNINGS_MAX` times per `SWEEP_INTERVAL`."""
-        self._warnings += 1
-        if self._warnings <= WARNINGS_MAX:
-            logger.warning("%s: %s; its connection is closed", ascii(peer), ascii(what))
-
-    def _log_omitted_warnings(self) -> None:
-        left_out, self._warnings = self._warnings - WARNINGS_MAX, 0
-        if left_out > 0:
-            logger.warning("%s: %d more warnings like these were left out", self.address, left_out)
+        """Log a client's protocol violation, unless there are too many of them."""
+        self._warnings.warning("%s: %s; its connection is closed", ascii(peer), ascii(what))
 
     def _accept(self, transport: Transport) -> None:
         if self._listener is None:
             transport.abort()  # it was accepted just before the server was stopped
             return
-        places = self._clients_max + self._reserved_max
-        if len(self._transports) >= places and not self._make_room():
-            self.warn(transport.peer, "there are too many connections")
-            self._reject(transport)
-            return
-        transport.limit_frames(max(self.frame_bytes_max, wire.RECEIVED_BYTES_MIN))
+        if len(self._strangers) >= STRANGERS_MAX:
+            self._make_room(self._strangers)
+        elif len(self._transports) >= self._clients_max + self._reserved_max:
+            if not self._greeting:
+                self.warn(transport.peer, "there are too many connections")
+                self._reject(transport)
+                return
+            self._make_room(self._greeting)
+        transport.restrict(wire.RECEIVED_BYTES_MIN)
         served = ServedConnection(self, transport)
-        self._transports[served] = self._greeting[served] = None
+        self._transports[served] = self._greeting[served] = self._strangers[served] = None
         transport.start(served)
 
-    def _make_room(self) -> bool:
-        """Close the connection with the oldest unfinished handshake; return whether there was one.
+    def _make_room(self, unfinished: "Iterable[ServedConnection]") -> None:
+        """Close the first of these connections, whose handshakes are unfinished.
 
         A real client finishes its handshake in two round trips, and reconnects if it is dropped. So
         peers that only hold connections open cannot lock real clients out.
         """
-        oldest = next(iter(self._greeting), None)
-        if oldest is None:
-            return False
+        oldest = next(iter(unfinished))
         self.warn(oldest.transport.peer, "its handshake made room for another connection")
         self.remove(oldest)
         self._dropped[oldest] = None
         oldest.end(TOO_MANY, is_final=False)
         self._reject(oldest.transport)
-        return True
 
     def _reject(self, transport: Transport) -> None:
         """Tell the client that there are too many connections, and close its connection.
@@ -512,7 +531,6 @@ class Server:
 
     def _sweep(self) -> None:
         self.end_loan()
-        self._log_omitted_warnings()
         if len(self._clients) < self._clients_max:
             self._refused_clients = 0
         now = self.loop.time()
@@ -553,6 +571,12 @@ class ServedConnection:
             in_flight_max=server.limits.in_flight_max,
             redirect_reason=server.redirect_reason,
         )
+        self.follows_members = False
+        """Whether the client has bound a replicated object, and so may move to any node."""
+        self._has_access = False
+        # What the client has sent while it had no access.
+        self._stranger_frames = 0
+        self._stranger_bytes = 0
         self._token_digest = ""
         # Why the client's credentials are not accepted; empty if they are.
         self._refusal = ""
@@ -586,16 +610,37 @@ class ServedConnection:
             server.last_sender, self._streak = self, 0
         elif len(frames) == 1 and server.loop.time() - self.received_at < WAIT:
             self._streak += 1
-            if self._streak >= STREAK:
+            if self._streak >= STREAK and self._has_access:
                 self._lend_socket(frames[0])
         else:
             self._streak = 0
         self.received_at = now = server.loop.time()
         try:
-            self._protocol.receive(frames, now)
+            if self._has_access:
+                self._protocol.receive(frames, now)
+            else:
+                self._receive_from_stranger(frames, now)
         except ProtocolError as error:
             server.warn(self.transport.peer, str(error))
             self.end("the client sent an invalid frame", is_final=False)
+
+    def _receive_from_stranger(self, frames: list[bytes], now: float) -> None:
+        """Process frames one by one, until one of them gives access; raises `ProtocolError`."""
+        for place, data in enumerate(frames):
+            if self._is_ended:
+                return
+            if self._has_access:
+                self._protocol.receive(frames[place:], now)
+                return
+            self._stranger_frames += 1
+            self._stranger_bytes += len(data)
+            if (
+                self._stranger_frames > STRANGER_FRAMES_MAX
+                or self._stranger_bytes > STRANGER_BYTES_MAX
+            ):
+                raise ProtocolError("it sent too much without having access")
+            is_cheap = len(data) <= STRANGER_DECODED_BYTES_MAX
+            self._protocol.receive([data if is_cheap else abridge_greeting(data)], now)
 
     def _lend_socket(self, frame: bytes) -> None:
         """Let the worker that executes this call also read the next ones, if that is possible."""
@@ -632,7 +677,7 @@ class ServedConnection:
 
     def frame_is_slow(self) -> None:
         """See `Receiver`."""
-        if self._protocol.bound:
+        if self._has_access:
             self._protocol.report_slow_frame()
 
     def sending_paused(self) -> None:
@@ -701,6 +746,9 @@ class ServedConnection:
             server.reload_tokens()
             self._protocol.session, self._token_digest = frame.session, token_digest(frame.token)
             self._protocol.roles, self._refusal = self._access()
+            if not self._refusal:
+                self._has_access = True
+                server.grant_access(self)
         self.send(encode(wire.Welcome(frame.version, server.incarnation, server.frame_bytes_max)))
 
     def _bind(self, frame: wire.Bind) -> None:
@@ -732,7 +780,9 @@ class ServedConnection:
             if self._server.refuses(session, dispatcher):
                 self.end("the server stops", is_final=False)
                 return
-            self._server.count_client(self, name)
+            is_reserved = self._server.is_reserved_for(name, self._protocol.roles)
+            if self._has_access and not is_reserved:
+                self._server.count_client(self)
             # Treat a duplicate `Bind` as a resumption, so that it cannot reopen a session that has
             # expired meanwhile.
             is_resumed = frame.is_resumed or asked in self._protocol.bound
@@ -741,11 +791,11 @@ class ServedConnection:
             self._protocol.bind(asked, dispatcher)
             self._protocol.bind(name, dispatcher)
             # A refused client keeps the limits of a handshake, so that it cannot hold connections.
-            if not self._refusal:
+            if self._has_access:
                 self._handshake_timer.cancel()
                 self._server.greeted(self)
             epoch = self._server.bound(self, session, dispatcher)
-            if self._server.is_reserved(name):
+            if is_reserved:
                 self.transport.prefer()
             is_durable, cluster = dispatcher.is_durable, ""
             if is_durable:
@@ -767,6 +817,7 @@ class ServedConnection:
             self._server.not_bound(self)
         self.send(encode(answer))
         if isinstance(answer, wire.Bound) and answer.cluster:
+            self.follows_members = True
             self.send(self._server.members)
         if self._server.is_draining:
             self.send(encode(wire.Leaving()))

@@ -28,7 +28,7 @@ from liferaft.rpc.wire.exceptions import (
     failure_of,
     text_of,
 )
-from liferaft.rpc.wire.frames import EXPIRED, NOTHING, Failure, Frame
+from liferaft.rpc.wire.frames import EXPIRED, NOTHING, Bind, Failure, Frame, Hello
 from liferaft.rpc.wire.nesting import NESTING_MAX, UNCHECKED_BYTES_MAX, is_nested_too_deep
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
@@ -82,6 +82,34 @@ def decode_frame(data: bytes) -> Frame:
         return _decoder.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
         raise ProtocolError(f"received an invalid frame: {error}") from error
+
+
+class _UnreadBind(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """A `Bind` whose signatures stay encoded."""
+
+    object: str
+    signatures: msgspec.Raw
+    is_resumed: bool
+    interface: str = ""
+    registered_as: str = ""
+
+
+_decode_greeting: Final = msgspec.msgpack.Decoder(Hello | _UnreadBind).decode
+
+
+def abridge_greeting(data: bytes) -> bytes:
+    """Return a `Hello`, or a `Bind` without its signatures; raises `ProtocolError` for other data.
+
+    `decode_frame` makes an object of each entry of a map or list, which takes about 15 times the
+    memory of the frame. This function does not, and the result is cheap to decode.
+    """
+    try:
+        frame = _decode_greeting(data)
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+        raise ProtocolError(f"received an invalid frame before access: {error}") from error
+    if isinstance(frame, _UnreadBind):
+        frame = Bind(frame.object, {}, frame.is_resumed, frame.interface, frame.registered_as)
+    return encode(frame)
 
 
 def is_by_name(arguments: msgspec.Raw | bytes) -> bool:

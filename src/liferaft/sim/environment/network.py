@@ -394,6 +394,9 @@ class _SimulatedTransport:
     def limit_frames(self, bytes_max: int) -> None:
         """Do nothing, because the frames are in memory already."""
 
+    def restrict(self, frame_bytes_max: int) -> None:
+        """Do nothing, because the frames are in memory already."""
+
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 
