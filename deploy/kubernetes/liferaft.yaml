@@ -69,8 +69,9 @@ spec:
                 $(LIFERAFT_ID)=$(LIFERAFT_ID).$(DOMAIN):7400
             # A pod with an empty disk becomes a new member, and replaces its old one.
             - { name: LIFERAFT_AUTO_JOIN, value: "true" }
-            - { name: LIFERAFT_LISTEN, value: "0.0.0.0:7400" }
-            - { name: LIFERAFT_HTTP_LISTEN, value: "0.0.0.0:7500" }
+            # [::] serves IPv4 and IPv6, also if the pod has only one of them.
+            - { name: LIFERAFT_LISTEN, value: "[::]:7400" }
+            - { name: LIFERAFT_HTTP_LISTEN, value: "[::]:7500" }
             - { name: LIFERAFT_LOG_FORMAT, value: json }
             - { name: LIFERAFT_DATA, value: /var/lib/liferaft/data }
             - { name: LIFERAFT_BACKUP_DIRECTORY, value: /var/lib/liferaft/backups }

@@ -3,6 +3,7 @@
 import socket
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
@@ -41,3 +42,12 @@ def test_a_gateway_on_the_network_warns_that_it_lends_its_access(
 
     assert ExitStatus.UNREACHABLE == main.run(["http", "127.0.0.1:1", *options])
     assert "Warning: each process that reaches 0.0.0.0:" in capsys.readouterr().err
+
+
+def test_a_gateway_allows_the_host_on_which_it_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+    gateway = Mock(side_effect=liferaft.UsageError("stop before listening"))
+    monkeypatch.setattr("liferaft.cli.http.Gateway", gateway)
+
+    main.run(["http", "127.0.0.1:1", "--listen=db1:8080", "--allow-host=shop.example"])
+
+    assert ["db1", "shop.example"] == gateway.call_args.kwargs["hosts"]

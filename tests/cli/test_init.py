@@ -66,7 +66,7 @@ def test_hosts_may_be_names_or_ipv6_addresses_and_may_have_ports() -> None:
 
     peers = {"a": "db.example:8000", "b": "[fd00::2]:7400", "c": "[::1]:7401"}
     assert peers == settings_of("a")["peers"] == settings_of("client")["peers"]
-    assert ["0.0.0.0:8100", "[fd00::2]:7500"] == [settings_of(n)["http_listen"] for n in "ab"]
+    assert ["[::]:8100", "[fd00::2]:7500"] == [settings_of(n)["http_listen"] for n in "ab"]
     assert 0 == init("d=10.0.0.4 --replaces b")
     added = settings_of("d")
     assert (["shop:Till"], True, "b") == (added["object"], added["recipes"], added["replaces"])

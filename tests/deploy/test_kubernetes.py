@@ -97,7 +97,7 @@ class StatefulSet:
             text = re.sub(
                 r"liferaft-(\d)\.liferaft\.default\.svc", lambda n: self._host(n[1]), text
             )
-            text = text.replace("0.0.0.0:", f"{self._host(pod)}:")
+            text = text.replace("[::]:", f"{self._host(pod)}:")
             text = text.replace("/var/lib/liferaft", str(self.volume(pod)))
             found[each["name"]] = text.replace("/etc/liferaft", str(self._directory / "secret"))
         return found

@@ -4,15 +4,17 @@ import asyncio
 import errno
 import socket
 from contextlib import ExitStack, closing
+from typing import Any
 
 import pytest
 
 from liferaft.errors import AddressError, Unreachable
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Transport
+from liferaft.transport.exposure import Exposure
 from liferaft.transport.stream import StreamTransport
 from liferaft.transport.system import SystemNetwork
-from liferaft.transport.tcp import is_connected_to_itself
+from liferaft.transport.tcp import is_connected_to_itself, open_listener
 from tests.transport.recorder import TIMEOUT, Acceptor, Recorder, end_all, make_pair
 
 
@@ -53,6 +55,80 @@ async def test_waiting_connections_are_accepted_a_few_at_a_time() -> None:
     await listener.close()
 
     assert at_once < 20
+
+
+def resolve_as(monkeypatch: pytest.MonkeyPatch, name: str, ips: list[str]) -> None:
+    look_up = socket.getaddrinfo
+
+    def patched(host: str, *arguments: Any, **options: Any) -> list[Any]:
+        hosts = ips if host == name else [host]
+        return [found for each in hosts for found in look_up(each, *arguments, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", patched)
+
+
+def bound_ip(host: str) -> str:
+    exposure = Exposure(name="the page", allows_plaintext=True)
+    with open_listener(Address("tcp", host), exposure) as listening:
+        return str(listening.getsockname()[0])
+
+
+@pytest.mark.parametrize("ips", [["127.0.1.1"], ["::1"], ["127.0.1.1", "192.0.2.1"]])
+def test_a_name_that_resolves_to_loopback_listens_on_all_addresses(
+    ips: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolve_as(monkeypatch, "db1", ips)
+
+    assert bound_ip("db1") in ("::", "0.0.0.0")
+
+
+async def test_a_name_that_resolves_to_loopback_needs_tls_and_is_reported_as_given(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    resolve_as(monkeypatch, "db1", ["127.0.1.1"])
+    with pytest.raises(AddressError, match="can be reached from other machines"):
+        await SystemNetwork().listen(parse_address("db1:0"), Acceptor())
+    listener = await SystemNetwork(is_insecure=True).listen(parse_address("db1:0"), Acceptor())
+    await listener.close()
+
+    assert "db1" == listener.address.host
+
+
+@pytest.mark.parametrize(
+    "host", ["127.0.0.1", "127.1", "localhost", "localhost.localdomain", "ip6-loopback"]
+)
+def test_a_host_that_means_loopback_stays_on_loopback(
+    host: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolve_as(monkeypatch, host, ["127.0.0.1"])
+
+    assert "127.0.0.1" == bound_ip(host)
+
+
+@pytest.mark.parametrize("host", ["::", "0::0"])
+async def test_the_wildcard_of_ipv6_serves_ipv4_and_names_its_clients_so(host: str) -> None:
+    acceptor, network = Acceptor(), SystemNetwork(is_insecure=True)
+    listener = await network.listen(Address("tcp", host), acceptor)
+    connecting = await network.connect(Address("tcp", "127.0.0.1", listener.address.port))
+    accepted = await acceptor.next_transport()
+    await end_all(connecting, accepted)
+    await listener.close()
+
+    assert accepted.peer.startswith("127.0.0.1:")
+
+
+def test_the_wildcard_of_ipv6_works_on_a_kernel_without_ipv6(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class OnlyIpv4(socket.socket):
+        def __init__(self, family: int, *arguments: Any) -> None:
+            if family == socket.AF_INET6:
+                raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
+            super().__init__(family, *arguments)
+
+    monkeypatch.setattr(socket, "socket", OnlyIpv4)
+
+    assert "0.0.0.0" == bound_ip("::")
 
 
 async def test_a_listener_on_windows_survives_an_error_of_accept(

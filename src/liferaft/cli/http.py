@@ -10,6 +10,7 @@ from liferaft.cli.http_server import HttpServer
 from liferaft.cli.remote import ACTOR_STORE, RemoteServer
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
+from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import raise_limit
 from liferaft.transport.exposure import Exposure
 
@@ -37,8 +38,8 @@ def http(
         Allow any --listen, for example behind a reverse proxy that authenticates. Each process
         that reaches the address gets the access of the gateway.
     allow_host
-        Host name under which clients reach the gateway; may be repeated. IP addresses and
-        localhost are always allowed.
+        Host name under which clients reach the gateway; may be repeated. IP addresses,
+        localhost and the host of --listen are always allowed.
     allow_origin
         Site whose web pages may call the gateway, such as https://shop.example; may be repeated.
     """
@@ -54,7 +55,8 @@ def http(
     )
     raise_limit()
     title = f"liferaft at {connection.address}"
-    gateway = Gateway(title=title, hosts=allow_host, origins=allow_origin)
+    hosts = [parse_address(listen).host, *allow_host]
+    gateway = Gateway(title=title, hosts=hosts, origins=allow_origin)
     # Listen first, so that a wrong address is reported without a wait for the server.
     front = HttpServer(gateway, exposure, listen, takes_signals=True, log_level="info")
     with closing(front):

@@ -266,9 +266,9 @@ def _write_node(
     _write(folder / "tokens.json", "[]")
     unit = _UNIT.format(node=name, cluster=shared["cluster"])
     _write(folder / "liferaft.service", unit.strip(), mode=0o644)
-    # On its own machine, a host name often resolves to a loopback address.
+    # Behind NAT, a name resolves to no address of its machine. [::] serves IPv4 and IPv6.
     is_name = not (address.is_loopback or is_ip(address.host))
-    listen = replace(address, host="0.0.0.0") if is_name else address
+    listen = replace(address, host="::") if is_name else address
     settings = {"id": name, **shared, "data": "data", "listen": str(listen)}
     settings["http_listen"] = str(replace(listen, port=listen.port + HTTP_PORT_OFFSET))
     settings |= {"backup_directory": "backups", **_credential_settings(name)}

@@ -8,9 +8,11 @@ import asyncio
 import contextlib
 import errno
 import os
+import re
 import socket
 import ssl
 from collections.abc import Callable
+from ipaddress import ip_address
 
 from liferaft.errors import AddressError, TlsFailed, Unreachable
 from liferaft.operating_system import IS_WINDOWS, TCP_NOTSENT_LOWAT, error_text
@@ -18,7 +20,7 @@ from liferaft.transport.accept_loop import AcceptLoop
 from liferaft.transport.address import Address
 from liferaft.transport.base import NothingListens, Transport
 from liferaft.transport.exposure import Exposure, check_exposure
-from liferaft.transport.names import resolve
+from liferaft.transport.names import is_ip, resolve
 from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport, advice_for_used
 from liferaft.transport.tls import Credentials
 from liferaft.transport.tls_session import TlsSession
@@ -35,6 +37,9 @@ KERNEL_UNSENT_BYTES_MAX = 128 * 1024
 """Maximum number of unsent bytes that the kernel buffers for an accepted connection. The kernel's
 default is several megabytes, and the server notices a client that never reads only when that buffer
 is full."""
+
+_MEANS_LOOPBACK = re.compile(r"localhost|loopback|^127\.", re.IGNORECASE)
+"""Hosts such as localhost.localdomain, ip6-loopback and 127.1, which no other machine can use."""
 
 
 async def connect_tcp(
@@ -61,9 +66,10 @@ async def connect_tcp(
     except ConnectionError as error:
         if credentials is None:
             raise Unreachable(f"cannot connect to {where}: {reason_of(error)}") from error
-        raise TlsFailed(
-            f"cannot connect to {where} with TLS: the server closed the connection during the"
-            " handshake. It may not use TLS"
+        # A server that refuses a handshake sends an alert, which raises `SSLError`.
+        raise Unreachable(
+            f"cannot connect to {where} with TLS: the connection was closed during the handshake."
+            " The server may be down behind a proxy, or may not use TLS"
         ) from error
     except (OSError, UnicodeError) as error:
         raise Unreachable(f"cannot connect to {where}: {reason_of(error)}") from error
@@ -161,16 +167,15 @@ def _bind(address: Address, ips: list[str]) -> list[socket.socket]:
     """
     sockets: list[socket.socket] = []
     port = address.port
-    if address.is_loopback:
-        # The name localhost has passed `check_exposure`, but a resolver may map it to any address.
-        ips = [ip for ip in ips if Address("tcp", ip).is_loopback]
     with contextlib.ExitStack() as on_error:
         # Bind IPv4 addresses first. With port 0 only one address is bound, and most programs try
         # 127.0.0.1 first for localhost.
-        for ip in sorted(ips, key=lambda ip: ":" in ip):
+        for ip in sorted(_ips_to_bind(address, ips), key=lambda ip: ":" in ip):
             family, *_, target = socket.getaddrinfo(ip, port, flags=socket.AI_NUMERICHOST)[0]
             try:
-                listening = socket.create_server(target, family=family, backlog=BACKLOG)
+                listening = socket.create_server(
+                    target, family=family, backlog=BACKLOG, dualstack_ipv6=ip == "::"
+                )
             except OSError as error:
                 if error.errno in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}:
                     continue
@@ -186,6 +191,21 @@ def _bind(address: Address, ips: list[str]) -> list[socket.socket]:
     if not sockets:
         raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
     return sockets
+
+
+def _ips_to_bind(address: Address, resolved: list[str]) -> list[str]:
+    """Return the IP addresses to listen on, given those to which the host resolves."""
+    loopback = [ip for ip in resolved if Address("tcp", ip).is_loopback]
+    if address.is_loopback:
+        # The name localhost has passed `check_exposure`, but a resolver may map it to any address.
+        return loopback
+    # Debian and Ubuntu map a machine's own name to 127.0.1.1, but other machines know it by another
+    # address. `check_exposure` has already treated the name as one that they can reach.
+    is_own_name = loopback and not (is_ip(address.host) or _MEANS_LOOPBACK.search(address.host))
+    if is_own_name or any(ip_address(ip) == ip_address("::") for ip in resolved):
+        # One socket serves both versions of IP, unless the kernel lacks IPv6.
+        return ["::" if socket.has_dualstack_ipv6() else "0.0.0.0"]
+    return resolved
 
 
 def _limit_kernel_buffer(listening: socket.socket) -> None:
@@ -210,7 +230,9 @@ def _describe_accepted(stream: asyncio.Transport) -> str:
     if name is None:
         # The peer disconnected before it was accepted.
         return "a peer that has disconnected"
-    return str(Address(kind="tcp", host=name[0], port=name[1]))
+    # A listener on [::] sees the IPv4 client 10.0.0.1 as ::ffff:10.0.0.1.
+    host = name[0].removeprefix("::ffff:") if "." in name[0] else name[0]
+    return str(Address(kind="tcp", host=host, port=name[1]))
 
 
 def reason_of(error: Exception) -> str:
