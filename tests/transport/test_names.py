@@ -1,6 +1,7 @@
 """Host names with several IP addresses."""
 
 import asyncio
+import errno
 import socket
 import threading
 from typing import Any
@@ -91,6 +92,52 @@ async def test_a_slow_lookup_is_replaced_by_the_previous_answer(
         await connector.connect(NAME, AsyncMock(side_effect=NothingListens))
     assert raised.type is Unreachable
     may_answer.set()
+
+
+@pytest.fixture
+async def connector(records: list[str]) -> NameConnector:
+    """A connector that has seen the address "a" for `NAME`."""
+    records += "a"
+    connector = NameConnector()
+    await connector.connect(NAME, connect)
+    return connector
+
+
+NO_ANSWER = socket.gaierror(socket.EAI_AGAIN, "")
+
+
+@pytest.mark.parametrize(
+    "error", [NO_ANSWER, socket.gaierror(socket.EAI_FAIL, ""), OSError(errno.EMFILE, "")]
+)
+async def test_a_failed_lookup_is_replaced_by_the_previous_answer(
+    connector: NameConnector, error: OSError, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=error))
+
+    assert "a" == (await connector.connect(NAME, connect)).peer
+    assert "a" == (await connector.connect(NAME, connect)).peer
+
+
+async def test_the_address_of_a_deleted_name_is_forgotten(
+    connector: NameConnector, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    errors = [socket.gaierror(socket.EAI_NONAME, ""), NO_ANSWER]
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=errors))
+
+    for _ in errors:
+        with pytest.raises(Unreachable, match="unknown host name"):
+            await connector.connect(NAME, connect)
+
+
+@pytest.mark.parametrize("error", [NothingListens, TlsFailed])
+async def test_a_refusal_at_the_previous_address_says_nothing_about_the_server(
+    connector: NameConnector, error: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=NO_ANSWER))
+
+    with pytest.raises(Unreachable, match="lookup of its present address failed") as raised:
+        await connector.connect(NAME, AsyncMock(side_effect=error))
+    assert raised.type is Unreachable
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ difference between a process that is down, one that is paused, and one that refu
 """
 
 import asyncio
+import socket
 from contextlib import suppress
 from contextvars import Context
 from typing import Final
@@ -42,6 +43,7 @@ class NodeConnection:
         self._connecting: asyncio.Task[None] | None = None
         self._checking: asyncio.Task[None] | None = None
         self._failure: LiferaftError | None = None
+        self._was_connected = False
         self._paused = Unreachable(f"{address} {ProblemKind.PAUSED.value.text}")
 
     def status_after(self, error: LiferaftError) -> ConnectionStatus:
@@ -81,8 +83,7 @@ class NodeConnection:
     async def _connect(self) -> None:
         await self._drop()
         try:
-            if not await probe(self.address):
-                raise self._paused
+            await self._probe()
             self._stub = await self._creator.aconnect_in_background(self.address)
             with deadline(HANDSHAKE_TIMEOUT):
                 await _connection_of(self._stub).wait_bound()
@@ -93,7 +94,19 @@ class NodeConnection:
             await self._drop()
         else:
             self._failure = None
+            self._was_connected = True
             self._checking = asyncio.create_task(self._check_until_refused())
+
+    async def _probe(self) -> None:
+        """Raise `Unreachable` if the node is down or paused."""
+        try:
+            is_running = await probe(self.address)
+        except Unreachable as error:
+            if self._was_connected and isinstance(error.__cause__, socket.gaierror):
+                return  # The stub may still know the previous address of the name.
+            raise
+        if not is_running:
+            raise self._paused
 
     async def _check_until_refused(self) -> None:
         """Return when a new connection fails. `stub` then connects again, and finds the reason.

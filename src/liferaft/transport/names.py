@@ -2,7 +2,7 @@
 
 Examples are names with A and AAAA records, and the headless services of Kubernetes. A name is
 resolved again for each connection, so a client follows a server that has moved. While the name
-server is slow, its previous answer is used, as in RFC 8767.
+server is slow or fails, its previous answer is used, as in RFC 8767.
 """
 
 import asyncio
@@ -31,6 +31,9 @@ because redirects can add names."""
 _UNUSABLE: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH)
 """The errors for an address that this machine cannot use at all, typically one of IPv6."""
 
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
+"""The errors by which a name server answers that a name has no address."""
+
 Connect = Callable[[str], Coroutine[Any, Any, Transport]]
 """A function that connects to one IP address, or raises `Unreachable`."""
 
@@ -42,23 +45,33 @@ class _Name:
         self.ips: list[str] = []
         self.tried: dict[str, None] = {}
 
-    async def resolve(self, address: Address) -> tuple[list[str], bool]:
-        """Return the IP addresses, and whether they are the previous ones of a slow lookup."""
+    async def resolve(self, address: Address) -> tuple[list[str], OSError | None]:
+        """Return the IP addresses. If they are the previous ones, also the error of the lookup."""
         previous = self.ips
         lookup = _start_lookup(address)
         lookup.add_done_callback(self._note_answer)
         try:
             async with asyncio.timeout(STALE_ANSWER_AFTER if previous else None):
-                return await asyncio.wrap_future(lookup), False
-        except TimeoutError:
-            return previous, True
+                return await asyncio.wrap_future(lookup), None
+        except OSError as error:  # This includes the timeout.
+            if not previous or _is_name_gone(error):
+                raise
+            return previous, error
 
     def _note_answer(self, lookup: concurrent.futures.Future[list[str]]) -> None:
         error = lookup.exception()
         if error is None:
             self.ips = lookup.result()
-        elif getattr(error, "errno", None) != socket.EAI_AGAIN:  # That means "no answer".
+        elif _is_name_gone(error):
             self.ips = []
+
+
+def _is_name_gone(error: BaseException) -> bool:
+    """Return whether a lookup has found that the name has no address, instead of having failed.
+
+    The previous address must not be used then: that of a deleted pod soon belongs to another one.
+    """
+    return isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME
 
 
 class NameConnector:
@@ -79,7 +92,7 @@ class NameConnector:
         if len(self._names) > NAMES_MAX:
             del self._names[next(iter(self._names))]
         try:
-            ips, is_stale = await name.resolve(address)
+            ips, lookup_error = await name.resolve(address)
         except (OSError, UnicodeError) as error:
             reason = "unknown host name" if isinstance(error, socket.gaierror) else error
             raise Unreachable(f"cannot connect to {address}: {reason}") from error
@@ -91,9 +104,13 @@ class NameConnector:
 
         try:
             return await _first_connected([*(ip for ip in ips if ip not in tried), *tried], attempt)
-        except NothingListens as error:
-            if is_stale:  # The server may be running at a new address.
+        except Unreachable as error:
+            # The server may be running at a new address, and another one at the previous address.
+            is_slow = isinstance(lookup_error, TimeoutError)
+            if is_slow and isinstance(error, NothingListens):
                 raise Unreachable(f"{error}; the name server is slow") from error
+            if lookup_error is not None and not is_slow:
+                raise Unreachable(f"{error}; the lookup of its present address failed") from error
             raise
 
 
