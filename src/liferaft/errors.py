@@ -116,7 +116,7 @@ class Unreachable(ConnectionLost):
 
 
 class TlsFailed(Unreachable):
-    """`connect` has reached a server, but the TLS handshake has failed, or probably has."""
+    """`connect` has reached a server, but the TLS handshake has failed."""
 
 
 class DeadlineExceeded(LiferaftError, TimeoutError):

@@ -1,8 +1,12 @@
 """`AsyncMonitor` with prepared answers. tests/cli/test_status.py uses real nodes."""
 
 import asyncio
+import socket
+import ssl
 from collections.abc import AsyncIterator
+from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -11,6 +15,8 @@ from liferaft import AsyncMonitor
 from liferaft.client import node_connection
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus, StatusSource
 from liferaft.node.certificates import issue_certificate, make_authority
+from liferaft.transport.tls import Credentials
+from tests.certificates import Files
 from tests.client.reports import follower
 
 
@@ -69,6 +75,59 @@ async def test_an_open_connection_does_not_hide_a_wrong_certificate(
 
         while (await monitor.status()).problems[0].facts != {"failures": ["tls"]}:
             pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("moment", ["without TLS", "during the handshake", "after the handshake"])
+async def test_a_connection_that_closes_without_an_alert_is_no_failure_of_tls(
+    moment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError, ssl.SSLError):
+            await reader.read(1)
+
+    files = Files(tmp_path)
+    context = Credentials(files.host(), is_server=True).context
+    proxy = await asyncio.start_server(
+        close, "127.0.0.1", ssl=context if moment == "after the handshake" else None
+    )
+    address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+    authority = "" if moment == "without TLS" else files.authority
+    client = liferaft.Client(address, tls_authority=authority)
+    monkeypatch.setattr(node_connection, "HANDSHAKE_TIMEOUT", 0.1)
+    async with proxy, AsyncMonitor(client) as monitor, asyncio.timeout(30):
+        # On a busy machine, an attempt may end before the connection does.
+        while "closed" not in (found := (await monitor.status()).unreachable[address]).cause:
+            pass
+
+    assert "network" == found.failure
+    assert "certificate" not in found.cause
+
+
+async def test_a_monitor_connects_again_while_the_name_server_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    look_up = socket.getaddrinfo
+    is_failing = False
+
+    def resolve(host: str, *arguments: Any, **options: Any) -> Any:
+        if host == "db1" and is_failing:
+            raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+        return look_up("127.0.0.1", *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    async with await liferaft.aserve(Source(), StatusSource, "127.0.0.1:0") as server:
+        address = server.address.replace("127.0.0.1", "db1")
+        creator = liferaft.Client(address).stub_creator(StatusSource, "")
+        connection = node_connection.NodeConnection(creator, address)
+        await connection.stub()
+        await connection.close()
+        is_failing = True
+
+        status = await (await connection.stub()).status()
+        await connection.close()
+
+    assert "n1" == status.node_id
 
 
 async def test_a_leader_of_another_cluster_at_the_address_of_a_member_is_ignored(

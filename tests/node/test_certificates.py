@@ -17,7 +17,8 @@ def test_a_new_authority_does_not_hide_the_end_of_the_one_that_issued_a_certific
     own = certificates.issue_certificate(tmp_path, "n1", hosts=["h1"], days=100)
 
     def days_left() -> int:
-        return round((certificates.expiry_wall(str(own), str(authority)) - time.time()) / 86_400)
+        expiry = certificates.expiry_wall(own.read_bytes(), authority.read_bytes())
+        return round((expiry - time.time()) / 86_400)
 
     certificates.add_authority(tmp_path)
     assert 2 == days_left()

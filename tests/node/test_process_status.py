@@ -99,6 +99,34 @@ def test_a_leader_whose_certificate_has_ended_hands_over_to_the_voter_with_a_val
     cluster.wait_for(lambda s: s.leader == "n1")
 
 
+def test_the_status_reports_the_certificate_in_use_and_files_that_cannot_be_loaded(
+    tmp_path: Path,
+) -> None:
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path, stack, ("n1",))
+        folder = cluster.directory / "n1"
+        lasting = {name: (folder / name).read_bytes() for name in ("n1.crt", "n1.key")}
+        ending = issue_certificate(
+            cluster.directory / "authority", "n1", hosts=[cluster.host("n1")], days=1, force=True
+        )
+        for each in (ending, ending.with_suffix(".key")):
+            each.replace(folder / each.name)
+        cluster.start("n1")
+        cluster.wait_for(lambda s: [each.kind for each in s.problems] == ["certificate_ending"])
+
+        (folder / "n1.crt").write_bytes(lasting["n1.crt"])
+        (folder / "tokens.json").write_text("[")
+        cluster.wait_for(lambda s: any("tokens.json" in each.cause for each in s.problems))
+        (folder / "tokens.json").write_text("[]")
+        # The node has measured its files at least once with the new certificate by then.
+        found = cluster.wait_for(lambda s: all("tokens.json" not in e.cause for e in s.problems))
+        assert ["certificate_ending", "reload_failed"] == [each.kind for each in found.problems]
+        assert "key values mismatch" in found.problems[1].cause
+
+        (folder / "n1.key").write_bytes(lasting["n1.key"])
+        cluster.wait_healthy()
+
+
 def test_a_client_is_told_what_it_lacks_and_the_node_logs_it(tmp_path: Path) -> None:
     with ExitStack() as stack:
         cluster = Provisioned(tmp_path, stack, ("n1",))

@@ -177,7 +177,7 @@ def use_tls() -> None:
 
     authority = make_authority(Path("certs"), name="test")
     file = issue_certificate(Path("certs"), "both", hosts=["127.0.0.1"], days=1)
-    assert expiry_wall(str(file)) < expiry_wall(str(authority))
+    assert expiry_wall(file.read_bytes(), b"") < expiry_wall(authority.read_bytes(), b"")
     tls = liferaft.Tls(certificate=str(file), key="certs/both.key", authority=str(authority))
     _call_server({"tls": tls}, {"tls": tls})
 

@@ -173,17 +173,17 @@ def check_hosts(hosts: Sequence[str]) -> None:
         _host_name(host)
 
 
-def expiry_wall(certificate: str, authority: str = "") -> float:
+def expiry_wall(certificate: bytes, authority: bytes) -> float:
     """Return when a certificate or its authority expires, in seconds since 1970.
 
-    The arguments are paths, and `authority` may be empty. Raises `OSError`, and
-    `ConfigurationError` for an invalid file.
+    The arguments are in PEM format, and `authority` may be empty. Raises `ConfigurationError` if
+    they are invalid.
     """
     try:
-        own = x509.load_pem_x509_certificate(Path(certificate).read_bytes())
-        trusted = x509.load_pem_x509_certificates(Path(authority).read_bytes()) if authority else []
+        own = x509.load_pem_x509_certificate(certificate)
+        trusted = x509.load_pem_x509_certificates(authority) if authority else []
     except ValueError as error:
-        raise ConfigurationError(f"{certificate} or {authority} holds no certificate") from error
+        raise ConfigurationError(f"a certificate cannot be read: {error}") from error
     # During a change of the authority, its file has the new one first, and the old one may still
     # be the issuer.
     issuers = [each for each in trusted if each.subject == own.issuer] or trusted

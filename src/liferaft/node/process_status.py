@@ -1,7 +1,7 @@
 """`ProcessStatus`: the parts of a node's status that only a real process has, and its readiness.
 
-It also reads the end of the node's certificate, if `liferaft[tls]` is installed, and makes a node
-whose certificate has ended give up its leadership.
+It also loads changed certificates, and reads the end of the one in use if `liferaft[tls]` is
+installed. It makes a node whose certificate has ended give up its leadership.
 """
 
 import asyncio
@@ -26,8 +26,10 @@ from liferaft.errors import ConfigurationError
 from liferaft.operating_system import resident_bytes
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import Gauge
+from liferaft.rpc.server.access import reload_failure
 from liferaft.storage.directory import segment_numbers, segment_path
 from liferaft.storage.disk import Disk
+from liferaft.transport.system import SystemNetwork, loaded_credentials
 
 CERTIFICATE_WARNING: Final = 14 * 24 * 3600.0
 """Seconds before the end of its certificate from which a node reports a problem."""
@@ -41,13 +43,15 @@ _log: Final = logging.getLogger("liferaft.node")
 class ProcessStatus:
     """Completes the status of a node that has started, and answers /readyz and /metrics."""
 
-    def __init__(self, node: ClusterNode, disk: Disk, links: Links) -> None:
+    def __init__(self, node: ClusterNode, disk: Disk, links: Links, network: SystemNetwork) -> None:
         assert isinstance(node.machine, ReplicatedMachine)
         self.is_stopping = False
         self._node = node
         self._machine = node.machine
         self._disk = disk
         self._links = links
+        self._network = network
+        self._reload_failure = ""
         self._release = version("liferaft")
         self._log_bytes: int | None = None
         self._expiry_wall: float | None = None
@@ -66,7 +70,7 @@ class ProcessStatus:
         """Add the measurements of the process and of its files to the node's status."""
         return replace(
             status,
-            problems=(*status.problems, *self._certificate_problems(status)),
+            problems=(*status.problems, *self._credential_problems(status)),
             not_ready=self._not_ready(status),
             release=self._release,
             sessions=len(self._machine.sessions),
@@ -108,19 +112,22 @@ class ProcessStatus:
                 return f"the node lacks {missing} entries of the log"
         return ""
 
-    def _certificate_problems(self, status: NodeStatus) -> Iterator[Problem]:
+    def _credential_problems(self, status: NodeStatus) -> Iterator[Problem]:
         expiry, now = self._expiry_wall, time.time()
         if expiry is not None and expiry < now + CERTIFICATE_WARNING:
             kind = ProblemKind.CERTIFICATE_ENDING if now < expiry else ProblemKind.CERTIFICATE_ENDED
             day = time.strftime("%Y-%m-%d", time.gmtime(expiry))
             name = configured_name(status.node_id)
             yield kind.of(status.node_id, day=day, name=name, address=status.address)
+        if self._reload_failure:
+            yield ProblemKind.RELOAD_FAILED.of(status.node_id, cause=self._reload_failure)
 
     async def run(self) -> None:
         """Update the figures that change slowly, until this is cancelled."""
         while True:
             if (index := self._node.comparison.compared_index) != self._compared_index:
                 self._compared_index, self._compared_at = index, time.monotonic()
+            self._reload_credentials()
             try:
                 await self._disk.run_concurrently(self._measure_files)
             except (OSError, ConfigurationError) as error:
@@ -128,6 +135,15 @@ class ProcessStatus:
                 _log.debug("the files of the node could not be measured: %s", error)
             self._check_certificate()
             await asyncio.sleep(FILES_INTERVAL)
+
+    def _reload_credentials(self) -> None:
+        """Load changed files now, because the next connection may come only after days.
+
+        This runs on the event loop: no thread may change an SSL context while the loop uses it.
+        """
+        failures = [each.refresh() for each in loaded_credentials(self._network)]
+        failures.append(reload_failure(self._node.tokens))
+        self._reload_failure = "; ".join(dict.fromkeys(each for each in failures if each))
 
     def _check_certificate(self) -> None:
         """Avoid leading with a certificate that has ended: no new client could connect."""
@@ -145,7 +161,8 @@ class ProcessStatus:
             with closing(disk.open(segment_path(config.data, number))) as file:
                 sizes.append(file.size())
         self._log_bytes = sum(sizes)
-        if config.tls is not None and importlib.util.find_spec("cryptography"):
+        loaded = loaded_credentials(self._network)
+        if loaded and importlib.util.find_spec("cryptography"):
             from liferaft.node.certificates import expiry_wall  # noqa: PLC0415 - an optional extra
 
-            self._expiry_wall = expiry_wall(config.tls.certificate, config.tls.authority)
+            self._expiry_wall = expiry_wall(*loaded[0].in_use)

@@ -161,7 +161,7 @@ async def serve_node(
         stack.push_async_callback(node.stop)
         node.driver.after_acknowledging = SharedCore().give_way
 
-        process = _complete_status(stack, node, disk, recorder)
+        process = _complete_status(stack, node, disk, recorder, system)
         _serve_state(node)
         if system.server_credentials is not None:
             watch_handshakes(system.server_credentials.context, node.event_log.refused)
@@ -188,11 +188,11 @@ async def serve_node(
 
 
 def _complete_status(
-    stack: AsyncExitStack, node: ClusterNode, disk: Disk, recorder: Recorder
+    stack: AsyncExitStack, node: ClusterNode, disk: Disk, recorder: Recorder, system: SystemNetwork
 ) -> ProcessStatus:
     """Start the parts that complete the status of a node."""
     links = Links(node.other_members, node.peers.reach_admin, node.note_status)
-    process = ProcessStatus(node, disk, links)
+    process = ProcessStatus(node, disk, links, system)
     node.status_parts.extend([recorder.complete, links.complete, process.complete])
     _run_aside(stack, process.run())
     _run_aside(stack, links.run())

@@ -11,6 +11,7 @@ does not know which transport is in use: a `Network` makes the connections, from
     exposure     which listeners may use an address other than loopback
     names        host names with several IP addresses
     tls          certificates
+    reloading    WatchedFiles: loads certificates or tokens again when their files change
     checked      CheckedNetwork: refuses servers whose certificates are revoked
     tls_session  TlsSession: the encryption of one connection, without I/O
     tls_stream   TlsStream: runs the handshake and a TlsSession below a StreamTransport

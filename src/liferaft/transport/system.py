@@ -1,9 +1,10 @@
 """`SystemNetwork`: TCP, TLS and Unix sockets behind one `Network`."""
 
 import functools
+import ssl
 from collections.abc import Callable
 
-from liferaft.errors import AddressError, ConfigurationError
+from liferaft.errors import AddressError, ConfigurationError, ConnectionLost
 from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
@@ -90,6 +91,12 @@ class SystemNetwork:
         )
 
 
+def loaded_credentials(network: SystemNetwork) -> list[Credentials]:
+    """Return the certificates in use: first those of the listener, then those to connect."""
+    both = network.server_credentials, network._client_credentials  # noqa: SLF001 - not public
+    return [each for each in both if each is not None]
+
+
 def check_kind(address: Address) -> None:
     """Raise `AddressError` if this system has no sockets for such an address."""
     if address.kind == "memory":
@@ -98,21 +105,29 @@ def check_kind(address: Address) -> None:
         raise AddressError(f"{address} is a Unix socket, which this system lacks: use host:port")
 
 
-def refusal_of(network: Network) -> str:
-    """Return the likely reason why a server closed a new connection, as the end of a sentence.
+def is_tls_failure(loss: ConnectionLost) -> bool:
+    """Return whether TLS has ended a connection, as it does when the peer sends an alert.
 
-    A server cannot send that reason if the TLS handshake fails. It follows from what the client
-    lacks.
+    In TLS 1.3, a client learns only after its handshake that the server refuses its certificate. A
+    connection that just closes says nothing about that: a proxy closes it for a dead server.
     """
+    return isinstance(loss.__cause__, ssl.SSLError)
+
+
+def refusal_of(network: Network, loss: ConnectionLost) -> str:
+    """Return the likely reason why a server closed a new connection, as the end of a sentence."""
     if isinstance(network, CheckedNetwork):
         network = network.inner
     if not isinstance(network, SystemNetwork):
         return ""
     if network.tls is None:
         return (
-            ": it probably requires TLS, which this client does not use (tls=, --tls-authority, or"
-            " liferaft.Client(config=...) for a folder of `liferaft init`)"
+            ": unless it is down behind a proxy, it probably requires TLS, which this client does"
+            " not use (tls=, --tls-authority, or liferaft.Client(config=...) for a folder of"
+            " `liferaft init`)"
         )
+    if not is_tls_failure(loss):
+        return ""
     if not network.tls.certificate:
         return ": it probably requires a client certificate, and none is set (--tls-certificate)"
     return f": it probably does not accept the client certificate {network.tls.certificate}"

@@ -9,12 +9,14 @@ import asyncio
 import logging
 import ssl
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from liferaft.errors import ConfigurationError
+from liferaft.transport.reloading import WatchedFiles
 
 logger = logging.getLogger("liferaft.transport")
 
@@ -91,49 +93,47 @@ class Credentials:
         self.tls = tls
         self._is_server = is_server
         self._context = _new_context(tls, is_server=is_server)
-        self._files = self._state_of_files()
-        try:
-            self._load(self._context)
-        except (OSError, ssl.SSLError) as error:
-            raise ConfigurationError(self._explain(error)) from error
+        warn = partial(logger.warning, "%s; the previous certificates stay in use")
+        self._files = WatchedFiles((tls.certificate, tls.key, tls.authority), warn)
+        self.in_use = self._load(self._context)
+        """The content that the files of the certificate and the authority had at the last load."""
 
     @property
     def context(self) -> ssl.SSLContext:
         """The SSL context for the next handshake. Reading this property reloads changed files."""
-        self._refresh()
+        self.refresh()
         return self._context
 
-    def _refresh(self) -> None:
-        """Load changed files; if they are not usable, keep the previous certificates."""
-        files = self._state_of_files()
-        if files != self._files:
-            self._files = files
-            try:
-                # Test the files on a new context first. Loading a certificate without its matching
-                # key would break the context that is in use.
-                self._load(_new_context(self.tls, is_server=self._is_server))
-                self._load(self._context)
-            except (OSError, ssl.SSLError) as error:
-                logger.warning("%s; the previous certificates stay in use", self._explain(error))
-            else:
-                logger.info("loaded the changed certificate %s", self.tls.certificate)
+    def refresh(self) -> str:
+        """Load changed files. If they are not usable, keep the previous ones, and return why."""
+        self._files.reload(self._reload)
+        return self._files.failure
 
-    def _load(self, context: ssl.SSLContext) -> None:
-        tls = self.tls
-        if tls.certificate:
-            context.load_cert_chain(tls.certificate, tls.key)
-        if tls.authority:
-            context.load_verify_locations(tls.authority)
+    def _reload(self) -> None:
+        # Test the files on a new context first. Loading a certificate without its matching key
+        # would break the context that is in use.
+        self._load(_new_context(self.tls, is_server=self._is_server))
+        self.in_use = self._load(self._context)
+        logger.info("loaded the changed certificate %s", self.tls.certificate)
 
-    def _state_of_files(self) -> tuple[tuple[int, int, int], ...]:
+    def _load(self, context: ssl.SSLContext) -> tuple[bytes, bytes]:
+        """Return the loaded certificate and authority; raises `ConfigurationError`."""
         tls = self.tls
-        return tuple(_state_of(name) for name in (tls.certificate, tls.key, tls.authority) if name)
-
-    def _explain(self, error: Exception) -> str:
-        tls = self.tls
-        names = ", ".join(name for name in (tls.certificate, tls.key, tls.authority) if name)
-        reason = error.strerror if isinstance(error, OSError) and error.strerror else error
-        return f"cannot use the certificates in {names}: {reason}"
+        certificate = authority = b""
+        try:
+            if tls.certificate:
+                # Read first, so that the result is never newer than what is in use.
+                certificate = Path(tls.certificate).read_bytes()
+                context.load_cert_chain(tls.certificate, tls.key)
+            if tls.authority:
+                authority = Path(tls.authority).read_bytes()
+                context.load_verify_locations(tls.authority)
+        except OSError as error:  # This includes `ssl.SSLError`.
+            names = ", ".join(name for name in (tls.certificate, tls.key, tls.authority) if name)
+            raise ConfigurationError(
+                f"cannot use the certificates in {names}: {error.strerror or error}"
+            ) from error
+        return certificate, authority
 
 
 def verification_error(tls: Tls, host: str) -> str | None:
@@ -166,12 +166,3 @@ def _new_context(tls: Tls, *, is_server: bool) -> ssl.SSLContext:
             context.load_default_certs()
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     return context
-
-
-def _state_of(name: str) -> tuple[int, int, int]:
-    """Return values that change when the file is written or replaced; zeros if there is no file."""
-    try:
-        found = Path(name).stat()
-    except OSError:
-        return (0, 0, 0)
-    return (found.st_ino, found.st_size, found.st_mtime_ns)

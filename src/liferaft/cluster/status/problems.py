@@ -120,6 +120,12 @@ class ProblemKind(Enum):
         "liferaft sim module:Class",
     )
     CERTIFICATE_ENDING = _Wording("its certificate or that of the authority ends on {day}", *_RENEW)
+    RELOAD_FAILED = _Wording(
+        "it cannot load its changed certificates or tokens, and still uses the previous ones",
+        "on the machine of {node}, correct the files, their owner and their rights; a certificate"
+        " needs its own key. {node} tries again by itself. Do not restart it before",
+        "changed-files-are-not-loaded",
+    )
     ETCD_API_DOWN = _Wording(
         "it does not serve the etcd API at {url}",
         "fix the cause; {node} tries again by itself, and its other calls work meanwhile",

@@ -150,7 +150,7 @@ class AsyncHelper(Generic[ObjectT]):
             if self._stub is not None:
                 return
             error = (attempt.result() if attempt.done() else None) or error
-            # A proxy in front of a starting node also looks like a failure of TLS, so the short
+            # Only one node may have a wrong certificate while the others start, so the short
             # first attempt does not decide that.
             is_wrong = isinstance(error, TlsFailed) and not is_quiet
             is_over = clock() > end - 0.01  # A timer may fire a little early.

@@ -57,7 +57,7 @@ from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import FRAME_BYTES_MAX, Network, NothingListens, Transport
-from liferaft.transport.system import refusal_of
+from liferaft.transport.system import is_tls_failure, refusal_of
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -194,7 +194,7 @@ class ClientConnection(CallDriver):
     def failure(self) -> LiferaftError | None:
         """Why there is no connection at present, None if there is one.
 
-        It is `TlsFailed` if the last attempt has failed because of TLS, or probably has.
+        It is `TlsFailed` if the last attempt has failed because of TLS.
         """
         failure = None if self._calls.state.is_bound else self._calls.failure
         if self._is_tls_failure and type(failure) in (Unreachable, ConnectionLost):
@@ -626,11 +626,11 @@ class ClientConnection(CallDriver):
             if not self.is_closed and not transport.is_closed:
                 transport.abort()
             reason = reason or ConnectionLost(f"{transport.peer}: closed")
-            guess = ""
+            self._is_tls_failure = False
             if type(reason) is ConnectionLost and self._calls.state is State.GREETING:
-                guess = refusal_of(self._network)
+                self._is_tls_failure = is_tls_failure(reason)
+                guess = refusal_of(self._network, reason)
                 reason = ConnectionLost(f"{reason} before it answered{guess}")
-            self._is_tls_failure = bool(guess)
             self._calls.connection_lost(self._book.failed(reason), stays=events.stays)
             self._flush()
             is_settled = was_bound and self._loop.time() - opened_at > SETTLED_AFTER

@@ -5,6 +5,7 @@ import hmac
 import logging
 import secrets
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -13,6 +14,7 @@ import msgspec
 from liferaft.errors import ConfigurationError, Unauthenticated
 from liferaft.operating_system import create_private
 from liferaft.rpc.protocol.dispatch import EVERYTHING, Roles
+from liferaft.transport.reloading import WatchedFiles
 from liferaft.transport.tls import Certificate
 
 logger = logging.getLogger("liferaft.rpc")
@@ -60,7 +62,7 @@ class Tokens:
         """Store the tokens. Raises `ConfigurationError` if a token is too short or too long."""
         self._entries = [_entry("", token, roles) for token, roles in roles_by_token.items()]
         self._path: Path | None = None
-        self._state: object = None
+        self._file: WatchedFiles | None = None
 
     def __repr__(self) -> str:
         return f"<{len(self._entries)} tokens>"
@@ -73,8 +75,10 @@ class Tokens:
         `ConfigurationError`.
         """
         tokens = Tokens({})
-        tokens._path, tokens._state = Path(path), _state_of(Path(path))
-        tokens._entries = _read(Path(path))
+        warn = partial(logger.warning, "%s; the previous tokens stay valid")
+        tokens._path = Path(path)
+        tokens._file = WatchedFiles([path], warn)
+        tokens._load()
         return tokens
 
     def roles_of(self, token: str) -> Roles | None:
@@ -83,18 +87,24 @@ class Tokens:
         return None if found is None else frozenset(found.roles)
 
     def _reloaded(self) -> Sequence[TokenEntry]:
-        if self._path is not None and (state := _state_of(self._path)) != self._state:
-            self._state = state
-            try:
-                self._entries = _read(self._path)
-            except ConfigurationError as error:
-                logger.warning("%s; the previous tokens stay valid", error)
+        if self._file is not None:
+            self._file.reload(self._load)
         return self._entries
+
+    def _load(self) -> None:
+        assert self._path is not None
+        self._entries = _read(self._path)
 
 
 def accepted_tokens(tokens: Tokens) -> Sequence[TokenEntry]:
     """Return the present entries. The result is the same object until their file changes."""
     return tokens._reloaded()  # noqa: SLF001 - `Tokens` is public, and its entries are not
+
+
+def reload_failure(tokens: Tokens | None) -> str:
+    """Return why the present file of the tokens is not in use, or "" if it is."""
+    file = None if tokens is None else tokens._file  # noqa: SLF001 - as above
+    return "" if file is None else file.failure
 
 
 def token_name(tokens: Tokens | None, token: str) -> str:
@@ -188,11 +198,3 @@ def _write(path: Path, entries: Sequence[TokenEntry]) -> None:
     # The server may run as another user, and a digest does not reveal a random token.
     aside.chmod(0o644)
     aside.replace(path)
-
-
-def _state_of(path: Path) -> object:
-    try:
-        found = path.stat()
-    except OSError:
-        return None
-    return (found.st_ino, found.st_size, found.st_mtime_ns)
