@@ -1,8 +1,15 @@
-"""The event loop of a node's process."""
+"""The event loop and the random generator of a node's process."""
 
 import asyncio
+import random
 import time
+from pathlib import Path
+from typing import Any
 
+import pytest
+
+from liferaft.node import runner
+from liferaft.node.settings import NodeSettings
 from liferaft.operating_system import new_event_loop
 
 
@@ -15,5 +22,21 @@ def test_the_loop_does_not_cache_its_clock() -> None:
         time.sleep(0.02)  # noqa: ASYNC251 - a long iteration, or a process that was stopped in it
         return loop.time() - before
 
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        assert runner.run(passed()) >= 0.018
+    with asyncio.Runner(loop_factory=new_event_loop) as loop:
+        assert loop.run(passed()) >= 0.018
+
+
+def test_the_seeds_of_commands_come_from_the_operating_system(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def fail_with_generator(*_: object, **options: Any) -> None:
+        raise LookupError(options["random"])
+
+    monkeypatch.setattr(runner, "replicated_node", fail_with_generator)
+    settings = NodeSettings(id="n1", peers="n1=127.0.0.1:1", data=str(tmp_path))
+    options = runner.NodeOptions.of(settings, {})
+
+    with pytest.raises(LookupError) as caught:
+        asyncio.run(runner.serve_node(options, stop=asyncio.Event(), on_listening=print))
+
+    assert isinstance(caught.value.args[0], random.SystemRandom)

@@ -131,7 +131,8 @@ async def serve_node(
         disk = make_disk(recorder.sync.observe)
         stack.push_async_callback(disk.close)
         # Do not use the seed here: a restarted node must not use the same session ids again.
-        random = random_module.Random()
+        # Nor `Random`: clients see enough of its values to compute the next seeds of commands.
+        random = random_module.SystemRandom()
         if options.auto_join:
             config = await with_auto_join(config, network=network, disk=disk, random=random)
         _run_aside(stack, recorder.watch_loop())

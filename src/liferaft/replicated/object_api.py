@@ -296,12 +296,15 @@ def changed(*keys: Hashable) -> None:
 
 
 def random() -> float:
-    """Return a number in [0, 1), the same on every replica."""
+    """Return a number in [0, 1), the same on every replica. It is no secret: see `uuid4`."""
     return _generator().random()
 
 
 def uuid4() -> uuid.UUID:
-    """Return a random UUID, the same on every replica."""
+    """Return a random UUID, the same on every replica.
+
+    Do not use it as a password or a token: the log has its seed, which has only 64 bits.
+    """
     return uuid.UUID(int=_generator().getrandbits(128), version=4)
 
 
