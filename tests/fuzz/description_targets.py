@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from liferaft.errors import InterfaceError, InvalidArgument, ProtocolError
+from liferaft.errors import InvalidArgument, ProtocolError
 from liferaft.http.route import Route
 from liferaft.rpc.schema.generation import interface_class, python_source
 from liferaft.rpc.schema.interface import Interface, describe
@@ -25,7 +25,7 @@ _ROUTE = Route(
 
 
 def run_description(data: bytes) -> None:
-    """The input comes from `ObjectDirectory.describe`. Its source has only imports and classes."""
+    """The input comes from `ObjectDirectory.describe`. Its source has only definitions."""
     try:
         plain = msgspec.msgpack.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
@@ -34,8 +34,10 @@ def run_description(data: bytes) -> None:
     source = python_source(description)
     Interface.of(interface_class(description))
     allowed = (ast.Import, ast.ImportFrom, ast.ClassDef)
-    if not all(isinstance(node, allowed) for node in ast.parse(source).body):
-        raise Broken("a description wrote a statement into the source")
+    for node in ast.parse(source).body:
+        is_alias = isinstance(node, ast.Assign) and isinstance(node.value, ast.Name)
+        if not (is_alias or isinstance(node, allowed)):
+            raise Broken("a description wrote a statement into the source")
 
 
 def run_http_body(data: bytes) -> None:
@@ -64,7 +66,7 @@ TARGETS = (
     Target(
         "description",
         run_description,
-        (ProtocolError, InterfaceError),
+        (ProtocolError,),
         description_examples,
         input_bytes_max=16 * 1024,
     ),

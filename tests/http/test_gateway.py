@@ -461,5 +461,7 @@ def test_unsuitable_objects_and_names_are_refused(gateway: Gateway) -> None:
         gateway.host(CallbackObject(), Callback)
     with pytest.raises(ConfigurationError, match="already has an object"):
         gateway.host(TodoList(), Todo, name="todo")
+    with pytest.raises(ConfigurationError, match="has a brace"):
+        gateway.host(TodoList(), Todo, name="{a:b}")
     with pytest.raises(InterfaceError, match="is missing"):
         gateway.host(object(), Todo, name="other")

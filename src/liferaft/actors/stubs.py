@@ -62,9 +62,9 @@ from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection
 from liferaft.rpc.runtime.stub import StubCore, core_of, is_stub, new_stub
 from liferaft.rpc.runtime.typed_calls import acall
-from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.server.directory import read_description
 from liferaft.rpc.wire.codec import decode_failure, mark_as_call_error
 from liferaft.rpc.wire.frames import Failure
 
@@ -182,7 +182,7 @@ class Actors(Generic[ActorT]):
                 f"no worker runs {name}, and none has described it. Nothing was executed. Check the"
                 f" name with `liferaft actors status`, or run `liferaft worker MODULE:{name}`"
             )
-        described = interface_class(msgspec.msgpack.decode(encoded, type=Description))
+        described = interface_class(read_description(encoded))
         return Actors(described, cluster=cluster, name=name)
 
     def __repr__(self) -> str:

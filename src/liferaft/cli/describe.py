@@ -9,7 +9,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
 from liferaft.errors import NoSuchObject
 from liferaft.rpc.schema.description import Description
-from liferaft.rpc.schema.generation import python_source
+from liferaft.rpc.schema.generation import module_source
 
 
 def describe(
@@ -33,10 +33,7 @@ def describe(
         for each in described:
             print(msgspec.json.encode(each).decode())
         return ExitStatus.OK
-    for number, each in enumerate(described):
-        if len(described) > 1:
-            print(f"{chr(10) * 2 if number else ''}# The object {each.object!r}.\n")
-        print(python_source(each), end="")
+    print(module_source(described), end="")
     return ExitStatus.OK
 
 

@@ -124,6 +124,8 @@ class Gateway:
     def _offered(self, name: str, reflected: Interface) -> list[MethodSignature]:
         if any(route.object_name == name for route in self._routes.values()):
             raise ConfigurationError(f"this gateway already has an object named {name!r}")
+        if "{" in name:  # Starlette would take it for a parameter of the path.
+            raise ConfigurationError(f"the name {name!r} has a brace, and cannot be part of a path")
         offered = [
             method
             for method in reflected.methods.values()

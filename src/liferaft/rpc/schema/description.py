@@ -210,6 +210,9 @@ PARAMETER_KINDS: Final[Mapping[str, Any]] = {
     "any": inspect.Parameter.POSITIONAL_OR_KEYWORD,
     "keyword": inspect.Parameter.KEYWORD_ONLY,
 }
+UNCHECKED: Final = "liferaft_pattern"
+"""The key in `msgspec.Meta.extra` of a pattern that is described, but not checked."""
+
 _KIND_NAMES: Final = {kind: name for name, kind in PARAMETER_KINDS.items()}
 _STREAMS: Mapping[Any, bool] = {
     abc.Iterator: False,
@@ -342,6 +345,8 @@ class TypeDescriber:
         match info:
             case types.Metadata(extra=extra) if extra and ARRAY_NAME in extra:
                 return Plain(ARRAY_NAME, extra[ARRAY_NAME].constraints)
+            case types.Metadata(extra=extra) if extra and UNCHECKED in extra:
+                return Plain("str", _constraints(info.type) | {"pattern": extra[UNCHECKED]})
             case types.Metadata():
                 return self.known(info.type)
             case types.CustomType(cls=cls) if is_array_type(cls):

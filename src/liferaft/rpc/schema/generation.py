@@ -1,24 +1,31 @@
 """Makes classes, or their Python source, from the description of an interface.
 
 This module lets a client call an object without having its class: `interface_class` returns a
-class, `python_source` the text of a module. Names from the network are checked and never evaluated.
+class, `python_source` the text of a module.
+
+A description comes from the network. Its names must be identifiers, and its other texts become only
+literals. No name can take the place of a type in the source; see `_Names`.
 """
 
 import builtins
+import contextlib
 import copy
 import dataclasses
 import enum
 import inspect
+import itertools
 import keyword
+import math
 import re
 import textwrap
 import types as python_types
 import typing
 import unicodedata
-from collections import abc
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import Counter, abc
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -27,6 +34,7 @@ import msgspec
 from liferaft.errors import ProtocolError
 from liferaft.rpc.schema.description import (
     PARAMETER_KINDS,
+    UNCHECKED,
     ClassDescription,
     Description,
     EnumDescription,
@@ -49,13 +57,20 @@ from liferaft.rpc.schema.description import (
     Union,
     parameter_list,
 )
-from liferaft.rpc.schema.interface import QUERY, idempotent, oneway, raises
-from liferaft.rpc.schema.members import SETTER_MARK, SPECIAL_METHODS, declared_method
+from liferaft.rpc.schema.interface import QUERY, Interface, describe, idempotent, oneway, raises
+from liferaft.rpc.schema.members import SETTER_MARK, SPECIAL_METHODS, declared_method, methods_of
 from liferaft.rpc.wire.array_types import MORE, ArrayType
 from liferaft.rpc.wire.arrays import array_type
+from liferaft.rpc.wire.constraints import CONSTRAINTS
 
 MODULE: Final = "liferaft.described"
 """`__module__` of the generated classes; there is no such module."""
+
+DEFAULTS_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The size of all defaults of a description when they are expanded. Each counts 100 bytes more.
+
+A default may leave out fields that have defaults, so 40 small classes could describe 2**40 values.
+"""
 
 
 def _by_name(*classes: Any) -> Mapping[str, Any]:
@@ -76,10 +91,32 @@ def interface_class(description: Description) -> type:
 
     Raises `ProtocolError` for an invalid description.
     """
-    classes = Classes(description.classes)
-    classes.make_all()
-    made = _empty_interface(description.interface, description.doc)
-    return _fill_interface(made, classes, description.methods)
+    with _reading_description():
+        classes = Classes(description.classes)
+        classes.make_all()
+        made = _empty_interface(description.interface, description.doc)
+        _fill_interface(made, classes, description.methods)
+        # Reflect the class and its references now, or `connect` would blame the user's code.
+        describe("", Interface.of(made))
+        classes.defaults_left = math.inf  # The application may use each default many times.
+        return made
+
+
+@contextlib.contextmanager
+def _reading_description() -> Iterator[None]:
+    """Report a description that Python, msgspec or reflection refuses as a `ProtocolError`."""
+    try:
+        yield
+    except ProtocolError:
+        raise
+    except Exception as error:  # Their exceptions for a wrong class are many, and undocumented.
+        raise ProtocolError(f"received an invalid description: {error!r:.500}") from error
+
+
+def _check_members(described: Iterable[str], made: Iterable[str]) -> None:
+    """Refuse names that occur twice, or that mean something else in a class, like `_order_`."""
+    if lost := Counter(list(described)) - Counter(list(made)):
+        raise ProtocolError(f"the description has {min(lost)!r}, which cannot be a member")
 
 
 def _empty_interface(name: str, doc: str) -> type:
@@ -94,6 +131,7 @@ def _fill_interface(made: type, classes: "Classes", methods: Sequence[MethodDesc
             setattr(made, name, property(getattr(vars(made).get(name), "fget", None), function))
         else:
             setattr(made, name, property(function) if method.is_property else function)
+    _check_members((each.name for each in methods), methods_of(made))
     return made
 
 
@@ -109,11 +147,32 @@ class Classes:
     def __init__(self, described: Mapping[str, ClassDescription]) -> None:
         self._described = described
         self._made: dict[str, Any] = {}
+        self.defaults_left: float = DEFAULTS_BYTES_MAX
 
     def make_all(self) -> None:
         """Create every class now, so that an invalid description raises `ProtocolError` early."""
         for key in self._described:
             self._named(key)
+        for each in self._described.values():
+            for field in _fields_of(each):
+                self.default(field.default, self.type_of(field.type))
+
+    def default(self, value: Any, hint: Any) -> Any:
+        """Return a copy of a default value, converted to its annotation if possible.
+
+        A default that does not match is returned unchanged, because None is a common default for
+        any type.
+        """
+        if value is msgspec.UNSET:
+            return value
+        self.defaults_left -= 100 + len(repr(value))
+        if self.defaults_left < 0:
+            raise ProtocolError("the defaults of the description are too large")
+        value = copy.deepcopy(value)
+        try:
+            return msgspec.convert(value, type=hint)
+        except (msgspec.ValidationError, TypeError):
+            return value
 
     def type_of(self, described: Type) -> Any:
         """Return the annotation for a described type."""
@@ -165,7 +224,7 @@ class Classes:
                 _fill_interface(interface, self, described.methods)
             else:
                 hints: dict[str, Any] = {}
-                made = self._made[key] = _make_fields(described, hints)
+                made = self._made[key] = _make_fields(described, partial(self._factory, hints))
                 # Resolve the fields only after storing the class, because it may contain itself.
                 hints.update((f.name, self._field(described, f)) for f in described.fields)
                 made.__annotations__.update(hints)
@@ -177,6 +236,23 @@ class Classes:
             return typing.NotRequired[made]
         return made
 
+    def _factory(self, hints: Mapping[str, Any], field: FieldDescription) -> Callable[[], Any]:
+        """Return a function that creates the default value.
+
+        If the description has no default, the value is `UNSET`, so the field is not sent and the
+        server fills it in.
+        """
+
+        def make() -> Any:
+            return self.default(field.default, hints.get(field.name, Any))
+
+        vars(make)["described"] = field.default
+        return make
+
+
+def _fields_of(described: object) -> list[FieldDescription]:
+    return described.fields if isinstance(described, FieldsDescription) else []
+
 
 def _method(classes: Classes, interface: str, method: MethodDescription) -> Callable[..., Any]:
     parameters = []
@@ -185,16 +261,11 @@ def _method(classes: Classes, interface: str, method: MethodDescription) -> Call
         hint = classes.type_of(described.type)
         default = inspect.Parameter.empty
         if described.default is not msgspec.UNSET:
-            default = default_of(described.default, hint)
+            default = classes.default(described.default, hint)
         name = _identifier(described.name)
         parameters.append(inspect.Parameter(name, kind, default=default, annotation=hint))
     result = classes.type_of(method.result)
-    try:
-        function = declared_method(parameters, result, is_async=method.is_async)
-    except ValueError as error:
-        raise ProtocolError(
-            f"{interface}.{method.name} has an invalid description: {error}"
-        ) from error
+    function = declared_method(parameters, result, is_async=method.is_async)
     function.__name__ = method.name
     function.__qualname__ = f"{interface}.{method.name}"
     function.__module__ = MODULE
@@ -220,31 +291,28 @@ def _exception(classes: Classes, described: ExceptionDescription) -> type[Except
 
 def _make_enum(described: EnumDescription) -> type[enum.Enum]:
     members = [(_identifier(name), value) for name, value in described.members.items()]
-    try:
-        name = _class_name(described.name)
-        made = _look_up(_ENUMS, described.kind)(name, members, module=MODULE)
-    except (TypeError, ValueError) as error:
-        raise ProtocolError(f"{described.name} has an invalid description: {error}") from error
+    made = _look_up(_ENUMS, described.kind)(_class_name(described.name), members, module=MODULE)
+    _check_members(described.members, made.__members__)
     made.__doc__ = described.doc or None
     return typing.cast("type[enum.Enum]", made)
 
 
-def _make_fields(described: FieldsDescription, hints: Mapping[str, Any]) -> Any:
+_Factory = Callable[[FieldDescription], Callable[[], Any]]
+"""Returns the default factory of a field."""
+
+
+def _make_fields(described: FieldsDescription, factory: _Factory) -> Any:
     """Create a class with fields of type `Any`. The calling code sets the real types later."""
-    for field in described.fields:
-        _identifier(field.name)
-    name = _class_name(described.name)
-    try:
-        made = _look_up(_MAKERS, described.kind)(name, described, hints)
-    except (TypeError, ValueError) as error:
-        raise ProtocolError(f"{described.name} has an invalid description: {error}") from error
+    names = [_identifier(field.name) for field in described.fields]
+    _check_members(names, dict.fromkeys(names))
+    made = _look_up(_MAKERS, described.kind)(_class_name(described.name), described, factory)
     made.__doc__ = described.doc or None
     return made
 
 
-def _make_dataclass(name: str, described: FieldsDescription, hints: Mapping[str, Any]) -> Any:
+def _make_dataclass(name: str, described: FieldsDescription, factory: _Factory) -> Any:
     fields = [
-        (field.name, Any, dataclasses.field(default_factory=_factory(field, hints)))
+        (field.name, Any, dataclasses.field(default_factory=factory(field)))
         if not field.is_required
         else (field.name, Any)
         for field in described.fields
@@ -255,11 +323,11 @@ def _make_dataclass(name: str, described: FieldsDescription, hints: Mapping[str,
     return made
 
 
-def _make_struct(name: str, described: FieldsDescription, hints: Mapping[str, Any]) -> Any:
+def _make_struct(name: str, described: FieldsDescription, factory: _Factory) -> Any:
     fields: list[Any] = [
         (field.name, Any)
         if field.is_required
-        else (field.name, Any, msgspec.field(default_factory=_factory(field, hints)))
+        else (field.name, Any, msgspec.field(default_factory=factory(field)))
         for field in described.fields
     ]
     return msgspec.defstruct(
@@ -275,7 +343,7 @@ def _make_struct(name: str, described: FieldsDescription, hints: Mapping[str, An
     )
 
 
-def _make_typed_dict(name: str, described: FieldsDescription, _hints: Mapping[str, Any]) -> Any:
+def _make_typed_dict(name: str, described: FieldsDescription, _factory: _Factory) -> Any:
     annotations: dict[str, Any] = {
         field.name: Any if field.is_required else typing.NotRequired[Any]
         for field in described.fields
@@ -284,18 +352,18 @@ def _make_typed_dict(name: str, described: FieldsDescription, _hints: Mapping[st
     return python_types.new_class(name, (typing.TypedDict,), {}, lambda new: new.update(namespace))
 
 
-def _make_named_tuple(name: str, described: FieldsDescription, hints: Mapping[str, Any]) -> Any:
+def _make_named_tuple(name: str, described: FieldsDescription, factory: _Factory) -> Any:
     namespace: dict[str, Any] = {
         "__annotations__": {field.name: Any for field in described.fields},
         "__module__": MODULE,
     }
     for field in described.fields:
         if not field.is_required:
-            namespace[field.name] = _factory(field, hints)()
+            namespace[field.name] = factory(field)()
     return python_types.new_class(name, (typing.NamedTuple,), {}, lambda new: new.update(namespace))
 
 
-_MAKERS: Final[Mapping[str, Callable[[str, FieldsDescription, Mapping[str, Any]], Any]]] = {
+_MAKERS: Final[Mapping[str, Callable[[str, FieldsDescription, _Factory], Any]]] = {
     "dataclass": _make_dataclass,
     "struct": _make_struct,
     "typed_dict": _make_typed_dict,
@@ -309,51 +377,22 @@ def _needs_keywords(described: FieldsDescription) -> bool:
     return required != sorted(required, reverse=True)
 
 
-def _factory(field: FieldDescription, hints: Mapping[str, Any]) -> Callable[[], Any]:
-    """Return a function that creates the default value.
-
-    If the description has no default, the value is `UNSET`, so the field is not sent and the server
-    fills it in.
-    """
-
-    def make() -> Any:
-        if field.default is msgspec.UNSET:
-            return msgspec.UNSET
-        return default_of(copy.deepcopy(field.default), hints.get(field.name, Any))
-
-    vars(make)["described"] = field.default
-    return make
-
-
-def default_of(value: Any, hint: Any) -> Any:
-    """Return a default value, converted to its annotation if possible.
-
-    A default that does not match is returned unchanged, because None is a common default for any
-    type.
-    """
-    try:
-        return msgspec.convert(value, type=hint)
-    except (msgspec.ValidationError, TypeError):
-        return value
-
-
 def _constrained(made: Any, constraints: Mapping[str, Any]) -> Any:
-    if not constraints:
-        return made
-    try:
-        return typing.Annotated[made, msgspec.Meta(**constraints)]
-    except (TypeError, ValueError) as error:
-        raise ProtocolError(f"a type has an invalid description: {error}") from error
+    if unknown := constraints.keys() - CONSTRAINTS:
+        raise ProtocolError(f"the description has the unknown constraint {min(unknown)!r}")
+    given = dict(constraints)
+    if made is str and "pattern" in given:
+        # A pattern is a program that may never end, so only the server runs it.
+        pattern = re.compile(given.pop("pattern")).pattern
+        given |= {"extra": {UNCHECKED: pattern}, "extra_json_schema": {"pattern": pattern}}
+    return typing.Annotated[made, msgspec.Meta(**given)] if given else made
 
 
 def _array_annotation(constraints: Mapping[str, Any]) -> Any:
     try:
-        allowed = msgspec.convert(constraints, ArrayType)
-        return allowed.annotation(array_type())
+        return msgspec.convert(constraints, ArrayType).annotation(array_type())
     except ImportError as error:
         raise ProtocolError("the interface uses arrays: pip install numpy") from error
-    except msgspec.ValidationError as error:
-        raise ProtocolError(f"a type has an invalid description: {error}") from error
 
 
 def _subscript(generic: Any, *arguments: Any) -> Any:
@@ -367,7 +406,9 @@ def _look_up(table: Mapping[str, Any], name: str) -> Any:
 
 
 def _identifier(name: str) -> str:
-    if not name.isidentifier() or keyword.iskeyword(name) or name.startswith("__"):
+    # Python normalizes the identifiers of a source, which could turn this name into another one.
+    is_identifier = name.isidentifier() and unicodedata.is_normalized("NFKC", name)
+    if not is_identifier or keyword.iskeyword(name) or name.startswith("__"):
         raise ProtocolError(f"the description has {name!r} where an identifier is required")
     return name
 
@@ -394,6 +435,9 @@ _MODULES: Final[Mapping[str, str]] = {
 }
 """For each name that generated source may use, the module from which it is imported."""
 
+_PACKAGES: Final = ("liferaft", "msgspec", "numpy")
+"""The packages that generated source imports as a whole. All other names are built in."""
+
 _QUALIFIED: Final = {"Raw": "msgspec.Raw", "Ext": "msgspec.msgpack.Ext", "ndarray": "numpy.ndarray"}
 
 _HEADS: Final[Mapping[str, str]] = {
@@ -409,45 +453,140 @@ def python_source(description: Description) -> str:
 
     Raises `ProtocolError` for an invalid description. A server cannot insert code into the source.
     """
-    interface_class(description)
-    return _Writer(description).module()
+    return module_source([description])
+
+
+def module_source(descriptions: Sequence[Description]) -> str:
+    """Like `python_source`, but for one module with the interfaces of several objects."""
+    for each in descriptions:
+        interface_class(each)
+    with _reading_description():
+        names = _Names(descriptions)
+        blocks: list[str] = []
+        for each in descriptions:
+            if len(descriptions) > 1:
+                blocks.append(f"# The object {each.object!r}.")
+            blocks += _Writer(each, names).blocks()
+        # The imports come first: a comment in the first two lines could declare an encoding.
+        source = "\n\n\n".join([names.imports(), *dict.fromkeys(blocks)]) + "\n"
+        compile(source, MODULE, "exec")  # This only checks the syntax.
+        return source
+
+
+_Definition = ClassDescription | ExceptionDescription
+"""A class in the source. Its `name` is the identifier that the source defines."""
+
+
+def _classes_of(description: Description) -> dict[str, ClassDescription]:
+    return {key: _renamed(each, key) for key, each in description.classes.items()}
+
+
+def _renamed(described: Any, name: str) -> Any:
+    return msgspec.structs.replace(described, name=_python_name(name))
+
+
+def _interfaces_and_exceptions(description: Description) -> list[_Definition]:
+    """Return the exceptions, then the interfaces of the references, and last that of the object."""
+    own = InterfaceDescription(
+        _python_name(description.interface), description.doc, description.methods
+    )
+    classes = [*_classes_of(description).values(), own]
+    interfaces = [each for each in classes if isinstance(each, InterfaceDescription)]
+    raised = [error for each in interfaces for method in each.methods for error in method.raises]
+    return [*(_renamed(each, each.name) for each in raised), *interfaces]
+
+
+class _Names:
+    """The names by which a module refers to its classes, its imports and the built-ins.
+
+    In a class, a member hides a global name: after `int: str = "CODE"`, the annotation `int` is a
+    text that Python evaluates. So if a name has a second meaning anywhere in the module, the module
+    refers to it only by an alias that has none, such as `int_`.
+    """
+
+    def __init__(self, descriptions: Sequence[Description]) -> None:
+        defined: dict[str, _Definition] = {}
+        for each in descriptions:
+            for cls in (*_classes_of(each).values(), *_interfaces_and_exceptions(each)):
+                defined[repr(cls)] = cls  # Equal descriptions are one class.
+        members = {name for cls in defined.values() for name in _members_of(cls)}
+        self._numbers = itertools.count(2)
+        self._meanings = Counter([*members, *(cls.name for cls in defined.values())])
+        self._classes = {
+            text: cls.name if self._meanings[cls.name] == 1 else self._alias(cls.name)
+            for text, cls in defined.items()
+        }
+        self._imported: dict[str, str] = {}
+
+    def _alias(self, name: str) -> str:
+        alias = f"{name}_"
+        while alias in self._meanings:
+            alias = f"{name}_{next(self._numbers)}"
+        self._meanings[alias] = 1
+        return alias
+
+    def of(self, cls: _Definition) -> str:
+        """Return the name for a class that the module defines."""
+        return self._classes[repr(cls)]
+
+    def use(self, name: str) -> str:
+        """Return the name for a built-in or an import, such as `int` or `msgspec.Raw`."""
+        first, dot, rest = name.partition(".")
+        if first not in self._imported:
+            self._imported[first] = self._alias(first) if first in self._meanings else first
+        return f"{self._imported[first]}{dot}{rest}"
+
+    def imports(self) -> str:
+        """Return the statements that import the names of `use`."""
+        by_module: dict[str, list[str]] = {}
+        others = []
+        for name, alias in sorted(self._imported.items()):
+            text = name if alias == name else f"{name} as {alias}"
+            if name in _PACKAGES:
+                others.append(f"import {text}")
+            elif name in _MODULES or alias != name:
+                by_module.setdefault(_MODULES.get(name, "builtins"), []).append(text)
+        froms = [
+            f"from {module} import {', '.join(names)}"
+            for module, names in sorted(by_module.items())
+        ]
+        return "\n\n".join("\n".join(part) for part in (froms, others) if part)
+
+
+def _members_of(cls: _Definition) -> Iterable[str]:
+    """Return the names that can hide a global one. The body of an enum uses no global name."""
+    if isinstance(cls, InterfaceDescription):
+        return map(_member_name, cls.methods)
+    if isinstance(cls, ExceptionDescription):
+        return cls.fields
+    return (field.name for field in _fields_of(cls))
 
 
 class _Writer:
-    """Writes one module, and collects its imports."""
+    """Writes the classes of one description."""
 
-    def __init__(self, description: Description) -> None:
+    def __init__(self, description: Description, names: _Names) -> None:
         self._description = description
-        # Rename each class to the name that the generated module defines for it. Default values
-        # appear in the source as constructor calls, so a class name chosen by a malicious server
-        # could otherwise call any function.
+        self._names = names
+        self._use = names.use
+        self._described = _classes_of(description)
+        self._name_by_key = {key: names.of(each) for key, each in self._described.items()}
+        # A default value appears as a call of its class, so the class needs the module's name.
         self._classes = Classes(
             {
-                key: msgspec.structs.replace(each, name=_python_name(key))
-                for key, each in description.classes.items()
+                key: msgspec.structs.replace(each, name=self._name_by_key[key])
+                for key, each in self._described.items()
             }
         )
-        self._imported: dict[str, None] = {}
-        self._modules: dict[str, None] = {}
 
-    def module(self) -> str:
-        described = self._description
-        blocks = [self._class(key) for key in self._in_order()]
-        exceptions = {each.name: each for method in described.methods for each in method.raises}
-        blocks += [self._exception(each) for each in exceptions.values()]
-        blocks.append(self._interface())
-        return "\n\n\n".join([self._imports(), *blocks]) + "\n"
-
-    def _imports(self) -> str:
-        by_module: dict[str, list[str]] = {}
-        for name in self._imported:
-            by_module.setdefault(_MODULES[name], []).append(name)
-        froms = [
-            f"from {module} import {', '.join(sorted(names))}"
-            for module, names in sorted(by_module.items())
-        ]
-        others = [f"import {module}" for module in sorted(self._modules)]
-        return "\n\n".join("\n".join(part) for part in (froms, others) if part)
+    def blocks(self) -> Iterator[str]:
+        """Yield the definition of each class, and of its alias. A block may occur twice."""
+        values = [self._described[key] for key in self._in_order()]
+        values = [each for each in values if not isinstance(each, InterfaceDescription)]
+        for each in (*values, *_interfaces_and_exceptions(self._description)):
+            # A class keeps its own name: users import it, and an exception is sent by its name.
+            alias = self._names.of(each)
+            yield self._class(each) + ("" if alias == each.name else f"\n\n\n{alias} = {each.name}")
 
     def _in_order(self) -> list[str]:
         """Return the class keys in dependency order, because defaults may use other classes."""
@@ -469,9 +608,11 @@ class _Writer:
 
     # Classes.
 
-    def _class(self, key: str) -> str:
-        described = self._description.classes[key]
-        name = _python_name(key)
+    def _class(self, described: _Definition) -> str:
+        name = described.name
+        if isinstance(described, ExceptionDescription):
+            lines = [f"{field}: {self._type(kind)}" for field, kind in described.fields.items()]
+            return self._body(f"class {name}({self._use('Exception')}):", described.doc, lines)
         if isinstance(described, EnumDescription):
             lines = [f"{member} = {value!r}" for member, value in described.members.items()]
             return self._body(f"class {name}({self._use(described.kind)}):", described.doc, lines)
@@ -486,10 +627,9 @@ class _Writer:
         if described.kind == "dataclass":
             options = f"({keyword_only})" if keyword_only else ""
             return f"@{self._use('dataclass')}{options}\nclass {name}:"
-        base = _HEADS[described.kind]
+        base = self._use(_HEADS[described.kind])
         if described.kind != "struct":
-            return f"class {name}({self._use(base)}):"
-        self._modules["msgspec"] = None
+            return f"class {name}({base}):"
         rename = {f.name: f.encode_name for f in described.fields if f.name != f.encode_name}
         given = [
             *(["array_like=True"] if described.is_array else []),
@@ -508,32 +648,24 @@ class _Writer:
         if described.kind == "typed_dict":
             return f"{field.name}: {self._use('NotRequired')}[{hint}]"
         if field.default is msgspec.UNSET:
-            self._modules["msgspec"] = None
-            return f"{field.name}: {hint} = msgspec.UNSET  # the server sets it if it is omitted"
+            unset = self._use("msgspec.UNSET")
+            return f"{field.name}: {hint} = {unset}  # the server sets it if it is omitted"
         return f"{field.name}: {hint} = {self._field_default(described, field)}"
 
     def _field_default(self, described: FieldsDescription, field: FieldDescription) -> str:
-        value = default_of(field.default, self._classes.type_of(field.type))
+        value = self._classes.default(field.default, self._classes.type_of(field.type))
         text = self._value(value)
         is_mutable = not isinstance(value, (type(None), int, float, str, bytes, tuple, enum.Enum))
         if not is_mutable or described.kind == "named_tuple":
             return text
-        if described.kind == "struct":
-            if text in ("[]", "{}", "set()"):
-                return text
-            return f"msgspec.field(default_factory=lambda: {text})"
-        factory = type(value).__name__ if value in ([], {}, set()) else f"lambda: {text}"
-        return f"{self._use('field')}(default_factory={factory})"
+        is_empty = value in ([], {}, set())
+        if described.kind == "struct" and is_empty:
+            return text
+        function = self._use("msgspec.field" if described.kind == "struct" else "field")
+        factory = self._use(type(value).__name__) if is_empty else f"lambda: {text}"
+        return f"{function}(default_factory={factory})"
 
-    def _exception(self, described: ExceptionDescription) -> str:
-        lines = [f"{name}: {self._type(kind)}" for name, kind in described.fields.items()]
-        return self._body(f"class {_python_name(described.name)}(Exception):", described.doc, lines)
-
-    # The interface.
-
-    def _interface(self) -> str:
-        described = self._description
-        return self._protocol(_python_name(described.interface), described.doc, described.methods)
+    # Interfaces.
 
     def _protocol(self, name: str, doc_text: str, described: list[MethodDescription]) -> str:
         methods = [self._method(method) for method in described]
@@ -552,12 +684,15 @@ class _Writer:
         return "\n".join([*marks, f"{head} ..."])
 
     def _parameter_default(self, parameter: ParameterDescription) -> str:
-        return self._value(default_of(parameter.default, self._classes.type_of(parameter.type)))
+        hint = self._classes.type_of(parameter.type)
+        return self._value(self._classes.default(parameter.default, hint))
 
     def _marks(self, method: MethodDescription) -> Iterable[str]:
-        if method.is_property:
-            yield "property" if method.is_query else f"{_member_name(method)}.setter"
-        raised = ", ".join(_python_name(each.name) for each in method.raises)
+        if method.name.endswith(SETTER_MARK):
+            yield f"{_member_name(method)}.setter"
+        elif method.is_property:
+            yield self._use("property")
+        raised = ", ".join(self._names.of(_renamed(each, each.name)) for each in method.raises)
         for mark, applies in {
             "query": method.is_query and not method.is_property,
             "oneway": method.is_oneway,
@@ -565,16 +700,9 @@ class _Writer:
             f"raises({raised})": raised,
         }.items():
             if applies:
-                self._modules["liferaft"] = None
-                yield f"liferaft.{mark}"
+                yield f"{self._use('liferaft')}.{mark}"
 
     # Types and values.
-
-    def _use(self, name: str) -> str:
-        """Return `name`, and add its import to the generated module if it needs one."""
-        if name in _MODULES:
-            self._imported[name] = None
-        return name
 
     def _type(self, described: Type, *, is_quoted: bool = False) -> str:
         """Return an annotation, quoted if it may name a class that is defined later."""
@@ -587,43 +715,47 @@ class _Writer:
         return repr(text) if '"' in text or "\\" in text else f'"{text}"'
 
     def _array(self, allowed: ArrayType) -> str:
+        use = self._use
+
         def size(each: object) -> str:
             if each in (None, MORE):
-                return "int" if each is None else "*tuple[int, ...]"
-            return f"{self._use('Literal')}[{each}]"
+                return use("int") if each is None else f"*{any_shape}"
+            return f"{use('Literal')}[{each}]"
 
-        self._modules["numpy"] = None
-        shapes = [f"tuple[{', '.join(map(size, each)) or '()'}]" for each in allowed.shapes]
-        shape = " | ".join(shapes) or "tuple[int, ...]"
-        element = " | ".join(f"numpy.{each}" for each in allowed.dtypes) or self._use("Any")
-        return f"numpy.ndarray[{shape}, numpy.dtype[{element}]]"
+        any_shape = f"{use('tuple')}[{use('int')}, ...]"
+        shapes = [self._row(map(size, each)) for each in allowed.shapes]
+        shape = " | ".join(shapes) or any_shape
+        element = " | ".join(use(f"numpy.{each}") for each in allowed.dtypes) or use("Any")
+        return f"{use('numpy.ndarray')}[{shape}, {use('numpy.dtype')}[{element}]]"
+
+    def _row(self, items: Iterable[str]) -> str:
+        return f"{self._use('tuple')}[{', '.join(items) or '()'}]"
 
     def _unquoted(self, described: Type) -> str:
         match described:
             case Plain(name="ndarray") if described.constraints:
                 return self._array(msgspec.convert(described.constraints, ArrayType))
-            case Plain(name=name) if name in _QUALIFIED:
-                self._modules[_QUALIFIED[name].partition(".")[0]] = None
-                return _QUALIFIED[name]
             case Plain():
-                return self._annotated(self._use(described.name), described.constraints)
+                name = _QUALIFIED.get(described.name, described.name)
+                return self._annotated(self._use(name), described.constraints)
             case Items(name="tuple"):
-                text = f"tuple[{self._unquoted(described.item)}, ...]"
+                text = self._row([self._unquoted(described.item), "..."])
                 return self._annotated(text, described.constraints)
             case Items():
                 text = f"{self._use(described.name)}[{self._unquoted(described.item)}]"
                 return self._annotated(text, described.constraints)
             case Row():
-                return f"tuple[{', '.join(map(self._unquoted, described.items)) or '()'}]"
+                return self._row(map(self._unquoted, described.items))
             case Mapped():
                 key, value = self._unquoted(described.key), self._unquoted(described.value)
-                return self._annotated(f"dict[{key}, {value}]", described.constraints)
+                text = f"{self._use('dict')}[{key}, {value}]"
+                return self._annotated(text, described.constraints)
             case Union():
                 return " | ".join(map(self._unquoted, described.members))
             case Literal():
                 return f"{self._use('Literal')}[{', '.join(map(repr, described.values))}]"
             case Named() | Reference():
-                return _python_name(described.key)
+                return self._name_by_key[described.key]
             case Function():
                 parameters = ", ".join(map(self._unquoted, described.parameters))
                 result = self._unquoted(described.result)
@@ -637,30 +769,44 @@ class _Writer:
     def _annotated(self, text: str, constraints: Mapping[str, Any]) -> str:
         if not constraints:
             return text
-        self._modules["msgspec"] = None
-        values = ", ".join(f"{name}={value!r}" for name, value in constraints.items())
-        return f"{self._use('Annotated')}[{text}, msgspec.Meta({values})]"
+        values = ", ".join(f"{name}={self._value(value)}" for name, value in constraints.items())
+        return f"{self._use('Annotated')}[{text}, {self._use('msgspec.Meta')}({values})]"
 
     def _value(self, value: Any) -> str:
-        """Return an expression that creates a default value."""
+        """Return an expression that creates a value. Only a literal is written by `repr`."""
+        name = type(value).__name__
         if isinstance(value, enum.Enum):
-            return f"{_python_name(type(value).__name__)}.{value.name}"
-        if isinstance(value, (date, time)):
-            return f"{self._use(type(value).__name__)}.fromisoformat({value.isoformat()!r})"
-        if isinstance(value, list):
-            return f"[{', '.join(map(self._value, value))}]"
-        if isinstance(value, dict):
-            return f"{{{', '.join(f'{k!r}: {self._value(v)}' for k, v in value.items())}}}"
-        if dataclasses.is_dataclass(value) and not isinstance(value, type):
-            names = [field.name for field in dataclasses.fields(value)]
-        elif isinstance(value, msgspec.Struct):
-            names = list(value.__struct_fields__)
-        else:
-            self._use(type(value).__name__)
-            return repr(value)
-        known = ((name, getattr(value, name)) for name in names)
-        given = [f"{n}={self._value(v)}" for n, v in known if v is not msgspec.UNSET]
-        return f"{_python_name(type(value).__name__)}({', '.join(given)})"
+            return f"{name}.{value.name}"
+        if type(value).__module__ == MODULE:
+            known = ((each, getattr(value, each)) for each in type(value).__annotations__)
+            given = [f"{n}={self._value(v)}" for n, v in known if v is not msgspec.UNSET]
+            return f"{name}({', '.join(given)})"
+        match value:
+            case float() if not math.isfinite(value):
+                text = f"{self._use(name)}('{value}')"
+            case None | int() | float() | str() | bytes():
+                text = repr(value)
+            case bytearray() | memoryview():
+                text = f"{self._use(name)}({bytes(value)!r})"
+            case Decimal() | UUID():
+                text = f"{self._use(name)}({str(value)!r})"
+            case date() | time():
+                text = f"{self._use(name)}.fromisoformat({value.isoformat()!r})"
+            case timedelta():
+                text = f"{self._use(name)}({repr(value).partition('(')[2]}"
+            case list():
+                text = f"[{', '.join(map(self._value, value))}]"
+            case tuple():
+                text = f"({', '.join(map(self._value, value))}{',' if len(value) == 1 else ''})"
+            case set() | frozenset():
+                items = ", ".join(sorted(map(self._value, value)))
+                text = f"{self._use(name)}({f'[{items}]' if items else ''})"
+            case dict():
+                pairs = (f"{self._value(k)}: {self._value(v)}" for k, v in value.items())
+                text = f"{{{', '.join(pairs)}}}"
+            case _:
+                raise ProtocolError(f"the description has a {name} where a constant is required")
+        return text
 
     def _body(self, head: str, doc: str, lines: list[str]) -> str:
         doc_lines = [_docstring(doc)] if doc else []
@@ -701,7 +847,7 @@ def _python_name(key: str) -> str:
     # Rename a class that is named like a built-in function, such as `open`. Otherwise a default
     # value that uses the class before its definition would call the built-in.
     is_builtin = name.islower() and hasattr(builtins, name)
-    return f"{name}_" if keyword.iskeyword(name) or is_builtin else name
+    return _identifier(f"{name}_" if keyword.iskeyword(name) or is_builtin else name)
 
 
 def _has_tag_field(described: FieldsDescription) -> bool:

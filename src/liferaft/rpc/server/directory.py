@@ -59,12 +59,14 @@ def serve_directory(server: Server) -> None:
     server.host(DIRECTORY_OBJECT, dispatcher)
 
 
-def read_description(plain: dict[str, Any]) -> Description:
-    """Return the `Description` in a result of `ObjectDirectory.describe`.
+def read_description(plain: dict[str, Any] | bytes) -> Description:
+    """Return the `Description` in a result of `ObjectDirectory.describe`, or in its encoding.
 
     Raises `ProtocolError` if the description is invalid.
     """
     try:
+        if isinstance(plain, bytes):
+            return msgspec.msgpack.decode(plain, type=Description)
         return msgspec.convert(plain, Description)
-    except (msgspec.ValidationError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise ProtocolError(f"the server's description cannot be read: {error}") from error
