@@ -228,6 +228,21 @@ def is_root() -> bool:
     return hasattr(os, "geteuid") and os.geteuid() == 0
 
 
+def check_owner(path: Path, status: os.stat_result, option: str) -> None:
+    """Raise `ConfigurationError` if a path that the user has not named belongs to another user.
+
+    In a shared directory such as /tmp, anyone can leave a file with the expected name. As in git,
+    root and the user who ran sudo are trusted. On Windows, Python reports no owners.
+    """
+    if not hasattr(os, "geteuid") or status.st_uid in (0, os.geteuid()):
+        return
+    if not (is_root() and os.environ.get("SUDO_UID") == str(status.st_uid)):
+        raise ConfigurationError(
+            f"{path.absolute()} belongs to another user ({status.st_uid}), so it was not used and"
+            f" nothing was executed. If you trust it, name it: {option}"
+        )
+
+
 @contextlib.contextmanager
 def without_fork_warning() -> Iterator[None]:
     """Hide Python's warning of a fork in a process with threads, whose locks the child avoids.

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from liferaft.errors import ConfigurationError
+from liferaft.operating_system import check_owner
 from liferaft.rpc.server.access import read_token
 from liferaft.transport.tls import Tls, tls_from
 
@@ -102,9 +103,18 @@ _PATHS: Final = (
 ConfigPath: TypeAlias = str | os.PathLike[str] | None
 
 
+class _Found(str):
+    """The path of a configuration file that the user has not named."""
+
+    __slots__ = ()
+
+
 def find_config(config: ConfigPath) -> ConfigPath:
-    """Return `config`, or the file of LIFERAFT_CONFIG, or `CONFIG_DEFAULT` if that file exists."""
-    default = CONFIG_DEFAULT if Path(CONFIG_DEFAULT).exists() else None
+    """Return `config`, or the file of LIFERAFT_CONFIG, or `CONFIG_DEFAULT` if that file exists.
+
+    `read_sources` refuses the last one if it belongs to another user.
+    """
+    default = _Found(CONFIG_DEFAULT) if Path(CONFIG_DEFAULT).exists() else None
     return config or os.environ.get(CONFIG_VARIABLE) or default
 
 
@@ -135,7 +145,7 @@ def read_sources(
     Empty variables and arguments that are None count as missing. Raises `ConfigurationError` for an
     unknown name, a value of the wrong type, or a file that cannot be read.
     """
-    settings = _read_file(Path(config), types) if config else {}
+    settings = _read_file(config, types) if config else {}
     for name in types:
         if text := os.environ.get(_variable_of(name)):
             source = f"the environment variable {_variable_of(name)}"
@@ -151,14 +161,25 @@ def _variable_of(name: str) -> str:
     return f"LIFERAFT_{name.upper()}"
 
 
-def _read_file(path: Path, types: Mapping[str, Any]) -> dict[str, Any]:
+def _read_file(config: str | os.PathLike[str], types: Mapping[str, Any]) -> dict[str, Any]:
+    path = Path(config)
+    option = f"--config {path}, or {CONFIG_VARIABLE}={path}"
     try:
+        # Check the name, which may be a link or a pipe that never opens. Then check the open file,
+        # because the name may have another file by then.
+        if isinstance(config, _Found):
+            check_owner(path, path.lstat(), option)
         # PowerShell 5 begins a file with a byte order mark.
-        table = tomllib.loads(path.read_text(encoding="utf-8-sig"))
+        with path.open(encoding="utf-8-sig") as file:
+            if isinstance(config, _Found):
+                check_owner(path, os.fstat(file.fileno()), option)
+            table = tomllib.loads(file.read())
     except OSError as error:
         raise ConfigurationError(
             f"the configuration file {path} cannot be read: {error.strerror}"
         ) from error
+    except ConfigurationError:
+        raise
     except ValueError as error:
         raise ConfigurationError(f"{path} is not a valid TOML file: {error}") from error
     settings: dict[str, Any] = {}
