@@ -51,6 +51,17 @@ library has a class with the same meaning, the exception derives from that class
 This module imports nothing.
 """
 
+# `\u009b` means the same character in JSON, which has its own escapes for the codes below 32.
+_ESCAPES = {code: f"\\x{code:02x}" for code in range(32) if chr(code) not in "\n\t"} | {
+    code: f"\\u{code:04x}"
+    for code in (*range(0x7F, 0xA0), *range(0x2028, 0x202F), *range(0x2066, 0x206A))
+}
+
+
+def escape_controls(text: str) -> str:
+    """Escape the characters that control a terminal or reorder a line, except newline and tab."""
+    return text.translate(_ESCAPES)
+
 
 class LiferaftError(Exception):
     """Base class of all exceptions that liferaft raises on purpose.
@@ -62,6 +73,10 @@ class LiferaftError(Exception):
     """
 
     is_call_error = False
+
+    def __str__(self) -> str:
+        # A message can quote another process or a file, and Python prints it if nothing catches it.
+        return escape_controls(super().__str__())
 
 
 class InterfaceError(LiferaftError, TypeError):
@@ -306,7 +321,8 @@ class RemoteError(LiferaftError):
     """The remote method raised an exception that its interface does not declare.
 
     `remote_type` is the qualified name of the exception's class, `remote_message` its text, and
-    `remote_traceback` the traceback as text, or "" if the server does not send tracebacks.
+    `remote_traceback` the traceback as text, or "" if the server does not send tracebacks. These
+    attributes are exact, while `str` escapes control characters.
     """
 
     def __init__(self, remote_type: str, remote_message: str, remote_traceback: str = "") -> None:
@@ -316,10 +332,10 @@ class RemoteError(LiferaftError):
         self.remote_traceback = remote_traceback
 
     def __str__(self) -> str:
-        summary = f"{self.remote_type}: {self.remote_message}"
-        if not self.remote_traceback:
-            return summary
-        return f"{summary}\n\nRemote traceback:\n{self.remote_traceback.rstrip()}"
+        text = f"{self.remote_type}: {self.remote_message}"
+        if self.remote_traceback:
+            text += f"\n\nRemote traceback:\n{self.remote_traceback.rstrip()}"
+        return escape_controls(text)
 
 
 class ProtocolError(LiferaftError):

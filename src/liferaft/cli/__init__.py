@@ -19,6 +19,7 @@
 
 Several commands share `connection` (the options for address, TLS and token), `output`
 (tables and JSON) and `remote` (stubs made from a server's description, arguments parsed from text).
+`streams` escapes the control characters in all output.
 `guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
 `dead_letters` has the arguments and output that `queue` and `actors` share.
 `http_server` serves all commands that speak HTTP. `etcd_front` is the process that a node starts to

@@ -32,6 +32,7 @@ from liferaft.errors import (
     RemoteError,
     Removed,
     StorageError,
+    escape_controls,
 )
 from liferaft.recipes.errors import Lost, NotGranted
 
@@ -138,5 +139,5 @@ def message_of(error: Exception) -> str:
 
 
 def one_line(text: str) -> str:
-    """Replace each sequence of white space by one space."""
-    return " ".join(text.split())
+    """Replace each sequence of white space by one space, and escape control characters."""
+    return escape_controls(" ".join(text.split()))

@@ -16,6 +16,7 @@ from typing import Final
 from typing_extensions import override
 
 from liferaft.cli import guard
+from liferaft.cli.exits import one_line
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.operating_system import (
@@ -232,7 +233,7 @@ class _OneLine(logging.Formatter):
     @override
     def format(self, record: logging.LogRecord) -> str:
         error = f": {record.exc_info[1]}" if record.exc_info else ""
-        return f"liferaft: {record.getMessage()}{error}"
+        return one_line(f"liferaft: {record.getMessage()}{error}")
 
 
 def _wait(process: subprocess.Popen[bytes]) -> int:

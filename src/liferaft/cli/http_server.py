@@ -43,7 +43,8 @@ class HttpServer(uvicorn.Server):
     def __init__(
         self, app: ASGIApp, exposure: Exposure, listen: str, *, takes_signals: bool, **options: Any
     ) -> None:
-        at, config = parse_address(listen), uvicorn.Config(app, **options)
+        # The command's output escapes control characters, and so it would those of colors.
+        at, config = parse_address(listen), uvicorn.Config(app, use_colors=False, **options)
         try:
             # uvicorn would read the certificate only in `serve`, after the address was announced.
             config.load()

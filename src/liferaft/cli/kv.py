@@ -9,7 +9,7 @@ from cyclopts import App, Parameter
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, printable, report
+from liferaft.cli.output import Json, print_data, printable, report
 from liferaft.recipes.helpers.store import Store
 
 kv = App(name="kv", help="Read, write and watch the key-value store.")
@@ -39,7 +39,7 @@ def get(
         found = _pair(entry.key, entry.value) | {name: getattr(entry, name) for name in numbers}
         report(json, found, "")
     else:
-        sys.stdout.buffer.write(entry.value + b"\n")
+        print_data(entry.value)
     return ExitStatus.OK
 
 

@@ -14,11 +14,14 @@ import os
 import sys
 import traceback
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
+from liferaft.cli.streams import escaping_output
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.operating_system import is_broken_pipe
+from liferaft.operating_system import check_owner, is_broken_pipe
 
 if TYPE_CHECKING:
     from cyclopts import App, ArgumentCollection, CycloptsError
@@ -77,6 +80,10 @@ ADDRESS_FIRST: Final = frozenset(
 )
 """The subcommands that take the address also as their first argument. The others do not, because
 names, keys and classes often contain a colon."""
+
+RUN_APPLICATIONS: Final = frozenset({"node", "serve", "worker", "sim", "playground"})
+"""The subcommands whose output is not escaped, because the user's code in them may print colors.
+They show the texts of other processes only in the log, which has its own filter."""
 
 EXTRAS: Final = {
     "cyclopts": "cli",
@@ -192,7 +199,7 @@ def create_app(command: str) -> "App":
         result_action="return_value",
         exit_on_error=False,
         print_error=False,
-        config=_add_settings,
+        config=(_check_default_folders, _add_settings),
     )
     names = (CLUSTERS, RECIPES, ACTORS, OBJECTS, DATA, TESTS, OTHER)
     groups = {name: Group.create_ordered(name) for name in names}
@@ -220,15 +227,27 @@ def _version() -> str:
 def _run(arguments: Sequence[str], on_imported: Callable[[], None]) -> int:
     from cyclopts import CycloptsError  # noqa: PLC0415 - an optional extra
 
-    app = create_app(arguments[0] if arguments else "")
+    command = arguments[0] if arguments else ""
+    app = create_app(command)
     try:
         words = _with_address_option(app, arguments)  # This imports the subcommand.
         on_imported()
-        status = app(words)
+        with nullcontext() if command in RUN_APPLICATIONS else escaping_output():
+            status = app(words)
     except CycloptsError as error:
         return _fail(_usage_message(app, arguments, error), ExitStatus.USAGE)
     # cyclopts itself prints help and version, and then returns None.
     return ExitStatus.OK if status is None else int(status)
+
+
+def _check_default_folders(
+    _app: "App", _words: tuple[str, ...], arguments: "ArgumentCollection"
+) -> None:
+    """Refuse a folder of another user that is only the default of an option, like liferaft-data."""
+    for option in arguments:
+        default = option.field_info.default
+        if isinstance(default, Path) and not option.tokens and os.path.lexists(default):
+            check_owner(default, default.lstat(), f"{option.name} {default}")
 
 
 def _add_settings(_app: "App", words: tuple[str, ...], arguments: "ArgumentCollection") -> None:

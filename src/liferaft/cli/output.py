@@ -1,13 +1,15 @@
 """How commands print: as text for people, or with `--json` as one JSON value on each line."""
 
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Annotated
 
 import msgspec
 from cyclopts import Parameter
+
+from liferaft.cli.streams import unescaped
 
 Json = Annotated[bool, Parameter(help="Print JSON, one value on each line.")]
 
@@ -17,6 +19,15 @@ def report(is_json: bool, value: object, text: str) -> None:
     if is_json or text:
         # Output to a pipe is buffered, and a script must see the line while `watch` or `up` runs.
         print(msgspec.json.encode(value).decode() if is_json else text, flush=True)
+
+
+def print_data(data: bytes) -> None:
+    """Print a user's value and a newline: exact for a pipe or a file, escaped for a terminal."""
+    if sys.stdout.isatty():
+        print(data.decode(errors="backslashreplace"), flush=True)
+    else:
+        sys.stdout.buffer.write(data + b"\n")
+        sys.stdout.buffer.flush()
 
 
 @contextmanager
@@ -29,7 +40,7 @@ def progress_line() -> Iterator[Callable[[str], None]]:
 
     def show(text: str) -> None:
         nonlocal width
-        print(text.ljust(width), end="\r", file=sys.stderr, flush=True)
+        print(printable(text).ljust(width), end="\r", file=unescaped(sys.stderr), flush=True)
         width = len(text)
 
     try:
@@ -52,6 +63,11 @@ def details(facts: Mapping[str, object], traceback: str) -> str:
     text = table([(f"{name}:", fact) for name, fact in facts.items() if fact != ""])
     # A traceback can quote any input, so only its line breaks may reach the terminal unescaped.
     return "\n".join([text, "", *map(printable, traceback.rstrip().split("\n"))]).rstrip()
+
+
+def joined(lines: Iterable[str]) -> str:
+    """Return the lines as one text. A name with a newline cannot add a line."""
+    return "\n".join(map(printable, lines))
 
 
 def local_time(wall: float) -> str:

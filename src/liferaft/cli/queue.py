@@ -12,7 +12,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
-from liferaft.cli.output import Json, details, local_time, report, shortened, table
+from liferaft.cli.output import Json, details, local_time, print_data, report, shortened, table
 from liferaft.errors import BadInput
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
@@ -113,7 +113,9 @@ def take(
     ):
         # `format` puts the JSON on one line, and keeps the digits of its numbers.
         value = msgspec.Raw(msgspec.json.format(task.body, indent=-1))
-        report(json, {"id": task.id, "attempt": task.attempt, "value": value}, _text(task))
+        report(json, {"id": task.id, "attempt": task.attempt, "value": value}, "")
+        if not json:
+            print_data(_text(task).encode())
     return ExitStatus.OK
 
 

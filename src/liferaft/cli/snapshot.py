@@ -11,7 +11,7 @@ from cyclopts import App
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, printable, progress_line, report
+from liferaft.cli.output import Json, joined, printable, progress_line, report
 from liferaft.client.admin import AsyncAdmin
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.founding import configured_name
@@ -62,7 +62,7 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
         asyncio.run(AsyncAdmin(connection.client()).save_backup(file, show))
     with open_backup(SystemDisk(is_read_only=True), str(file)) as backup:
         summary = backup.summary()
-    report(json, summary, f"{file}: {_description(summary)}")
+    report(json, summary, printable(f"{file}: {_description(summary)}"))
     return ExitStatus.OK
 
 
@@ -89,7 +89,7 @@ def status(file: Path, /, *, json: Json = False) -> int:
         if len(lost) > LOST_SHOWN_MAX:
             lines.append(f"  and {len(lost) - LOST_SHOWN_MAX} more, which --json lists")
         lines.append("It can be restored. Only these actors then fail, until you delete them.")
-    report(json, msgspec.structs.asdict(summary) | {"lost_keys": lost}, "\n".join(lines))
+    report(json, msgspec.structs.asdict(summary) | {"lost_keys": lost}, joined(lines))
     return ExitStatus.DAMAGED if summary.lost_values else ExitStatus.OK
 
 
@@ -187,21 +187,23 @@ def restore(
     lines.append("The cluster begins when these nodes have restored this backup, and run:")
     lines += [f"  {node} at {address}" for node, address in configuration.addresses]
     lines.append("To choose other nodes, restore with --replace and the same --peers on each one.")
-    report(json, restored, "\n".join(lines))
+    report(json, restored, joined(lines))
     stored = (
         dict(head.configuration.addresses) if head.cluster_name == identity.cluster_name else {}
     )
     for node, address in configuration.addresses:
         if stored.get(node, address) != address:
             print(
-                f"Warning: the backup has {node} at {stored[node]}, but this node will look for it"
-                f" at {address}. If that is wrong, correct its peers before you start it.",
+                f"Warning: the backup has {node} at {printable(stored[node])}, but this node will"
+                f" look for it at {address}. If that is wrong, correct its peers before you start"
+                " it.",
                 file=sys.stderr,
             )
     _warn_of_lost_values(restored.backup)
     print(RESTORE_WARNING, file=sys.stderr)
+    revoked = printable(", ".join(configuration.revoked))
     print(
-        f"Warning: the backup locks out {', '.join(configuration.revoked) or 'no name'}. Later"
+        f"Warning: the backup locks out {revoked or 'no name'}. Later"
         " revocations are lost: run `liferaft revoke NAME` again for each client, old certificate"
         " and removed node that was locked out after the backup.",
         file=sys.stderr,

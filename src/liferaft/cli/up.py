@@ -23,7 +23,7 @@ from rich.text import Text
 
 from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, report
+from liferaft.cli.output import Json, printable, report
 from liferaft.cli.reloading import changed_files
 from liferaft.cli.up_data import DATA_DEFAULT, START_ANEW, Contents, UpData
 from liferaft.client.client import local_client
@@ -364,7 +364,7 @@ class _Terminal:
                 )
 
     def _say(self, text: str) -> None:
-        self._console.print(Text(text))
+        self._console.print(Text(printable(text)))
 
     async def _print_all(self, node: str, lines: AsyncIterator[str]) -> None:
         async for line in lines:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, report
+from liferaft.cli.output import Json, joined, report
 from liferaft.cli.upgrade_check import check_upgrade
 from liferaft.client.admin import Admin
 from liferaft.errors import ConfigurationError
@@ -54,7 +54,7 @@ def upgrade(
         lines += [f"{name}: version {active}" + f", upgrading to {newest}" * (newest > active)]
     if status.held_back_by:
         lines += [f"waiting for {', '.join(status.held_back_by)} to run the new class"]
-    report(json, status, "\n".join(lines))
+    report(json, status, joined(lines))
     return ExitStatus.OK
 
 

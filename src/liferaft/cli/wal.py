@@ -11,7 +11,7 @@ import msgspec
 from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, progress_line, report
+from liferaft.cli.output import Json, joined, printable, progress_line, report
 from liferaft.errors import (
     ConfigurationError,
     DamagedSnapshot,
@@ -64,7 +64,7 @@ def inspect(directory: Path, /, *, entries: str = "", json: Json = False) -> int
     wanted = _range(entries) if entries else None
     disk = SystemDisk(is_read_only=True)
     inspection = _inspect(disk, directory)
-    report(json, _facts(inspection), "\n".join(_description(inspection)))
+    report(json, _facts(inspection), joined(_description(inspection)))
     if wanted is not None and json:
         for entry in read_entries(disk, inspection, *wanted):
             report(json, msgspec.structs.asdict(entry), "")
@@ -229,7 +229,7 @@ def _members(configuration: Configuration) -> str:
 
 def _hard_state(hard_state: HardState) -> str:
     vote = "no vote" if hard_state.voted_for is None else f"vote for {hard_state.voted_for}"
-    return f"term {hard_state.current_term}, {vote}"
+    return f"term {hard_state.current_term}, {printable(vote)}"
 
 
 def _entries(first: int, last: int) -> str:

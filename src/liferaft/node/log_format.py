@@ -8,6 +8,8 @@ from typing import Final
 
 from typing_extensions import override
 
+from liferaft.rpc.wire.exceptions import make_printable
+
 TEXT_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
@@ -16,6 +18,8 @@ def log_to_stderr(level: int | str, log_format: str, node_id: str) -> None:
     handler = logging.StreamHandler(sys.stderr)
     is_json = log_format == "json"
     handler.setFormatter(_JsonFormatter(node_id) if is_json else logging.Formatter(TEXT_FORMAT))
+    if not is_json:
+        handler.addFilter(make_printable)
     logging.basicConfig(level=level, handlers=[handler])
     # By default, `dictConfig` in a user's module disables all loggers that exist at that time.
     for name, logger in list(logging.root.manager.loggerDict.items()):

@@ -41,6 +41,7 @@ from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve
 from liferaft.node.watchdog import Watchdog
 from liferaft.operating_system import end_descriptor
 from liferaft.raft.effects import RoleChanged
+from liferaft.rpc.wire.exceptions import make_printable
 from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
 from liferaft.transport.descriptors import raise_limit
@@ -145,6 +146,7 @@ class _Program:
         for watch in (self._watch_application, self._wait_for_stop):
             threading.Thread(target=watch, daemon=True).start()
         level = start.settings.log_level.upper()
+        self._reporter.addFilter(make_printable)
         logging.basicConfig(level=level, format="%(message)s", handlers=[self._reporter])
         # The module of a hosted class may read the application's arguments when it is imported.
         sys.argv = start.argv

@@ -5,10 +5,12 @@ other exception becomes a `RemoteError`.
 """
 
 import builtins
+import contextlib
 import functools
 import logging
 import re
 import sys
+import textwrap
 import traceback
 import types
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.errors import RemoteError
+from liferaft.errors import RemoteError, escape_controls
 from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.wire.converters import encode
 from liferaft.rpc.wire.frames import NOTHING, Failure
@@ -120,17 +122,23 @@ def _traceback_of(error: BaseException) -> str:
 
 
 def make_printable(record: logging.LogRecord) -> bool:
-    """Replace an exception that cannot be formatted by a text; a filter for loggers.
+    """Make a record safe that quotes another process; a filter for loggers and handlers.
 
-    Without this filter, logging the exception would itself raise, and the client would get no
-    reply.
+    It escapes control characters, and indents all lines but the first, so that no text can forge a
+    record. It replaces an exception that cannot be formatted by a text: logging the exception would
+    itself raise, and the client would get no reply.
     """
+    with contextlib.suppress(Exception):  # The handler reports a wrong format string.
+        message = record.getMessage()
+        if (shown := re.sub(r"\n(?! )", "\n  ", escape_controls(message))) != message:
+            record.msg, record.args = shown, ()
     if record.exc_info and (error := record.exc_info[1]) is not None:
         try:
-            traceback.format_exception(error)
+            text = "".join(traceback.format_exception(error))
         except BaseException as reason:  # noqa: BLE001 - as in `_traceback_of`
             raise_if_interrupt(reason)
-            record.exc_info, record.exc_text = None, _traceback_of(error)
+            record.exc_info, text = None, _traceback_of(error)
+        record.exc_text = textwrap.indent(escape_controls(text).rstrip(), "  ")
     return True
 
 
@@ -160,7 +168,7 @@ class _Writer:
         """Return `Failure.fields` and `Failure.details`."""
         notes = [_sendable(str(note)) for note in vars(error).get("__notes__", ())]
         # Drop the note with an earlier server's traceback: the new traceback includes it.
-        earlier = _sendable(_traceback_note(str(vars(error).get(_TRACEBACK, ""))))
+        earlier = escape_controls(_sendable(_traceback_note(str(vars(error).get(_TRACEBACK, "")))))
         details = _Details(notes=[note for note in notes if note != earlier])
         if type(error) is not codec.cls and type(error) in _BUILT_IN.values():
             details.built_in = type(error).__name__
@@ -288,7 +296,9 @@ def exception_of(
             return _recreate(failure, codec, declared)
         except BaseException as reason:  # noqa: BLE001 - a user's class may raise anything
             raise_if_interrupt(reason)
-            remote.add_note(f"{codec.name} could not be recreated: {text_of(reason)}")
+            remote.add_note(
+                f"{codec.name} could not be recreated: {escape_controls(text_of(reason))}"
+            )
     return remote
 
 
@@ -315,10 +325,11 @@ def _recreate(
         if name in codec.fields and name not in details.unset:
             attributes[name] = codec.annotated[name].decode(value)
     error = _create(cls, args, attributes)
-    if text_of(error) != failure.message:
+    if text_of(error) != (message := escape_controls(failure.message)):
         # Make `str(error)` return the server's message. The recreated exception has a different
         # message if the server raised a subclass, or replaced a value that it could not send.
-        error = _create_with_text(cls, args, attributes | {_TEXT: failure.message})
+        # Python prints the message and the notes, so they must not control the terminal.
+        error = _create_with_text(cls, args, attributes | {_TEXT: message})
     if _CAUSE in nested:
         object.__setattr__(error, _CAUSE, nested[_CAUSE])
     vars(error)[_TRACEBACK] = failure.traceback
@@ -326,7 +337,7 @@ def _recreate(
     if failure.traceback:
         details.notes.append(_traceback_note(failure.traceback))
     if details.notes:
-        vars(error)["__notes__"] = details.notes
+        vars(error)["__notes__"] = list(map(escape_controls, details.notes))
     return error
 
 
