@@ -1,4 +1,4 @@
-"""Warnings about actors and quotas, for the status commands and the dashboard.
+"""Warnings about actors, quotas and backups, for the status commands and the dashboard.
 
 A warning is a `Problem` of an application. It does not change the health of the nodes. It has names
 and counts, but no text of a method's error, because that can contain data.
@@ -6,14 +6,14 @@ and counts, but no text of a method's error, because that can contain data.
 
 import asyncio
 import shlex
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
 from liferaft.actors.mail import VALUE_BYTES_MAX
 from liferaft.actors.status import ActorClassStatus, ActorsStatus
 from liferaft.actors.store import ActorStore
 from liferaft.catalog import RECIPES
-from liferaft.cluster.status.report import Problem
+from liferaft.cluster.status.report import NodeStatus, Problem
 from liferaft.errors import InterfaceMismatch, LiferaftError
 from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.rpc.runtime.typed_calls import acall
@@ -46,6 +46,20 @@ async def read_warnings(
 
     names = [name for name, each in RECIPES.items() if name in hosted and hasattr(each, "quota")]
     return [each for found in await asyncio.gather(*map(read, names)) for each in found]
+
+
+def backup_warnings(statuses: Iterable[NodeStatus]) -> Iterator[Problem]:
+    """Yield a warning for each node that keeps fewer backups than it should."""
+    for status in statuses:
+        if status.backups is not None and (count := status.backups.deleted_for_space):
+            yield Problem(
+                "backups_deleted",
+                node=status.node_id,
+                facts={"directory": status.backups.directory, "count": count},
+                text=f"it has deleted old backups because their volume lacks space: {count:,}",
+                action="enlarge the volume, lower --backup-keep, or move --backup-directory",
+                section="a-disk-is-full-or-slow",
+            )
 
 
 def quota_warnings(recipe: str, quota: Quota, kind: QuotaKind = "memory") -> Iterator[Problem]:

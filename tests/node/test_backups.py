@@ -14,16 +14,19 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import liferaft
 from liferaft.cli import main
+from liferaft.client.health import ClusterStatus
 from liferaft.cluster.node import ClusterNode
+from liferaft.cluster.status.report import BackupFigures, Problem
 from liferaft.cluster.status.tolerance import judge_members
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, DiskFull
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.metrics import exposition
+from liferaft.recipe_warnings import backup_warnings
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import id_of, pack
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.snapshots import backup_file
 from liferaft.testing.simulated import SimulatedCluster
 from tests.backups import VALUES
 from tests.client.reports import leader
@@ -172,18 +175,159 @@ async def test_incomplete_backups_never_displace_the_last_complete_one(
     assert "2Z.backup.incomplete lacks 1 of its large values" in caplog.text
 
 
-async def test_a_large_backup_leaves_the_space_that_the_node_needs(tmp_path: Path) -> None:
+class Volume:
+    """The backups of a node, on a volume whose free space follows the files in their directory."""
+
+    def __init__(self, node: ClusterNode, directory: Path) -> None:
+        self.node = node
+        self.directory = directory
+        self.backups = Backups(node, "n1", BackupPolicy(str(directory), 60, 5))
+        self._size_bytes = 10**12
+
+    def free_bytes(self) -> int:
+        return self._size_bytes - sum(each.stat().st_size for each in self.directory.glob("*"))
+
+    def leave_free(self, free_bytes: int) -> None:
+        self._size_bytes += free_bytes - self.free_bytes()
+
+    def file(self, second: int) -> Path:
+        (found,) = self.directory.glob(f"*-n1-19700101T00000{second}Z.backup")
+        return found
+
+    def seconds(self) -> list[int]:
+        names = sorted(each.name for each in self.directory.glob("*Z.backup"))
+        return [int(name[-9]) for name in names]
+
+    async def back_up(self, second: int) -> None:
+        with patch("liferaft.node.backups.time", Mock(time=lambda: second)):
+            await self.backups._back_up()
+
+
+@pytest.fixture
+async def volume(tmp_path: Path) -> AsyncIterator[Volume]:
+    """Has the backups of the seconds 1 to 4. The node needs 100 MB of free space."""
     async with node_with_values(tmp_path) as node:
-        backups = Backups(node, "n1", BackupPolicy(str(tmp_path / "b"), 60, 1))
+        volume = Volume(node, tmp_path / "b")
+
+        class Disk(SystemDisk):
+            def free_bytes(self, path: str) -> int:
+                return volume.free_bytes()
+
         with (
-            patch.object(backup_file, "SYNC_BYTES", 100),
-            patch.object(SystemDisk, "free_bytes", return_value=200_000_000) as free_bytes,
+            patch("liferaft.node.backups.SystemDisk", Disk),
+            patch.object(node, "needed_free_bytes", return_value=100_000_000),
         ):
-            with pytest.raises(DiskFull, match="lower --backup-keep"):
-                await backups._back_up()
-            assert [] == SystemDisk().names(str(tmp_path / "b"))
-            free_bytes.return_value = 300_000_000
-            await backups._back_up()
+            for second in (1, 2, 3, 4):
+                await volume.back_up(second)
+            yield volume
+
+
+async def test_only_as_many_old_backups_are_deleted_as_a_new_one_needs(volume: Volume) -> None:
+    volume.leave_free(200_000_000 + 2**20 + 100)
+    await volume.back_up(5)
+
+    assert [2, 3, 4, 5] == volume.seconds()
+
+
+async def test_deleted_backups_are_reported_until_the_node_has_all_again(
+    volume: Volume, caplog: pytest.LogCaptureFixture
+) -> None:
+    def warnings() -> list[Problem]:
+        return list(backup_warnings([volume.backups.complete(leader())]))
+
+    oldest = volume.file(1)
+    volume.leave_free(150_000_000)
+    await volume.back_up(5)
+    assert f"deleted the old backup {oldest}" in caplog.text
+    assert [2] == [each.facts["count"] for each in warnings()]
+    assert () == volume.backups.complete(leader()).problems
+
+    volume.leave_free(10**9)
+    for second in (6, 7, 8):
+        await volume.back_up(second)
+    assert [] == warnings()
+
+
+def test_liferaft_status_has_the_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    node = leader(backups=BackupFigures("/backups", 60, deleted_for_space=3))
+    found = ClusterStatus("unavailable", [], nodes={"n1": node})
+    with patch("liferaft.cli.status.astatus", return_value=found):
+        main.run(["status", "127.0.0.1:1", "--json"])
+    (warning,) = json.loads(capsys.readouterr().out)["warnings"]
+
+    assert "backups_deleted" == warning["kind"]
+
+
+async def test_a_large_backup_that_does_not_fit_leaves_two_and_the_space_of_the_node(
+    volume: Volume,
+) -> None:
+    volume.leave_free(99_000_000)
+    with (
+        patch("liferaft.node.backups.SYNC_BYTES", 100),
+        pytest.raises(DiskFull, match="Enlarge the volume"),
+    ):
+        await volume.back_up(5)
+
+    assert [volume.file(3), volume.file(4)] == sorted(volume.directory.iterdir())
+
+
+async def test_a_lack_of_space_keeps_the_newest_backup_that_is_not_damaged(volume: Volume) -> None:
+    volume.file(4).write_bytes(volume.file(4).read_bytes()[:-1])
+    volume.file(3).write_bytes(b"")
+    volume.leave_free(0)
+    await volume.back_up(5)
+
+    assert [2, 4, 5] == volume.seconds()
+
+
+async def test_a_lack_of_space_keeps_the_files_of_others(volume: Volume) -> None:
+    foreign = [volume.directory / "former-n1-19700101T000000Z.backup", volume.directory / "notes"]
+    for each in foreign:
+        each.write_bytes(volume.file(1).read_bytes())
+    folder = volume.file(1)
+    folder.unlink()
+    folder.mkdir()
+    volume.leave_free(0)
+    await volume.back_up(5)
+
+    assert {*foreign, folder, *map(volume.file, (3, 4, 5))} == set(volume.directory.iterdir())
+
+
+async def test_backups_from_before_the_clock_went_back_make_room_too(volume: Volume) -> None:
+    volume.leave_free(0)
+    await volume.back_up(0)
+
+    assert [0, 3, 4] == volume.seconds()
+
+
+async def test_a_volume_for_backups_alone_needs_no_room_for_the_node(volume: Volume) -> None:
+    elsewhere = Mock(wraps=volume.node.config, data="/dev", snapshots=volume.node.config.snapshots)
+    with patch.object(volume.node, "config", elsewhere):
+        volume.leave_free(2**20 + 100)
+        await volume.back_up(5)
+
+    assert [2, 3, 4, 5] == volume.seconds()
+
+
+async def test_a_start_deletes_the_rest_of_an_interrupted_backup(volume: Volume) -> None:
+    volume.backups._aside.touch()
+    with patch.object(volume.backups, "_is_due", side_effect=asyncio.CancelledError):
+        await asyncio.wait([asyncio.create_task(volume.backups.run())])
+
+    assert 4 == len(list(volume.directory.iterdir()))
+
+
+async def test_old_backups_are_deleted_when_the_data_grows_between_two_backups(
+    volume: Volume,
+) -> None:
+    volume.backups._has_looked = True
+    volume.leave_free(199_000_000)
+    with patch("liferaft.node.backups.CHECK_INTERVAL", 0.01):
+        watching = asyncio.create_task(volume.backups.watch_space())
+        await asyncio.to_thread(wait_until, lambda: len(volume.seconds()) == 2)
+        await cancel_and_wait(watching)
+
+    assert [3, 4] == volume.seconds()
 
 
 @pytest.mark.looptime(noop_cycles=0)

@@ -16,7 +16,7 @@ from liferaft.cluster.status.report import NodeStatus, Problem
 from liferaft.dashboard.history import NodeView
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
-from liferaft.recipe_warnings import read_warnings
+from liferaft.recipe_warnings import backup_warnings, read_warnings
 from liferaft.recipes.coordination import Claim, Coordination
 from liferaft.recipes.kv import KeyValue, end_of
 from liferaft.recipes.queue import JobQueue
@@ -72,9 +72,10 @@ class Objects:
         return objects
 
     async def warnings(self, nodes: Collection[NodeView]) -> list[Problem]:
-        """Return the warnings about actors and quotas."""
-        hosted = {name for each in nodes if each.status for name in each.status.versions.active}
-        return await read_warnings(hosted, self._reader)
+        """Return the warnings about actors, quotas and backups."""
+        statuses = [each.status for each in nodes if each.status]
+        hosted = {name for each in statuses for name in each.versions.active}
+        return [*await read_warnings(hosted, self._reader), *backup_warnings(statuses)]
 
     async def host(self, name: str) -> None:
         """Add an object to `gateway`, unless it has that object."""

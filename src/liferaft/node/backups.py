@@ -2,15 +2,18 @@
 
 Each node with the setting writes its own files, so the backups do not depend on which node leads.
 The time in the name of the newest file determines the next backup, so a restart changes nothing.
+
+When their volume lacks space, the node deletes its oldest backups: while it writes a new one, and
+also while its data grows.
 """
 
 import asyncio
 import datetime as dt
 import math
 import re
+import threading
 import time
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +30,8 @@ from liferaft.cluster.status.report import BackupFigures, NodeStatus
 from liferaft.errors import ChangeRefused, DiskFull, LiferaftError
 from liferaft.operating_system import create_private
 from liferaft.storage.disk import SystemDisk, size_text
-from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX
+from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX, CheckSpace, is_complete
+from liferaft.storage.snapshots.file import SYNC_BYTES
 
 RETRY_AFTER: Final = 30.0
 """Seconds after a failed backup, unless the interval is shorter."""
@@ -36,6 +40,16 @@ RETRY_FACTOR: Final = 10
 """The pause is at least this many times as long as the attempt, which may have copied gigabytes."""
 
 CHECK_INTERVAL: Final = 1.0
+
+KEEP_MIN: Final = 2
+"""A lack of space leaves this many backups, because one of them may turn out to be damaged."""
+
+SPACE_FACTOR: Final = 2
+"""Old backups are deleted below this multiple of the free space that the node needs. So they are
+gone before the node reports a low disk, and before the cluster refuses the growth of actors."""
+
+_MARGIN_BYTES: Final = 1024 * 1024
+"""A file takes more space than its size: whole blocks, and the file system's own data."""
 
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 
@@ -62,6 +76,8 @@ class Backups:
         self._newest_wall: float | None = None
         self._problem = ""
         self._has_looked = False  # for the backups from before this start
+        self._deleted_for_space = 0
+        self._deleting = threading.Lock()
 
     def complete(self, status: NodeStatus) -> NodeStatus:
         """Add the time of the newest backup, and the last failure, to the node's status."""
@@ -69,7 +85,9 @@ class Backups:
         # A cluster that still has its initial state gets no backup, so none is missing.
         is_missing = is_known and self._newest_wall is None and not self._node.machine.is_initial
         directory, problems = str(self._directory), status.problems
-        figures = BackupFigures(directory, self._policy.interval, self._newest_wall, is_missing)
+        figures = BackupFigures(
+            directory, self._policy.interval, self._newest_wall, is_missing, self._deleted_for_space
+        )
         if self._problem:
             failed = ProblemKind.BACKUP_FAILED
             problems += (failed.of(status.node_id, cause=self._problem, directory=directory),)
@@ -81,6 +99,11 @@ class Backups:
         # the backups of its predecessor. So use the whole unique id, which begins with the name.
         return re.sub(r"[^\w.-]", "_", f"{self._node.member_table.cluster}-{self._name}-")
 
+    @property
+    def _aside(self) -> Path:
+        # After a crash, an incomplete file must not have the name of a backup.
+        return self._directory / f".{self._prefix}new"
+
     async def run(self) -> None:
         """Write a backup whenever one is due, until this is cancelled."""
         while True:
@@ -89,8 +112,10 @@ class Backups:
             try:
                 # Look also if no backup can be written now: their age matters most then.
                 if not self._has_looked and self._node.is_in_cluster:
-                    existing = await asyncio.to_thread(self._existing, self._prefix)
+                    existing, _ = await asyncio.to_thread(self._existing, self._prefix)
                     self._newest_wall = max(existing, default=None)
+                    # The rest of an interrupted backup could leave no room for the next snapshot.
+                    await asyncio.to_thread(self._aside.unlink, missing_ok=True)
                     self._has_looked, self._problem = True, ""
                 if self._is_due():
                     await self._back_up()
@@ -107,6 +132,22 @@ class Backups:
                 self._node.event_log.note(EventKind.BACKUP_FAILED, reason=self._problem)
             await asyncio.sleep(pause)
 
+    async def watch_space(self) -> None:
+        """Delete old backups whenever the node needs their space, until this is cancelled."""
+        has_failed = False
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL)
+            if not self._has_looked:
+                continue
+            try:
+                await asyncio.to_thread(self._space_check(), 0, 0)
+                has_failed = False
+            except OSError as error:
+                if not has_failed:
+                    reason = f"old backups cannot be deleted to make room: {error}"
+                    self._node.event_log.note(EventKind.BACKUP_FAILED, reason=reason)
+                has_failed = True
+
     def _is_due(self) -> bool:
         driver, newest = self._node.driver, self._newest_wall
         # An isolated or halted node has an old state, whose copies would displace better backups.
@@ -120,8 +161,7 @@ class Backups:
         now = int(time.time())
         name = dt.datetime.fromtimestamp(now, dt.UTC).strftime(_TIME_FORMAT)
         path = self._directory / f"{self._prefix}{name}.backup"
-        # After a crash, an incomplete file must not have the name of a backup.
-        aside = self._directory / f".{self._prefix}new"
+        aside = self._aside
         await self._catch_up()
         node = self._node
         snapshot = await node.driver.take_snapshot()
@@ -134,12 +174,12 @@ class Backups:
                 SystemDisk(),
                 str(aside),
                 bytes_per_second=node.config.snapshots.fetch_bytes_per_second,
-                # With less, the backups of all nodes together would cost the cluster its tolerance.
-                check_space=partial(self._check_space, 2 * node.needed_free_bytes()),
+                check_space=self._space_check(),
             )
             if lost:
                 path = path.with_name(path.name + INCOMPLETE_SUFFIX)
-            await asyncio.to_thread(self._publish, aside, path, self._prefix)
+            if await asyncio.to_thread(self._publish, aside, path, self._prefix):
+                self._deleted_for_space = 0
         finally:
             await asyncio.to_thread(aside.unlink, missing_ok=True)
         self._newest_wall = now
@@ -165,38 +205,88 @@ class Backups:
         self._directory.mkdir(parents=True, exist_ok=True)
         create_private(path).close()
 
-    def _check_space(self, reserved_bytes: int) -> None:
-        """Raise `DiskFull` before a backup takes the space that the node needs for its data."""
-        data = Path(self._node.config.data)
-        is_shared = data.exists() and data.stat().st_dev == self._directory.stat().st_dev
-        if is_shared and SystemDisk().free_bytes(str(data)) < reserved_bytes:
-            raise DiskFull(
-                f"the backup would leave less than {size_text(reserved_bytes)} free for the node's"
-                f" data. Delete old backups in {self._directory} and lower --backup-keep, or put"
-                " --backup-directory on another volume"
-            )
+    def _space_check(self) -> CheckSpace:
+        """Return a blocking function that makes room for the next bytes of a backup.
 
-    def _publish(self, aside: Path, path: Path, prefix: str) -> None:
-        """Give a verified file its name. Delete old backups when the new one is durable."""
-        aside.replace(path)
-        SystemDisk().sync_directory(str(self._directory))
-        older = [each for _, each in sorted(self._existing(prefix).items()) if each != path]
-        complete = [each for each in (*older, path) if each.suffix != INCOMPLETE_SUFFIX]
-        for each in older[: max(0, len(older) + 1 - self._policy.keep)]:
-            # The newest complete backup may have the last copy of a lost value.
-            if each not in complete[-1:]:
-                each.unlink()
+        It raises `DiskFull` before a backup takes the space that the node needs for its data.
+        """
+        loop, prefix = asyncio.get_running_loop(), self._prefix
+        data, needed_bytes = Path(self._node.config.data), self._node.needed_free_bytes()
 
-    def _existing(self, prefix: str) -> dict[float, Path]:
-        """Return this node's backups by their time. Other files are never touched.
+        def check(written_bytes: int, more_bytes: int) -> None:
+            self._directory.mkdir(parents=True, exist_ok=True)
+            is_shared = data.exists() and data.stat().st_dev == self._directory.stat().st_dev
+            reserved_bytes = needed_bytes if is_shared else 0
+            with self._deleting:
+                left_bytes = SystemDisk().free_bytes(str(self._directory)) - more_bytes
+                wanted_bytes = SPACE_FACTOR * reserved_bytes + _MARGIN_BYTES
+                for path in self._expendable(prefix) if left_bytes < wanted_bytes else ():
+                    # Add the sizes, because some file systems report freed space only later.
+                    left_bytes += path.stat().st_size
+                    path.unlink()
+                    loop.call_soon_threadsafe(self._note_deleted, path)
+                    if left_bytes >= wanted_bytes:
+                        break
+            # A small backup takes less than one file of the log, and is worth more on a low disk.
+            is_large = written_bytes + more_bytes > SYNC_BYTES
+            if is_shared and is_large and left_bytes < reserved_bytes:
+                raise DiskFull(
+                    f"the backup would leave less than {size_text(reserved_bytes)} free for the"
+                    f" node's data. Enlarge the volume, delete other files in {self._directory}, or"
+                    " put --backup-directory on another volume"
+                )
 
-        Files from the future were written with a wrong clock, and would displace real backups.
+        return check
+
+    def _note_deleted(self, path: Path) -> None:
+        self._deleted_for_space += 1
+        self._node.event_log.note(EventKind.BACKUP_DELETED, path=str(path))
+
+    def _expendable(self, prefix: str) -> list[Path]:
+        """Return the backups that may be deleted for lack of space, in the order of deletion."""
+        past, future = self._existing(prefix)
+        # After the clock was set back, either group may have the newest state.
+        return _oldest(past, KEEP_MIN) + _oldest(future, max(1, KEEP_MIN - len(past)))
+
+    def _publish(self, aside: Path, path: Path, prefix: str) -> bool:
+        """Give a verified file its name. Delete old backups when the new one is durable.
+
+        Returns whether there were more backups than the node should keep.
+        """
+        with self._deleting:
+            aside.replace(path)
+            SystemDisk().sync_directory(str(self._directory))
+            past, _ = self._existing(prefix)
+            for each in _oldest(past, self._policy.keep):
+                if each != path:
+                    each.unlink()
+        return len(past) > self._policy.keep
+
+    def _existing(self, prefix: str) -> tuple[dict[float, Path], dict[float, Path]]:
+        """Return this node's backups from the past and from the future, each the oldest first.
+
+        Those from the future were written with another clock, and would displace real backups.
+        Other files are never touched.
         """
         self._directory.mkdir(parents=True, exist_ok=True)
         pattern = re.compile(re.escape(prefix) + r"(\d{8}T\d{6}Z)\.backup")
-        found = {}
-        for path in self._directory.iterdir():
-            if match := pattern.fullmatch(path.name.removesuffix(INCOMPLETE_SUFFIX)):
+        past: dict[float, Path] = {}
+        future: dict[float, Path] = {}
+        for path in sorted(self._directory.iterdir()):
+            match = pattern.fullmatch(path.name.removesuffix(INCOMPLETE_SUFFIX))
+            if match and path.is_file():
                 with suppress(ValueError):  # The digits are no time.
-                    found[dt.datetime.fromisoformat(match[1]).timestamp()] = path
-        return {when: path for when, path in found.items() if when <= time.time()}
+                    when = dt.datetime.fromisoformat(match[1]).timestamp()
+                    (past if when <= time.time() else future)[when] = path
+        return past, future
+
+
+def _oldest(backups: dict[float, Path], keep: int) -> list[Path]:
+    """Return the oldest backups beyond `keep`, but never the newest complete one; blocking."""
+    paths = list(backups.values())
+    if len(paths) <= keep:
+        return []
+    # Newer files may be damaged, or lack a value of which this one has the last copy.
+    disk = SystemDisk(is_read_only=True)
+    complete = next((each for each in reversed(paths) if is_complete(disk, str(each))), None)
+    return [each for each in paths if each != complete][: len(paths) - keep]

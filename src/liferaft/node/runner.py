@@ -173,6 +173,7 @@ async def serve_node(
             backups = Backups(node, options.config.node_id, options.backups)
             node.status_parts.append(backups.complete)
             _run_aside(stack, backups.run())
+            _run_aside(stack, backups.watch_space())
         if etcd is not None:
             node.status_parts.append(etcd.complete)
             _run_aside(stack, etcd.run(options.log_format, node.revocations))

@@ -39,7 +39,7 @@ async def test_each_inverted_byte_is_noticed() -> None:
 
 async def test_a_writer_notices_that_another_backup_has_taken_its_file() -> None:
     disk = disk_with_backup(b"")
-    writer = BackupWriter(disk, "/backup", 100, lambda: None)
+    writer = BackupWriter(disk, "/backup", 100, lambda *_: None)
     writer.flush()
     disk.restore({"/backup": b""})
 

@@ -3,7 +3,6 @@
 Only the wait for each piece has a time limit. The node keeps the snapshot while pieces are read.
 """
 
-from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial
 
@@ -17,7 +16,7 @@ from liferaft.rpc.client.download import download
 from liferaft.storage.blobs.values import BlobId, size_of
 from liferaft.storage.checksum import checksum
 from liferaft.storage.disk import Disk
-from liferaft.storage.snapshots.backup_file import BackupWriter, OnProgress, Progress
+from liferaft.storage.snapshots.backup_file import BackupWriter, CheckSpace, OnProgress, Progress
 
 
 async def copy_backup(
@@ -28,7 +27,7 @@ async def copy_backup(
     *,
     bytes_per_second: float,
     on_progress: OnProgress = None,
-    check_space: Callable[[], None] = lambda: None,
+    check_space: CheckSpace = lambda *_: None,
 ) -> int:
     """Fill the empty file `path`, sync it, and return the number of values that are lost.
 

@@ -136,6 +136,10 @@ class EventKind(Enum):
             " `liferaft snapshot status` names their actors"
         ),
     )
+    BACKUP_DELETED = (
+        logging.WARNING,
+        "deleted the old backup {path}, because its volume lacks space",
+    )
     BACKUP_FAILED = logging.ERROR, "no backup could be written: {reason}"
 
     CONNECTION_REFUSED = logging.WARNING, "refused {client}: {reason}"

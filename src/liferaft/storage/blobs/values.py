@@ -18,6 +18,9 @@ BlobId: TypeAlias = bytes
 ID_BYTES: Final = 32
 _SIZE_BYTES: Final = 4
 
+BLOB_BYTES_MAX: Final = 16 * 1024 * 1024
+"""A reader takes a larger value for damage. The store of actors accepts only 1 MiB."""
+
 BATCH_BYTES: Final = 8 * 1024 * 1024
 """The values of one write. Each write needs a sync, which can take some tenths of a second."""
 
@@ -66,8 +69,8 @@ def verify(found: Mapping[BlobId, bytes | None]) -> dict[BlobId, Verified]:
 
 def _decompress(packed: bytes, size_bytes: int) -> bytes | None:
     try:
-        # A damaged or forged value could expand to any size.
-        return zstd.ZstdDecompressor().decompress(packed, size_bytes + 1)
+        # A damaged or forged value could expand to any size, and a forged id can declare 4 GiB.
+        return zstd.ZstdDecompressor().decompress(packed, min(size_bytes + 1, BLOB_BYTES_MAX))
     except zstd.ZstdError:
         return None
 

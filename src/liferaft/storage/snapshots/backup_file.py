@@ -20,6 +20,7 @@ import msgspec
 from liferaft.errors import DamagedSnapshot, DataDirectoryError, StorageError
 from liferaft.storage.blobs.store import BLOBS_DIRECTORY, BlobStore, open_blobs
 from liferaft.storage.blobs.values import (
+    BLOB_BYTES_MAX,
     ID_BYTES,
     BlobId,
     Manifest,
@@ -54,6 +55,7 @@ _LOST: Final = 0xFFFF_FFFF
 """The length in the record of a value that no reachable member had. No bytes follow."""
 
 OnProgress: TypeAlias = Callable[[str], object] | None
+CheckSpace: TypeAlias = Callable[[int, int], None]
 
 
 class Progress:
@@ -94,12 +96,11 @@ class BackupWriter:
     """Fills an existing empty file. The methods block, and raise `OSError`.
 
     No file stays open between two calls, because a cancelled task would close it under a thread.
-    `check_space` is called after each `SYNC_BYTES`, and can end the backup with an exception.
+    `check_space` is called before each write, with the size of the file and the number of new
+    bytes. It can end the backup with an exception.
     """
 
-    def __init__(
-        self, disk: Disk, path: str, snapshot_bytes: int, check_space: Callable[[], None]
-    ) -> None:
+    def __init__(self, disk: Disk, path: str, snapshot_bytes: int, check_space: CheckSpace) -> None:
         self._disk = disk
         self._path = path
         self._snapshot_bytes = snapshot_bytes
@@ -112,7 +113,6 @@ class BackupWriter:
         self._pieces.append(data)
         if sum(map(len, self._pieces)) >= SYNC_BYTES:
             self.flush()
-            self._check_space()
 
     def end_snapshot(self) -> Manifest:
         """Verify the snapshot, and return the blobs that must follow. Raises `DamagedSnapshot`."""
@@ -131,6 +131,7 @@ class BackupWriter:
 
     def flush(self) -> None:
         """Make all bytes durable that were added so far."""
+        self._check_space(self._written_bytes, sum(map(len, self._pieces)))
         with closing(self._disk.open(self._path)) as file:
             if file.size() != self._written_bytes:
                 raise StorageError(f"another process writes {self._path}: use another name")
@@ -174,6 +175,9 @@ class _Records:
                 raise damaged(self._path, "it has a large value that its state does not name")
             rest.remove(blob)
             if length != _LOST:
+                # Compression adds far less than this to a value that it cannot shorten.
+                if length > 2 * min(size_of(blob), BLOB_BYTES_MAX) + 1024:
+                    raise damaged(self._path, "the record of a large value is too long")
                 self._places[blob] = offset, length
                 offset += length
             yield blob
@@ -255,6 +259,11 @@ class Backup:
             yield found
             progress.add(sum(map(size_of, batch)))
 
+    def check_records(self) -> None:
+        """Raise `DamagedSnapshot` if the file ends too early, or names wrong values."""
+        for _ in self._values.in_order():
+            pass
+
     def verify(self, on_progress: OnProgress = None) -> None:
         """Read all values. Raises `DamagedSnapshot`."""
         for _ in self.read_values("verifying large values", on_progress):
@@ -291,6 +300,19 @@ def open_backup(disk: Disk, path: str) -> Iterator[Backup]:
                 " directory, or a backup from `liferaft snapshot save`"
             )
         yield Backup(disk, path, range(content.size_bytes), content, values)
+
+
+def is_complete(disk: Disk, path: str) -> bool:
+    """Return whether a backup has an intact snapshot and all its records; blocking.
+
+    The values in the records are not read, because that could take minutes.
+    """
+    try:
+        with open_backup(disk, path) as backup:
+            backup.check_records()
+    except OSError:
+        return False
+    return not path.endswith(INCOMPLETE_SUFFIX)
 
 
 def count_missing_values(disk: Disk, directory: str, on_progress: OnProgress) -> int:
