@@ -404,6 +404,26 @@ def resident_bytes() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
 
 
+@contextlib.contextmanager
+def limit_memory(more_bytes: int) -> Iterator[None]:
+    """Let allocations raise `MemoryError` when the process has grown by `more_bytes`.
+
+    Only Linux enforces such a limit. It applies to all threads, so it is only for commands.
+    """
+    statm = Path("/proc/self/statm")
+    if sys.platform != "linux" or not statm.exists():
+        yield
+        return
+    soft, hard = resource.getrlimit(resource.RLIMIT_AS)
+    wanted = int(statm.read_bytes().split()[0]) * resource.getpagesize() + more_bytes
+    highest = sys.maxsize if soft == resource.RLIM_INFINITY else soft
+    resource.setrlimit(resource.RLIMIT_AS, (min(wanted, highest), hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
+
+
 def notify_service_manager(message: str) -> None:
     """Send a line such as READY=1 to systemd, if it has started this process; see sd_notify(3)."""
     if address := os.environ.get("NOTIFY_SOCKET"):
@@ -446,6 +466,18 @@ def close_descriptors_from(first: int) -> None:
 
 
 # Files. All functions raise `OSError`.
+
+
+def check_plain_file(path: Path, *, may_be_link: bool = False) -> None:
+    """Raise `OSError` if `path` is "-", or exists and is no plain file.
+
+    A rename replaces a pipe, a device or a link such as /dev/stdout, and does not write to it.
+    """
+    is_link = path.is_symlink() and not may_be_link
+    if is_link or str(path) == "-" or (path.exists() and not path.is_file()):
+        kind = "a symbolic link" if is_link else "a pipe, a terminal, a device or a directory"
+        advice = "Nothing was done: give the path of a plain file"
+        raise OSError(errno.EINVAL, f"{path} is {kind}. {advice}")
 
 
 def create_private(path: Path) -> BinaryIO:

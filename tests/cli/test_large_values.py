@@ -14,11 +14,14 @@ import pytest
 import liferaft
 from liferaft.cli import upgrade_check
 from liferaft.cli.main import run
+from liferaft.errors import DamagedSnapshot
 from liferaft.replicated.blob import Blob, load_blob, store_blob
 from liferaft.storage.blobs.store import open_blobs
 from liferaft.storage.blobs.values import id_of
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots import backup_file
+from liferaft.storage.snapshots.file import read_state, write_snapshot
+from liferaft.storage.snapshots.store import valid_snapshots
 from liferaft.testing.processes import free_addresses
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -126,3 +129,14 @@ def test_the_check_of_an_upgrade_copies_no_large_values(saved: Path, tmp_path: P
     assert id_of(b"plump") in machine.live_blobs()
     assert 0 == machine.blobs.unwritten_bytes
     assert not (tmp_path / "copy" / "blobs").exists()
+
+
+def test_the_check_of_an_upgrade_refuses_a_damaged_state_before_it_loads_any(
+    saved: Path, tmp_path: Path
+) -> None:
+    data, disk = shutil.copytree(saved / "data", tmp_path / "data"), SystemDisk()
+    path, content = next(valid_snapshots(disk, str(data)))
+    write_snapshot(disk, path, content.head, [b"".join(read_state(disk, path))[:-1]])
+
+    with pytest.raises(DamagedSnapshot, match="in the middle"):
+        upgrade_check._copy(data, tmp_path / "copy")

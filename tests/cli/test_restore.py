@@ -17,6 +17,7 @@ from liferaft.node.settings import NodeSettings, read_settings
 from liferaft.raft.types import Configuration
 from liferaft.recipes import Store
 from liferaft.recipes.todo import Todo
+from liferaft.replicated.snapshot import write_sections
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, verify_snapshot, write_snapshot
 from tests.cli.harness import TODO
@@ -36,7 +37,7 @@ def provision(*voters: str, cluster: str = "liferaft") -> None:
     addresses = tuple((node, f"h{node[1]}:7400") for node in voters)
     retired = () if "n2" in voters else ("n2",)
     members = Configuration(voters, addresses=addresses, retired=retired)
-    write_snapshot(SystemDisk(), "backup", SnapshotHead(cluster, 9, 2, members), [b"state"])
+    write_snapshot(SystemDisk(), "backup", SnapshotHead(cluster, 9, 2, members), write_sections([]))
 
 
 def restore(node: str, *options: str) -> int:

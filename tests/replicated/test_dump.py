@@ -30,6 +30,7 @@ class Mixed:
         self.keys: dict[tuple[int, bytes], bytes] = {(1, b"a"): b"\xff"}
         self.records: dict[Point, int] = {Point(x): 2 for x in range(5000)}
         self.when: dt.datetime = dt.datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/Paris"))
+        self.utc: dt.datetime = dt.datetime(2026, 1, 2, tzinfo=dt.UTC)
         self.limit = math.inf
 
     def touch(self) -> None: ...
@@ -49,6 +50,7 @@ def test_every_value_becomes_json_and_a_damaged_file_is_refused(
     assert (list(range(5000)), 5000) == (state["long"], len(state["wide"]))
     assert ({'[1,"a"]': "base64:/w=="}, "inf") == (state["keys"], state["limit"])
     assert "Europe/Paris" in state["when"]
+    assert state["utc"].startswith("2026-01-02T00:00:00")
     pieces = [base64.b64decode(each) for each in state["records"]["msgpack"]]
     assert 5000 == sum(len(msgspec.msgpack.decode(each, type=dict[Point, int])) for each in pieces)
     path.write_bytes(path.read_bytes()[:-1])

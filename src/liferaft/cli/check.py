@@ -95,7 +95,7 @@ def check(
     """
     try:
         checked = _model(model, initial)
-        memory_bytes = _parse_size(memory)
+        memory_bytes = parse_memory(memory)
         operations = read_history(file)
         verdict = _search(checked, operations, file, timeout=timeout, memory_bytes=memory_bytes)
     except HistoryError as error:
@@ -130,7 +130,8 @@ def _parse_value(text: str) -> object:
         return None if text == "nil" else text
 
 
-def _parse_size(text: str) -> int:
+def parse_memory(text: str) -> int:
+    """Return the bytes of an option --memory."""
     match = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?([KMGT]I?)?B?", text.strip().upper())
     size = int(float(match[1]) * _UNITS[match[2] or ""]) if match else 0
     if size < 1:

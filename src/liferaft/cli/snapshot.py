@@ -2,13 +2,15 @@
 
 import asyncio
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
-from cyclopts import App
+from cyclopts import App, Parameter
 
+from liferaft.cli.check import parse_memory
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
@@ -16,15 +18,16 @@ from liferaft.client.admin import AsyncAdmin
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.members.revocation import with_revocations
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.node.settings import read_settings
-from liferaft.operating_system import is_root
+from liferaft.operating_system import check_plain_file, is_root, limit_memory
 from liferaft.raft.types import Configuration
 from liferaft.replicated.dump import dump_backup, lost_keys
+from liferaft.replicated.snapshot import check_sections
 from liferaft.settings import find_config, parse_peers
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk, size_text
-from liferaft.storage.snapshots.backup_file import BackupSummary, open_backup
+from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, open_backup
 from liferaft.storage.snapshots.file import (
     SnapshotHead,
 )
@@ -39,6 +42,15 @@ RESTORE_WARNING: Final = (
 )
 
 LOST_SHOWN_MAX: Final = 20
+
+MEMORY_DEFAULT: Final = "256MiB"
+MEMORY_FACTOR: Final = 100
+"""For each byte of the compressed state, decoding may take this many bytes besides `Memory`."""
+
+Memory = Annotated[
+    str,
+    Parameter(help="Memory for decoding the state, besides 100 times its compressed size."),
+]
 
 snapshot = App(name="snapshot", help="Save, verify, print and restore backups of a cluster.")
 
@@ -56,18 +68,19 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
     Parameters
     ----------
     file
-        The path of the backup. An existing file is replaced.
+        The path of the backup. An existing file is replaced. A pipe, a device and a symbolic link
+        are refused.
     """
     with progress_line() as show:
         asyncio.run(AsyncAdmin(connection.client()).save_backup(file, show))
-    with open_backup(SystemDisk(is_read_only=True), str(file)) as backup:
+    with _open(file) as backup:
         summary = backup.summary()
     report(json, summary, printable(f"{file}: {_description(summary)}"))
     return ExitStatus.OK
 
 
 @snapshot.command
-def status(file: Path, /, *, json: Json = False) -> int:
+def status(file: Path, /, *, memory: Memory = MEMORY_DEFAULT, json: Json = False) -> int:
     """Verify a backup, or a snapshot in a node's data directory, and describe its content.
 
     Exits with status 0 if it is intact, and 6 if it is damaged or lacks large values.
@@ -77,9 +90,10 @@ def status(file: Path, /, *, json: Json = False) -> int:
     file
         The path of the backup.
     """
-    with open_backup(SystemDisk(is_read_only=True), str(file)) as backup, progress_line() as show:
+    with _open(file) as backup, progress_line() as show:
         backup.verify(show)
-        lost = lost_keys(backup)
+        with _decoding(backup, memory):
+            lost = lost_keys(backup)
     summary = backup.summary()
     lines = [f"{file}: {_description(summary)}"]
     lines += [f"  {node} at {address}" for node, address in summary.head.configuration.addresses]
@@ -94,7 +108,7 @@ def status(file: Path, /, *, json: Json = False) -> int:
 
 
 @snapshot.command
-def dump(file: Path, /) -> int:
+def dump(file: Path, /, *, memory: Memory = MEMORY_DEFAULT) -> int:
     """Print the state in a backup, or in a snapshot of a node, as JSON.
 
     It needs no classes. Bytes appear as text, or after "base64:" if they are not UTF-8, and all
@@ -105,10 +119,10 @@ def dump(file: Path, /) -> int:
     file
         The path of the backup.
     """
-    with open_backup(SystemDisk(is_read_only=True), str(file)) as backup:
+    with _open(file) as backup:
         with progress_line() as show:
             backup.verify(show)
-        with progress_line() as show:
+        with progress_line() as show, _decoding(backup, memory):
             sys.stdout.writelines(dump_backup(backup, None if sys.stdout.isatty() else show))
     print()
     _warn_of_lost_values(backup.summary())
@@ -161,7 +175,7 @@ def restore(
     identity = Identity(settings.get("cluster", CLUSTER_NAME_DEFAULT), settings["id"])
     directory, source = settings["data"], SystemDisk(is_read_only=True)
     _check_user(Path(directory))
-    with open_backup(source, str(file)) as backup:
+    with _open(file) as backup:
         head = backup.content.head
     known = parse_peers(settings["peers"])
     configuration = _first_members(head, identity, known, is_given=bool(peers))
@@ -209,6 +223,33 @@ def restore(
         file=sys.stderr,
     )
     return ExitStatus.OK
+
+
+@contextmanager
+def _open(file: Path) -> Iterator[Backup]:
+    """Open a backup, and check the sections of its state without decoding them."""
+    # A backup is read more than once, and opening a pipe could wait for ever.
+    check_plain_file(file, may_be_link=True)
+    with open_backup(SystemDisk(is_read_only=True), str(file)) as backup:
+        try:
+            check_sections(backup.state())
+        except DamagedSnapshot as error:
+            raise DamagedSnapshot(f"the state in {file} cannot be used: {error}") from error
+        yield backup
+
+
+@contextmanager
+def _decoding(backup: Backup, memory: str) -> Iterator[None]:
+    """Limit the memory. No size in the file can: one decoded byte may take hundreds of bytes."""
+    limit_bytes = parse_memory(memory) + MEMORY_FACTOR * backup.content.size_bytes
+    try:
+        with limit_memory(limit_bytes):
+            yield
+    except MemoryError:
+        raise ConfigurationError(
+            f"decoding the state needs more than {size_text(limit_bytes)} of memory. If you trust"
+            " the backup, allow more with --memory. `liferaft snapshot restore` has no such limit"
+        ) from None
 
 
 def _check_user(data: Path) -> None:

@@ -1,25 +1,34 @@
 """The state in a backup as JSON, without the classes that wrote it."""
 
 import base64
+import datetime as dt
+import json
 import math
-import re
-import secrets
-from collections.abc import Callable, Container, Iterator
-from contextlib import suppress
-from typing import Any
+from collections.abc import Container, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
 
 import msgspec
 
+from liferaft.errors import DamagedSnapshot
 from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.replicated.snapshot import MachineHead, ObjectHead, read_parts
+from liferaft.replicated.state.blob_type import Blob
 from liferaft.replicated.state.encoding import Piece
 from liferaft.replicated.state.splitting import join
 from liferaft.replicated.timers import StoredTimer
-from liferaft.storage.blobs.values import BlobId, size_of
+from liferaft.storage.blobs.values import NO_BLOBS, BlobId, Manifest, size_of
 from liferaft.storage.snapshots.backup_file import Backup, OnProgress, Progress
 
-_Mark = Callable[[bytes], str | None]
-"""Returns the placeholder for the id of a blob, and None for other bytes."""
+_DECODING_ERRORS: Final = (
+    msgspec.DecodeError,
+    ValueError,
+    TypeError,
+    LookupError,
+    AttributeError,
+    OverflowError,
+    StopIteration,
+)
 
 
 def dump_backup(backup: Backup, on_progress: OnProgress) -> Iterator[str]:
@@ -27,23 +36,31 @@ def dump_backup(backup: Backup, on_progress: OnProgress) -> Iterator[str]:
 
     Raises `DamagedSnapshot` and `OSError`.
     """
-    manifest = backup.content.manifest
-    prefix = secrets.token_hex(16)  # No text of the state can look like a placeholder.
-    outline = _outline(
-        backup, lambda blob: prefix + blob.hex() if blob and blob in manifest else None
-    )
-    text = msgspec.json.format(msgspec.json.encode(outline)).decode()
-    first, *rest = re.split(f'"{prefix}([0-9a-f]+)"', text)
-    blobs = [bytes.fromhex(each) for each in rest[::2]]
-    progress = Progress("printing large values", sum(map(size_of, blobs)), on_progress)
-    yield first
-    for blob, following in zip(blobs, rest[1::2], strict=True):
-        value = backup.value(blob)
-        shown = {"lost_bytes": size_of(blob)} if value is None else _text(value)
-        yield msgspec.json.encode(shown).decode() + following
-        progress.add(size_of(blob))
+    progress = Progress("printing large values", backup.value_bytes, on_progress)
+
+    def load(blob: Blob) -> object:
+        value = backup.value(blob.id)
+        progress.add(size_of(blob.id))
+        return {"lost_bytes": size_of(blob.id)} if value is None else _text(value)
+
+    # msgspec would build the whole text, and crashes if that exceeds a limit on memory.
+    encoder = json.JSONEncoder(ensure_ascii=False, indent=2, default=load)
+    with _refusing_malformed_values():
+        yield from encoder.iterencode(_outline(backup))
 
 
+@contextmanager
+def _refusing_malformed_values() -> Iterator[None]:
+    """Checksums do not show whether the pieces of a forged file are values that fit together."""
+    try:
+        yield
+    except _DECODING_ERRORS as error:
+        raise DamagedSnapshot(f"the state has a malformed value: {error!r:.200}") from error
+    except RecursionError as error:
+        raise DamagedSnapshot("the state has a value that is nested too deeply") from error
+
+
+@_refusing_malformed_values()
 def lost_keys(backup: Backup) -> list[str]:
     """Return the keys of the rows whose values a verified backup lacks: the names of actors."""
     keys: set[str] = set()
@@ -70,8 +87,9 @@ def _keys(value: Any, blobs: Container[BlobId], key: str) -> Iterator[str]:
             yield from _keys(list(value.items()), blobs, key)
 
 
-def _outline(backup: Backup, mark: _Mark) -> dict[str, Any]:
-    """Return the attributes of each object and the pending timers, with placeholders for blobs."""
+def _outline(backup: Backup) -> dict[str, Any]:
+    """Return the attributes of each object and the pending timers, with a `Blob` for each blob."""
+    manifest = backup.content.manifest
     head = backup.content.head
     found: dict[str, Any] = {"cluster": head.cluster_name, "index": head.index, "term": head.term}
     objects: dict[str, dict[str, list[Piece]]] = {}
@@ -95,7 +113,7 @@ def _outline(backup: Backup, mark: _Mark) -> dict[str, Any]:
                     Piece(part.name, bytes(value), part.depth)
                 )
     states = {
-        name: {attribute: _decoded(pieces, mark) for attribute, pieces in each.items()}
+        name: {attribute: _decoded(pieces, manifest) for attribute, pieces in each.items()}
         for name, each in objects.items()
     }
     return found | {"sessions": sessions, "timers": timers, "objects": states}
@@ -103,13 +121,13 @@ def _outline(backup: Backup, mark: _Mark) -> dict[str, Any]:
 
 def _timer(timer: StoredTimer) -> dict[str, Any]:
     due, (name, method, arguments), _ = timer
-    decoded = _decoded([Piece(method, arguments)], lambda _: None)
+    decoded = _decoded([Piece(method, arguments)], NO_BLOBS)
     return {"log_time": due / MICROSECONDS, "object": name, "method": method, "arguments": decoded}
 
 
-def _decoded(pieces: list[Piece], mark: _Mark) -> Any:
+def _decoded(pieces: list[Piece], blobs: Manifest) -> Any:
     try:
-        value, *others = (_plain(msgspec.msgpack.decode(each.body), mark) for each in pieces)
+        value, *others = (_plain(msgspec.msgpack.decode(each.body), blobs) for each in pieces)
     except (msgspec.DecodeError, TypeError):
         # Only the class can decode a dict whose keys are records. Keep it as MessagePack.
         return {"msgpack": [base64.b64encode(each.body).decode() for each in pieces]}
@@ -119,19 +137,21 @@ def _decoded(pieces: list[Piece], mark: _Mark) -> Any:
     return value
 
 
-def _plain(value: Any, mark: _Mark) -> Any:
+def _plain(value: Any, blobs: Manifest) -> Any:
     """Return the value with only those types and keys that JSON has."""
     match value:
         case dict():
-            return {_key(_plain(key, mark)): _plain(each, mark) for key, each in value.items()}
-        case [bytes() as blob] if marked := mark(blob):
-            return marked
+            return {_key(key): _plain(each, blobs) for key, each in value.items()}
+        case [bytes() as blob] if blob and blob in blobs:
+            return Blob(blob)
         case list() | tuple():
-            return [_plain(each, mark) for each in value]
+            return [_plain(each, blobs) for each in value]
         case bytes():
             return _text(value)
         case msgspec.msgpack.Ext():
             return _text(bytes(value.data))  # a time with its zone, or the name of a class
+        case dt.datetime():
+            return msgspec.to_builtins(value)
         case float() if not math.isfinite(value):
             return str(value)
         case _:
@@ -146,4 +166,7 @@ def _text(value: bytes) -> str:
 
 
 def _key(value: Any) -> str:
-    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
+    key = _plain(value, NO_BLOBS)
+    if isinstance(key, str):
+        return key
+    return json.dumps(key, ensure_ascii=False, separators=(",", ":"))

@@ -53,6 +53,7 @@ _MAGIC: Final = b"LIFESNAP"
 _HEAD: Final = struct.Struct("<8sI")
 _SECTION: Final = struct.Struct("<BQI")
 _CHECKSUM: Final = struct.Struct("<I")
+_READ_BYTES: Final = 256 * 1024
 
 
 class SectionKind(IntEnum):
@@ -81,7 +82,9 @@ def write_sections(sections: Iterable[tuple[SectionKind, bytes]]) -> Iterator[by
     yield _section_header(SectionKind.END, b"", previous)[0]
 
 
-def read_sections(chunks: Iterable[bytes]) -> Iterator[tuple[SectionKind, bytes]]:
+def read_sections(
+    chunks: Iterable[bytes], *, with_bodies: bool = True
+) -> Iterator[tuple[SectionKind, bytes]]:
     """Yield all sections except the last; raises `DamagedSnapshot` if one is damaged or missing.
 
     The sections are valid only when the iterator has ended without an error.
@@ -94,16 +97,28 @@ def read_sections(chunks: Iterable[bytes]) -> Iterator[tuple[SectionKind, bytes]
         if following != checksum(packed, seed=previous):
             raise DamagedSnapshot(f"damage in a section's header before byte {source.position}")
         number, length, crc = _SECTION.unpack(packed)
-        body = source.read(length)
-        if crc != checksum(body, seed=previous):
+        # BytesIO returns the collected bytes without copying them.
+        body = io.BytesIO()
+        found = previous
+        for piece in source.pieces(length):
+            found = checksum(piece, seed=found)
+            if with_bodies:
+                body.write(piece)
+        if crc != found:
             raise DamagedSnapshot(f"damage in a section that ends at byte {source.position}")
         previous = following
         kind = _kind_of(number)
         if kind == SectionKind.END:
             break
-        yield kind, body
+        yield kind, body.getvalue()
     if length or not source.is_at_end():
         raise DamagedSnapshot(f"unexpected bytes after the snapshot, from byte {source.position}")
+
+
+def check_sections(chunks: Iterable[bytes]) -> None:
+    """Raise `DamagedSnapshot` if a section is damaged or missing. Keeps none of them in memory."""
+    for _ in read_sections(chunks, with_bodies=False):
+        pass
 
 
 def _section_header(kind: SectionKind, body: bytes, previous: int) -> tuple[bytes, int]:
@@ -145,19 +160,21 @@ class _Source:
 
     def read(self, size: int) -> bytes:
         """Return exactly `size` bytes."""
-        # BytesIO returns the collected bytes without copying them.
-        collected = io.BytesIO()
+        return b"".join(self.pieces(size))
+
+    def pieces(self, size: int) -> Iterator[bytes]:
+        """Yield exactly `size` bytes, in small pieces."""
         missing = size
         while missing:
             if not self._rest and not self._next_chunk():
                 raise DamagedSnapshot(
                     f"the snapshot ends at byte {self.position + size - missing}, in the middle"
                 )
-            taken = collected.write(self._rest[:missing])
-            self._rest = self._rest[taken:]
-            missing -= taken
+            piece = bytes(self._rest[: min(missing, _READ_BYTES)])
+            self._rest = self._rest[len(piece) :]
+            missing -= len(piece)
+            yield piece
         self.position += size
-        return collected.getvalue()
 
     def read_checksum(self) -> int:
         """Read and return a 32-bit checksum."""
@@ -421,5 +438,5 @@ class _ObjectBuilder:
 def _decoded(body: bytes, kind: type[BodyT]) -> BodyT:
     try:
         return msgspec.msgpack.decode(body, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise DamagedSnapshot(f"a section is intact, but has unknown contents: {error}") from error

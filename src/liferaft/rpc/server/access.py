@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import msgspec
 
 from liferaft.errors import ConfigurationError, Unauthenticated
-from liferaft.operating_system import create_private
+from liferaft.operating_system import check_plain_file, create_private
 from liferaft.rpc.protocol.dispatch import EVERYTHING, Roles
 from liferaft.transport.reloading import WatchedFiles
 from liferaft.transport.tls import Certificate
@@ -146,6 +146,7 @@ def authenticate(
 
 def add_token(path: Path, name: str, roles: Collection[str]) -> str:
     """Return a new token, and add its digest to a file, which is created if it is missing."""
+    check_plain_file(path)
     token = new_token()
     _write(path, [*(_read(path) if path.exists() else ()), _entry(name, token, roles)])
     return token
@@ -153,6 +154,7 @@ def add_token(path: Path, name: str, roles: Collection[str]) -> str:
 
 def drop_older_tokens(path: Path) -> int:
     """Keep only the last token of each name in a file; return the number of dropped tokens."""
+    check_plain_file(path)
     entries = _read(path)
     newest = {each.name: each for each in entries}
     _write(path, list(newest.values()))

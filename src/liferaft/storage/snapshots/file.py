@@ -32,6 +32,8 @@ _COUNT = struct.Struct("<I")
 _HEAD_BYTES_MAX = 1024 * 1024
 _ZSTD_LEVEL = 1
 """For small rows, level 3 took three to five times as long, and saved at most 7 % of the bytes."""
+_WINDOW_LOG_MAX = 23
+"""A stream declares the memory that its reader needs. Ours need less than these 8 MiB."""
 _SLICE_BYTES = 1024 * 1024
 SYNC_BYTES = 16 * 1024 * 1024
 """A snapshot file is synced each time this many more bytes have been written to it.
@@ -178,7 +180,7 @@ def verify_snapshot(disk: Disk, path: str, extent: range | None = None) -> Snaps
 
 
 def read_state(disk: Disk, path: str, extent: range | None = None) -> Iterator[bytes]:
-    """Yield the state from a file that was verified before, in pieces; blocking.
+    """Yield the state from a file that was verified before, in pieces of at most 1 MiB; blocking.
 
     Raises `DamagedSnapshot` and `OSError`.
     """
@@ -188,14 +190,20 @@ def read_state(disk: Disk, path: str, extent: range | None = None) -> Iterator[b
         _, after_head = _read_head(file, path, extent.start)
         _, start = _read_manifest(file, path, after_head)
         end = extent.stop - _CHECKSUM.size
-        decompressor = zstd.ZstdDecompressor()
+        decompressor = zstd.ZstdDecompressor(
+            options={zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
+        )
         for offset in range(start, end, _SLICE_BYTES):
-            piece = decompressor.decompress(file.read(offset, min(_SLICE_BYTES, end - offset)))
-            if piece:
+            packed = file.read(offset, min(_SLICE_BYTES, end - offset))
+            # A slice can expand to 32 GiB.
+            while piece := decompressor.decompress(packed, _SLICE_BYTES):
                 yield piece
+                if decompressor.eof:
+                    break
+                packed = b""
         if not decompressor.eof:
             raise damaged(path, "its state is incomplete")
-    except zstd.ZstdError as error:
+    except (zstd.ZstdError, EOFError) as error:
         raise damaged(path, f"its state cannot be decompressed ({error})") from error
     finally:
         file.close()
