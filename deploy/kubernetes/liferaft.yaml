@@ -112,5 +112,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          # Three times the disk quota of actors: older snapshots keep their values too.
+          # docs/guides/operations/disk-space.md says for which state this is enough.
           requests: { storage: 24Gi }
