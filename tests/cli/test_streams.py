@@ -17,6 +17,7 @@ from liferaft.cli.output import joined, print_data, progress_line
 from liferaft.cli.streams import escaping_output
 from liferaft.node.log_format import log_to_stderr
 from liferaft.raft.types import Configuration
+from liferaft.replicated.snapshot import write_sections
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup_file import VERSION
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
@@ -149,7 +150,7 @@ def test_the_names_in_a_backup_are_escaped(
 ) -> None:
     file, name = tmp_path / "backup", "a\x1b[2J\nforged"
     head = SnapshotHead(name, 1, 1, Configuration(voters=(name,)))
-    write_snapshot(SystemDisk(), str(file), head, [b""])
+    write_snapshot(SystemDisk(), str(file), head, write_sections([]))
     snapshot = file.read_bytes()
     file.write_bytes(struct.pack("<8sIQ", b"LIFEBACK", VERSION, len(snapshot)) + snapshot)
 
