@@ -5,11 +5,13 @@ from typing import Any
 
 import pytest
 
+from liferaft import RECIPES
 from liferaft.recipes import BadInput, Delete, KeyValue, Put, QuotaExceeded, Transaction
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.counter import Counter
 from liferaft.recipes.queue import DEAD_SECONDS, JobQueue
 from liferaft.recipes.quota import text_bytes
+from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.quotas import check_quotas
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.testing.clock import ManualClock
@@ -34,6 +36,18 @@ def test_the_default_quota_refuses_large_jobs_long_before_a_small_machine_is_ful
 
     with pytest.raises(QuotaExceeded, match="liferaft quota JobQueue SIZE"):
         [stub.put("q", body) for _ in range(600)]
+
+
+def test_each_command_that_sets_a_number_of_bytes_needs_the_role_admin() -> None:
+    roles = {
+        f"{name}.{method.name}": method.roles
+        for name, cls in RECIPES.items()
+        for method in Interface.of(cls).methods.values()
+        if not method.is_query and any(each.endswith("_bytes") for each in method.arguments.names)
+    }
+
+    assert "KeyValue.keep_history" in roles
+    assert {name: {"admin"} for name in roles} == roles
 
 
 @pytest.mark.parametrize("limit_bytes", [-1, 2**63])

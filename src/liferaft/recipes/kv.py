@@ -515,6 +515,7 @@ class KeyValue:
             self._compacted = revision
             self._compact(revision)
 
+    @role("admin")
     @raises(BadInput)
     def keep_history(self, changes: int = HISTORY_CHANGES, size_bytes: int = HISTORY_BYTES) -> None:
         """Set the size of the history, beyond which each change compacts a part of it."""
