@@ -34,6 +34,7 @@ from liferaft.http.problems import problem, problem_of, response_of, retry_after
 from liferaft.http.route import Route
 from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.runtime.references import is_stub
 from liferaft.rpc.runtime.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire.arrays import contains_array_type
@@ -102,11 +103,17 @@ class Gateway:
         """Serve an object over HTTP under `name`. The object may be local or a stub.
 
         Some methods get no route: those with references or arrays, and those that take a stream
-        together with other parameters. Raises `InterfaceError` if no method remains, and
-        `ConfigurationError` if the name is in use.
+        together with other parameters. Raises `InterfaceError` if no method remains or a local
+        object needs roles, and `ConfigurationError` if the name is in use.
         """
         reflected = Interface.of(interface)
         reflected.check_implementation(implementation)
+        # The server of a stub checks the roles of the gateway's own credentials.
+        if not is_stub(implementation) and reflected.needs_roles(implementation):
+            raise InterfaceError(
+                f"{reflected.name} needs roles, but the gateway authenticates no client: serve the"
+                " object with tokens, and host a stub of it"
+            )
         name = name or reflected.name
         for method in self._offered(name, reflected):
             self._add(Route(name, method, implementation, threads=self._threads))

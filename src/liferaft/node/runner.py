@@ -44,13 +44,14 @@ from liferaft.operating_system import dump_stacks_at, existing_signals, new_even
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.replicated.state_tree import STATE_OBJECT, StateSource, StateTree
+from liferaft.replicated.versions.fingerprint import is_recipe
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.storage.disk import Disk
 from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
-from liferaft.transport.address import Address
+from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Listener, Network, Transport
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
@@ -125,6 +126,7 @@ async def serve_node(
     Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
     """
     config = options.config
+    _check_roles(config, options.objects)
     system = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
     async with _network(system, options, socket_path) as network, AsyncExitStack() as stack:
         recorder = Recorder()
@@ -281,6 +283,20 @@ class _ListenerPair:
     async def close(self) -> None:
         for listener in self._listeners:
             await listener.close()
+
+
+def _check_roles(config: NodeConfig, objects: dict[str, object]) -> None:
+    """Refuse a user's class with roles that other machines could call without credentials."""
+    if config.is_authenticating or parse_address(config.address).is_loopback:
+        return
+    for name, each in objects.items():
+        cls = type(each)
+        # The operator has not asked for the roles of the recipes.
+        if not any(map(is_recipe, cls.__mro__)) and Interface.of(cls).needs_roles(each):
+            raise ConfigurationError(
+                f"{name} needs roles, but other machines could call {config.address} without any:"
+                " give the node --tokens or --tls-authority, as `liferaft init` does"
+            )
 
 
 def check_directory(data: Path) -> None:

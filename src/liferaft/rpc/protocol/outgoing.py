@@ -210,6 +210,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.liveness: Final = Liveness(timing or Timing())
         self._new_session_id = new_session_id
         self._is_balanced = is_balanced
+        self.calls_back: Final = calls_back
         self._stream_sign = -1 if calls_back else 1
         self._suspended = suspended
         # The value of `suspended()` when the number of pending calls last rose from 0 to 1, or when

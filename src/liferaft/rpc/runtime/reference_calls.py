@@ -40,7 +40,10 @@ class ConnectionReferences:
         first_number: int,
     ) -> None:
         self.table = ReferenceTable(
-            make_stub=self._make_stub, on_release=self._release_soon, first_number=first_number
+            make_stub=self._make_stub,
+            on_release=self._release_soon,
+            first_number=first_number,
+            is_server=calls.calls_back,
         )
         self.connection = connection
         self.calls = calls

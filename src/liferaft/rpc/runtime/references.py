@@ -63,7 +63,7 @@ class Target:
 
     def offer(self, interface: Interface) -> None:
         """Let the peer also call the methods of `interface` on this object."""
-        self.methods = self.methods | interface.methods
+        self.methods = self.methods | interface.methods_on(self.value)
         self._is_function |= interface.is_function
         if interface is not RELEASES:
             self.interfaces = self.interfaces | dict.fromkeys(interface.methods, interface.name)
@@ -115,7 +115,9 @@ class ReferenceTable:
         make_stub: Callable[[int, Interface, bool | None], Any],
         on_release: Callable[[], None],
         first_number: int = 1,
+        is_server: bool = False,
     ) -> None:
+        self._is_server = is_server
         self._make_stub = make_stub
         self._on_release = on_release
         self._lock = threading.RLock()
@@ -223,14 +225,14 @@ class ReferenceTable:
     def _export(self, target: ReferenceTarget, value: Any, out: list[int]) -> int:
         interface = Interface.of_target(target)
         with self._lock:
-            home = self._stub_numbers.get(value) if _is_stub(value) else None
+            home = self._stub_numbers.get(value) if is_stub(value) else None
             if home is not None:
                 out.append(-home)
                 return -home
             identity = _identity(value)
             number = self._numbers.get(identity)
             if number is None:
-                _check(value, target, interface)
+                self._check(value, target, interface)
                 if len(self._exports) >= REFERENCES_MAX:
                     text = f"the peer holds {REFERENCES_MAX} references already"
                     raise mark_as_call_error(Overloaded(text))
@@ -239,11 +241,27 @@ class ReferenceTable:
                 self._numbers[identity] = number
             exported = self._exports[number]
             if not interface.methods.keys() <= exported.methods.keys():
-                _check(value, target, interface)
+                self._check(value, target, interface)
                 exported.offer(interface)
             exported.count += 1
             out.append(number)
             return number
+
+    def _check(self, value: object, target: ReferenceTarget, interface: Interface) -> None:
+        """Raise `InvalidArgument` if an object does not match its annotation, or its roles fail."""
+        if interface.is_function and not callable(value):
+            raise InvalidArgument(f"{value!r} is not callable; expected {_shown(interface)}")
+        try:
+            if not interface.is_function:
+                interface.check_implementation(value)
+            needs_roles = interface.needs_roles(value)
+        except TypeError as error:
+            raise InvalidArgument(f"expected a {target.name}: {error}") from error
+        if needs_roles and not self._is_server:
+            raise InvalidArgument(
+                f"{value!r:.80} needs a role, but a client does not check the roles of its server:"
+                " pass a callback without @liferaft.role"
+            )
 
     # Receiving references.
 
@@ -387,20 +405,9 @@ def _identity(value: object) -> object:
     return id(value)
 
 
-def _is_stub(value: object) -> bool:
+def is_stub(value: object) -> bool:
+    """Return whether a value stands for a remote object."""
     return hasattr(type(value), "_liferaft")
-
-
-def _check(value: object, target: ReferenceTarget, interface: Interface) -> None:
-    """Raise `InvalidArgument` if an object does not match its annotation."""
-    if interface.is_function:
-        if not callable(value):
-            raise InvalidArgument(f"{value!r} is not callable; expected {_shown(interface)}")
-        return
-    try:
-        interface.check_implementation(value)
-    except TypeError as error:
-        raise InvalidArgument(f"expected a {target.name}: {error}") from error
 
 
 def _shown(interface: Interface) -> str:

@@ -28,7 +28,14 @@ from liferaft.rpc.schema.description import (
     method_text,
     type_text,
 )
-from liferaft.rpc.schema.members import SETTER_MARK, Method, layers_of, methods_of, refusal_of
+from liferaft.rpc.schema.members import (
+    SETTER_MARK,
+    Method,
+    is_public,
+    layers_of,
+    methods_of,
+    refusal_of,
+)
 from liferaft.rpc.schema.reference_types import (
     CACHED_CLASSES_MAX,
     ReferenceTarget,
@@ -36,6 +43,7 @@ from liferaft.rpc.schema.reference_types import (
     replace_references,
     walk_of,
 )
+from liferaft.rpc.schema.roles import ROLES, common_roles, refuse_private_roles, roles_in, roles_on
 from liferaft.rpc.wire.buffers import may_be_large
 from liferaft.rpc.wire.call_limits import check_item
 from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, mark_as_call_error
@@ -51,7 +59,6 @@ ONEWAY = "__liferaft_oneway__"
 RAISES = "__liferaft_raises__"
 IDEMPOTENT = "__liferaft_idempotent__"
 QUERY = "__liferaft_query__"
-ROLES = "__liferaft_roles__"
 
 
 def oneway(method: MethodT) -> MethodT:
@@ -72,11 +79,18 @@ def idempotent(method: MethodT) -> MethodT:
 def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
     """Allow a method, or all methods of a class, only for clients with one of these roles.
 
-    The roles of a method replace those of its class. A client's token determines its roles. A
-    server without tokens allows every call.
+    The decorator may stand in the interface or in its implementation. The roles of a method replace
+    those of its class, and an override inherits them. A client's token and certificate determine
+    its roles. A server that checks neither allows every call, and must listen on a local address.
     """
+    if not all(isinstance(each, str) for each in names):
+        raise InterfaceError('role takes the names of roles: write @liferaft.role("a", "b")')
 
     def mark(decorated: DecoratedT) -> DecoratedT:
+        if isinstance(decorated, property):
+            raise InterfaceError("a property cannot have a role: put @liferaft.role below it")
+        if ROLES in vars(decorated) and not hasattr(decorated, "__wrapped__"):
+            raise InterfaceError(f"{decorated!r} has roles already: name all in one decorator")
         setattr(decorated, ROLES, frozenset(names))
         return decorated
 
@@ -206,7 +220,7 @@ class MethodSignature:
         self.is_query = is_marked or (self.is_property and not self.is_setter)
         self.is_oneway = hasattr(function, ONEWAY)
         self.is_idempotent = hasattr(function, IDEMPOTENT)
-        self.roles = _roles(cls, function)
+        self.roles = roles_in(cls, name) if is_public(name) else frozenset[str]()
         self._check(where)
 
         sent = [
@@ -387,6 +401,29 @@ class Interface:
                 raise InterfaceError(f"{where}: {error}; {self.name} has {method.text}") from error
             self._checked[method.name] = function
 
+    def needs_roles(self, implementation: object) -> bool:
+        """Return whether any of `methods_on` has a role."""
+        return any(each.roles for each in self.methods_on(implementation).values())
+
+    def methods_on(self, implementation: object) -> dict[str, MethodSignature]:
+        """Return the methods, with the roles of `implementation` too; raises `InterfaceError`."""
+        cls: type = type(implementation)
+        refuse_private_roles(cls)
+        methods = dict(self.methods)
+        for name, method in self.methods.items():
+            required = [method.roles, roles_in(cls, name)]
+            if self.is_function:
+                required.append(roles_on(implementation))
+            elif not method.is_property:
+                # The object may take a method from another one, as a proxy does.
+                found = getattr(implementation, name)
+                if getattr(found, "__self__", None) is not implementation:
+                    required.append(roles_on(found))
+            if (roles := common_roles(f"{cls.__name__}.{name}", required)) != method.roles:
+                methods[name] = copy.copy(method)
+                methods[name].roles = roles
+        return methods
+
 
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _reflect(cls: type, arguments: tuple[Any, ...]) -> Interface:
@@ -394,18 +431,10 @@ def _reflect(cls: type, arguments: tuple[Any, ...]) -> Interface:
         name: MethodSignature(cls, name, found)
         for name, found in methods_of(cls, arguments).items()
     }
+    refuse_private_roles(cls)
     if not methods:
         raise InterfaceError(f"{cls.__name__} has no public methods: an interface needs one")
     return Interface(cls.__name__, cls, methods)
-
-
-def _roles(cls: type, function: Callable[..., Any]) -> frozenset[str]:
-    """Return the roles that a method requires, falling back to its class and base classes."""
-    for owner in (function, *cls.__mro__):
-        found: frozenset[str] | None = vars(owner).get(ROLES)
-        if found is not None:
-            return found
-    return frozenset()
 
 
 def _as_number(_: ReferenceTarget) -> Any:

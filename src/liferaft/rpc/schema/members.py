@@ -105,6 +105,12 @@ def _public_members(cls: type) -> dict[str, type]:
     }
 
 
+def is_public(name: str) -> bool:
+    """Return whether an interface can have a method with this name."""
+    is_private = name.startswith("_") and name not in SPECIAL_METHODS
+    return not is_private and name not in (UPGRADE_METHOD, METRICS_METHOD)
+
+
 def has_methods(cls: type) -> bool:
     """Return whether a class has a public method with an annotated result."""
     members = (vars(owner)[name] for name, owner in _public_members(cls).items())
@@ -134,7 +140,7 @@ def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
         elif (reason := _REFUSED_NAMES.get(name) or refusal_of(member)) is not None:
             refusals.append(f"{where} {reason}")
         elif not refusals:
-            member = _first_overload(owner, name, member)
+            member = first_overload(owner, name, member)
             methods[name] = _read_method(where, member, owner, bindings.get(owner, {}))
     if refusals:
         raise InterfaceError("\n".join(refusals))
@@ -225,7 +231,7 @@ def layers_of(member: Any) -> list[Any]:
         layers.append(inner)
 
 
-def _first_overload(owner: type, name: str, member: Any) -> Any:
+def first_overload(owner: type, name: str, member: Any) -> Any:
     """Return the first overload of a method, or the method itself if it has none."""
     # An overloaded method of a Protocol has no implementation to pass to `get_overloads`. That
     # function reads only `__module__` and `__qualname__`, so pass an object with these attributes.

@@ -161,6 +161,14 @@ class CalleeStub:
         """The number of calls executed since the start. A resent call is counted once."""
         return sum(dispatcher.calls_served for dispatcher in self._dispatchers.values())
 
+    @property
+    def _is_open_to_network(self) -> bool:
+        """Whether other machines can connect, and need neither a token nor a certificate."""
+        network = self._network
+        if self._address.is_loopback or not isinstance(network, SystemNetwork):
+            return False
+        return self._tokens is None and not (network.tls and network.tls.authority)
+
     def host(
         self,
         implementation: object,
@@ -188,7 +196,8 @@ class CalleeStub:
         Raises:
             InterfaceError: if the class cannot be an interface, or the object lacks one of its
                 methods.
-            ConfigurationError: if the name is in use.
+            ConfigurationError: if the name is in use, or if the object needs roles that a server on
+                the network would not check.
         """
         pool = None
         if isinstance(implementation, WithThreads):
@@ -214,7 +223,13 @@ class CalleeStub:
             interceptors=interceptors,
             callback_interceptors=callback_interceptors,
         )
-        self._dispatchers[name] = dispatcher = make()
+        dispatcher = make()
+        if self._is_open_to_network and interface.needs_roles(implementation):
+            raise ConfigurationError(
+                f"{name} needs roles, but other machines could call {self._address} without any:"
+                " give the server tokens (tokens=, --tokens), or a TLS authority"
+            )
+        self._dispatchers[name] = dispatcher
         self._makers[name] = make
         if self._server is not None:
             self._server.host(name, dispatcher)

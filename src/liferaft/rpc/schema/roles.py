@@ -1,0 +1,114 @@
+"""Finds the roles that a method requires, wherever `@liferaft.role` stands.
+
+A role may stand on a method or a class, in an interface or its implementation, in a base class or a
+mixin. Only a subclass can replace a role. If several others apply to one method, a client needs a
+role that all of them name. No roles mean that every client may call the method.
+"""
+
+import contextlib
+import functools
+import inspect
+from collections.abc import Iterable
+from types import FunctionType
+from typing import Any, Final
+
+from liferaft.errors import InterfaceError
+from liferaft.rpc.schema.members import (
+    SETTER_MARK,
+    first_overload,
+    has_methods,
+    is_public,
+    layers_of,
+)
+from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
+
+ROLES: Final = "__liferaft_roles__"
+
+
+@functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
+def roles_in(cls: type, name: str) -> frozenset[str]:
+    """Return the roles that a class requires for a method; raises `InterfaceError`."""
+    attribute = name.removesuffix(SETTER_MARK)
+    defining = [each for each in cls.__mro__ if attribute in vars(each)]
+    marks = {each: _mark_in(each, name) for each in defining}
+    on_methods = {each: mark for each, mark in marks.items() if mark is not None}
+    if defining and defining[0] in on_methods:
+        return on_methods[defining[0]]
+    # The role of a mixin is for its own methods, unless it has none, or no other role applies.
+    marked = [each for each in cls.__mro__ if ROLES in vars(each)]
+    related = [e for e in marked if not (set(e.__mro__).isdisjoint(defining) and has_methods(e))]
+    classes = related if related or on_methods else marked
+    found = [mark for each, mark in on_methods.items() if not _has_subclass(each, on_methods)]
+    found += [
+        vars(each)[ROLES]
+        for each in classes
+        if each not in on_methods and not _has_subclass(each, [*classes, *on_methods])
+    ]
+    if not found and name != attribute:
+        return roles_in(cls, attribute)  # A client that may not read a property may not set it.
+    return common_roles(f"{cls.__name__}.{attribute}", found)
+
+
+def roles_on(function: object) -> frozenset[str]:
+    """Return the roles that a function or a bound method requires; raises `InterfaceError`."""
+    mark = _mark_of(function)
+    if mark is None and inspect.ismethod(function):
+        cls: type = type(function.__self__)
+        name = getattr(function, "__name__", "")
+        return roles_in(cls, name) if is_public(name) else frozenset()
+    return mark or frozenset()
+
+
+def common_roles(where: str, required: Iterable[frozenset[str]]) -> frozenset[str]:
+    """Return the roles that meet all requirements; raises `InterfaceError` if no role does."""
+    limits = [each for each in required if each]
+    common = frozenset.intersection(*limits) if limits else frozenset()
+    if limits and not common:
+        named = ", and also ".join(" or ".join(sorted(each)) for each in limits)
+        raise InterfaceError(
+            f"{where} needs the role {named}: remove one of the decorators @liferaft.role, or let"
+            " them share a role"
+        )
+    return common
+
+
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def refuse_private_roles(cls: type) -> None:
+    """Raise `InterfaceError` if a method that no client can call has a role."""
+    for owner in cls.__mro__:
+        for name, member in vars(owner).items():
+            is_method = hasattr(type(member), "__get__")
+            if is_method and not is_public(name) and _mark_in(owner, name):
+                raise InterfaceError(
+                    f"{owner.__name__}.{name} has a role, but only the calls of clients are"
+                    " checked: move @liferaft.role to the public methods that use this one"
+                )
+
+
+def _has_subclass(cls: type, others: Iterable[type]) -> bool:
+    # `issubclass` refuses a Protocol.
+    return any(cls in each.__mro__[1:] for each in others)
+
+
+def _mark_in(owner: type, name: str) -> frozenset[str] | None:
+    """Return the roles on a method that `owner` itself defines, None without the decorator."""
+    member = vars(owner)[name.removesuffix(SETTER_MARK)]
+    if isinstance(member, property):
+        return _mark_of(member.fset if name.endswith(SETTER_MARK) else member.fget)
+    return _mark_of(member, first_overload(owner, name, member))
+
+
+def _mark_of(*members: object) -> frozenset[str] | None:
+    """Return the outermost roles, also behind decorators that do not use `functools.wraps`."""
+    layers = [layer for member in members for layer in layers_of(member)]
+    for layer in layers:  # The list grows meanwhile.
+        attributes: dict[str, Any] = getattr(layer, "__dict__", {})
+        if ROLES in attributes:
+            return frozenset(attributes[ROLES])
+        held = list(attributes.values())
+        for cell in layer.__closure__ or () if inspect.isfunction(layer) else ():
+            with contextlib.suppress(ValueError):  # The variable has no value yet.
+                held.append(cell.cell_contents)
+        # `isinstance` would evaluate a lazy proxy, such as Django's settings.
+        layers += [each for each in held if type(each) is FunctionType and each not in layers]
+    return None

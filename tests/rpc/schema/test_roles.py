@@ -1,0 +1,277 @@
+"""`@liferaft.role` holds wherever it stands, or is refused."""
+
+import asyncio
+import functools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any, Protocol, overload
+
+import pytest
+
+import liferaft
+from liferaft import role
+from liferaft.cluster.config import NodeConfig
+from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument, PermissionDenied
+from liferaft.node.runner import NodeOptions, serve_node
+from liferaft.recipes.counter import Counter
+from liferaft.rpc.schema.interface import Interface
+from liferaft.transport.system import SystemNetwork
+from tools.memory_network import MemoryNetwork
+
+pytestmark = pytest.mark.looptime(noop_cycles=0)
+
+
+class Vault(Protocol):
+    async def write(self) -> str: ...
+
+
+class Open:
+    async def write(self) -> str:
+        return "written"
+
+
+class OnMethod:
+    @role("writer")
+    async def write(self) -> str:
+        return "written"
+
+
+@role("writer")
+class OnClass(Open):
+    pass
+
+
+class Overriding(OnMethod):
+    async def write(self) -> str:
+        return "written"
+
+
+@role("reader")
+class Readers:
+    async def read(self) -> str:
+        return ""
+
+
+@role("writer")
+class Marker:
+    pass
+
+
+@role("reader", "writer")
+class Everybody(Open):
+    pass
+
+
+@role("reader", "writer")
+class WiderClass(OnMethod):
+    async def write(self) -> str:
+        return "written"
+
+
+def hiding(method: Any) -> Any:
+    async def wrapper(self: object) -> str:
+        return str(await method(self))
+
+    return wrapper
+
+
+class Hidden:
+    @hiding
+    @hiding
+    @role("writer")
+    async def write(self) -> str:
+        return "written"
+
+
+class Static:
+    @role("writer")
+    @staticmethod
+    async def write() -> str:
+        return "written"
+
+
+def combined(*bases: type) -> Any:
+    return type("Combined", bases, {})
+
+
+@asynccontextmanager
+async def stub_of(served: object, interface: Any, held: str) -> AsyncIterator[Any]:
+    """Yield the stub of a client that has the role `held`."""
+    network, token = MemoryNetwork(), liferaft.new_token()
+    tokens = liferaft.Tokens({token: [held]})
+    async with await liferaft.aserve(served, interface, "memory:a", network=network, tokens=tokens):
+        stub = await liferaft.aconnect(interface, "memory:a", network=network, token=token)
+        try:
+            yield stub
+        finally:
+            await liferaft.aclose(stub)
+
+
+@pytest.mark.parametrize(
+    ("served", "interface"),
+    [
+        pytest.param(OnMethod(), Vault, id="method of the implementation"),
+        pytest.param(OnClass(), Vault, id="class of the implementation"),
+        pytest.param(OnMethod(), Everybody, id="wider interface"),
+        pytest.param(Everybody(), OnMethod, id="wider implementation"),
+        pytest.param(Overriding(), Overriding, id="override"),
+        pytest.param(WiderClass(), WiderClass, id="override in a wider class"),
+        pytest.param(combined(Open, OnMethod)(), Vault, id="override by a mixin"),
+        pytest.param(combined(Readers, OnClass)(), Vault, id="mixin with another role"),
+        pytest.param(combined(Everybody, Marker)(), Vault, id="mixin without methods"),
+        pytest.param(Hidden(), Vault, id="decorator without wraps"),
+        pytest.param(Static(), Vault, id="static method"),
+        pytest.param(SimpleNamespace(write=OnClass().write), Vault, id="method of another object"),
+    ],
+)
+async def test_only_a_writer_may_write(served: object, interface: Any) -> None:
+    async with stub_of(served, interface, "writer") as writer:
+        assert "written" == await writer.write()
+    async with stub_of(served, interface, "reader") as reader:
+        with pytest.raises(PermissionDenied, match="needs the role writer"):
+            await reader.write()
+
+
+def test_a_subclass_may_replace_a_role() -> None:
+    class Opened(OnMethod):
+        @role()
+        async def write(self) -> str:
+            return ""
+
+    class Further(Opened):
+        async def write(self) -> str:
+            return ""
+
+    assert set() == Interface.of(Opened).methods["write"].roles
+    assert set() == Interface.of(Further).methods["write"].roles
+    assert {"admin"} == Interface.of(role("admin")(combined(OnClass))).methods["write"].roles
+
+
+def test_a_new_method_has_the_role_of_the_base_class() -> None:
+    assert {"reader"} == Interface.of(combined(Open, Readers)).methods["write"].roles
+
+
+def test_each_form_of_a_member_keeps_its_role() -> None:
+    class Forms(Protocol):
+        @property
+        def cached(self) -> int: ...
+        @property
+        def size(self) -> int: ...
+        @size.setter
+        def size(self, size: int) -> None: ...
+        @overload
+        @role("writer")
+        def convert(self, value: int) -> int: ...
+        @overload
+        def convert(self, value: str) -> str: ...
+
+    class Served:
+        @functools.cached_property
+        @role("writer")
+        def cached(self) -> int:
+            return 0
+
+        @property
+        @role("writer")
+        def size(self) -> int:
+            return 0
+
+        @size.setter
+        def size(self, size: int) -> None: ...
+        def convert(self, value: Any) -> Any: ...
+
+    methods = Interface.of(Forms).methods_on(Served())
+
+    found = {name: each.roles for name, each in methods.items()}
+    assert {name: {"writer"} for name in ("cached", "size", "size=", "convert")} == found
+
+
+class Bank:
+    async def vault(self) -> Vault:
+        return OnClass()
+
+    async def pen(self) -> Callable[[], Awaitable[str]]:
+        return OnClass().write
+
+    async def visit(self, vault: Vault) -> str:
+        return await vault.write()
+
+
+async def test_a_reference_has_the_roles_of_its_object() -> None:
+    async with stub_of(Bank(), Bank, "reader") as bank:
+        with pytest.raises(PermissionDenied):
+            await (await bank.vault()).write()
+        with pytest.raises(PermissionDenied):
+            await (await bank.pen())()
+
+
+async def test_a_callback_with_a_role_is_refused() -> None:
+    async with stub_of(Bank(), Bank, "reader") as bank:
+        assert "written" == await bank.visit(Open())
+        with pytest.raises(InvalidArgument, match="a client does not check the roles"):
+            await bank.visit(OnMethod())
+
+
+def test_roles_that_exclude_each_other_are_refused() -> None:
+    with pytest.raises(InterfaceError, match="write needs the role admin, and also writer"):
+        liferaft.CalleeStub(OnMethod(), role("admin")(combined(Open)), "127.0.0.1:0")
+
+
+def test_a_role_on_a_private_method_is_refused() -> None:
+    class Private(Open):
+        @role("writer")
+        def _store(self) -> None: ...
+
+    with pytest.raises(InterfaceError, match=r"Private\._store has a role"):
+        Interface.of(Private)
+    with pytest.raises(InterfaceError, match=r"Private\._store has a role"):
+        liferaft.CalleeStub(Private(), Vault, "127.0.0.1:0")
+
+
+def test_a_wrong_use_of_the_decorator_is_refused() -> None:
+    decorator: Any = role
+
+    with pytest.raises(InterfaceError, match="names of roles"):
+        decorator(Open.write)
+    with pytest.raises(InterfaceError, match="below it"):
+        decorator("a")(property(len))
+    with pytest.raises(InterfaceError, match="has roles already"):
+        decorator("a")(decorator("b")(lambda: None))
+
+
+def test_a_server_on_the_network_must_check_the_roles_that_it_needs() -> None:
+    tokens = liferaft.Tokens({})
+    mutual = SystemNetwork(tls=liferaft.Tls("a.crt", "a.key", "authority.crt"))
+
+    liferaft.CalleeStub(OnMethod(), Vault, "127.0.0.1:0")
+    liferaft.CalleeStub(Open(), Vault, "0.0.0.0:0")
+    liferaft.CalleeStub(OnMethod(), Vault, "0.0.0.0:0", tokens=tokens)
+    liferaft.CalleeStub(OnMethod(), Vault, "0.0.0.0:0", network=mutual)
+    with pytest.raises(ConfigurationError, match="Vault needs roles"):
+        liferaft.CalleeStub(OnMethod(), Vault, "0.0.0.0:0")
+
+
+@pytest.mark.parametrize(
+    ("hosted", "refusal"), [(OnMethod(), "X needs roles"), (Counter(), "not among the peers")]
+)
+async def test_a_node_on_the_network_must_check_the_roles_of_a_users_class(
+    hosted: object, refusal: str
+) -> None:
+    # The missing peers end a start that has passed the check.
+    config = NodeConfig(node_id="n1", peers={}, data="", listen="0.0.0.0:0", is_insecure=True)
+    options = NodeOptions(config=config, objects={"X": hosted})
+
+    with pytest.raises(ConfigurationError, match=refusal):
+        await serve_node(options, stop=asyncio.Event(), on_listening=lambda _: None)
+
+
+async def test_the_gateway_hosts_an_object_with_roles_only_through_a_stub() -> None:
+    from liferaft.http.gateway import Gateway
+
+    gateway = Gateway()
+    with pytest.raises(InterfaceError, match="the gateway authenticates no client"):
+        gateway.host(OnMethod(), Vault)
+    async with stub_of(OnMethod(), OnMethod, "reader") as stub:
+        gateway.host(stub, OnMethod)
+    gateway.close()
