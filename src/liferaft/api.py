@@ -210,12 +210,13 @@ def _client_of(cluster: "str | Client") -> "Client":
 
 def _configured(
     client: "Client", tls: Tls | None, token: str, is_insecure: bool
-) -> tuple[str, Tls | None, str, bool]:
-    """Return the address of the cluster, and its credentials unless others are given."""
-    from liferaft.client.client import credentials_of  # noqa: PLC0415 - see the module's docstring
+) -> tuple[str, bool, Tls | None, str, bool]:
+    """Return the address, whether only nodes are there, and the given or else own credentials."""
+    from liferaft.client.client import credentials_of, has_only_nodes  # noqa: PLC0415 - as above
 
     own_tls, own_token, allows_plaintext = credentials_of(client)
-    return client.address, tls or own_tls, token or own_token, is_insecure or allows_plaintext
+    is_insecure = is_insecure or allows_plaintext
+    return client.address, has_only_nodes(client), tls or own_tls, token or own_token, is_insecure
 
 
 async def _look_up(
@@ -293,9 +294,10 @@ def connect(
         UsageError: in a replicated class, and while the interpreter exits.
     """
     default_timeout = _TIMEOUT
+    is_cluster = False
     if address is None:
         client = _client_of(cluster)
-        address, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
+        address, is_cluster, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
         default_timeout = client.timeout
     elif address.startswith(NAME_PREFIX):
         cluster = _client_of(cluster)
@@ -311,6 +313,7 @@ def connect(
         timeout=timeout,
         balance=balance,
         registered_as=address.removeprefix(NAME_PREFIX) if address.startswith(NAME_PREFIX) else "",
+        is_cluster=is_cluster,
         reads=reads,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
@@ -349,9 +352,10 @@ async def aconnect(
     this event loop: on a different event loop its methods raise `ConfigurationError`.
     """
     default_timeout = _TIMEOUT
+    is_cluster = False
     if address is None:
         client = _client_of(cluster)
-        address, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
+        address, is_cluster, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
         default_timeout = client.timeout
     elif address.startswith(NAME_PREFIX):
         cluster = _client_of(cluster)
@@ -367,6 +371,7 @@ async def aconnect(
         timeout=timeout,
         balance=balance,
         registered_as=address.removeprefix(NAME_PREFIX) if address.startswith(NAME_PREFIX) else "",
+        is_cluster=is_cluster,
         reads=reads,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,

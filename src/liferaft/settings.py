@@ -129,6 +129,15 @@ def read_client_settings(config: ConfigPath, **arguments: object) -> dict[str, A
     return settings
 
 
+def names_a_peer(config: ConfigPath, addresses: str) -> bool:
+    """Return whether one of the addresses is in the setting `peers`, and so is that of a node.
+
+    The setting `address` does not tell: `liferaft serve` listens there too.
+    """
+    peers = read_sources(config, {}, {"peers": str}).get("peers", "")
+    return bool(peers) and not set(addresses.split(",")).isdisjoint(parse_peers(peers).values())
+
+
 def environment_without_settings() -> dict[str, str]:
     """Return the environment for a node that must take its settings only from its options."""
     hidden = set(map(_variable_of, NODE_NAMES))

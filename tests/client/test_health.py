@@ -89,6 +89,7 @@ def test_a_leader_of_an_earlier_term_is_not_reported() -> None:
         ("network", "unreachable", "read the end of the log"),
         ("paused", "paused", "ps "),
         ("tls", "tls_fails", "renew n3 --host n3"),
+        ("role", "not_a_node", "another program listens"),
         ("credentials", "credentials_refused", "correct token_file"),
     ],
 )

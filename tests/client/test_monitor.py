@@ -130,6 +130,21 @@ async def test_a_monitor_connects_again_while_the_name_server_fails(
     assert "n1" == status.node_id
 
 
+async def test_a_server_with_the_certificate_of_a_worker_is_no_node(tmp_path: Path) -> None:
+    make_authority(tmp_path / "own", name="own")
+    file = issue_certificate(tmp_path / "own", "w", hosts=["127.0.0.1"], days=1, roles=["worker"])
+    tls = liferaft.Tls(str(file), str(file.with_suffix(".key")))
+    server = await liferaft.aserve(Source(), StatusSource, "127.0.0.1:0", name=NODE_OBJECT, tls=tls)
+
+    async with server, monitor_of(server.address, tmp_path, "own") as monitor, asyncio.timeout(30):
+        # The request ends before the attempt to connect does.
+        while "lacks the role" not in (found := await monitor.status(0.1)).problems[0].cause:
+            assert not found.nodes
+
+    assert {"failures": ["role"]} == found.problems[0].facts
+    assert "certificates with the role peer" in found.problems[0].action
+
+
 async def test_a_leader_of_another_cluster_at_the_address_of_a_member_is_ignored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -29,6 +29,7 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.blobs.values import Manifest, id_of
 from liferaft.storage.disk import Disk
 from liferaft.storage.snapshots.store import SnapshotStore
+from liferaft.transport.tls import Tls
 from tools.memory_network import MemoryNetwork
 
 
@@ -156,6 +157,7 @@ class NodeCluster:
         self.cluster_name = cluster_name
         self.tokens: dict[NodeId, str] = {}  # the files with the tokens that the nodes accept
         self.own_tokens: dict[NodeId, str] = {}
+        self.tls: dict[NodeId, Tls] = {}  # The network does not use it: see `tests.impostors`.
 
     async def start(self, *node_ids: NodeId, level: int = LEVEL, is_joining: bool = False) -> None:
         """Start these nodes, or all if none is named.
@@ -174,6 +176,7 @@ class NodeCluster:
                 segment_bytes=4096,
                 tokens=self.tokens.get(node_id, ""),
                 token=self.own_tokens.get(node_id, ""),
+                tls=self.tls.get(node_id),
                 is_joining=is_joining,
                 snapshots=self.policy,
             )

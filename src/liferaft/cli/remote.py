@@ -101,7 +101,9 @@ class RemoteServer:
         self._tls = connection.credentials()
         self._aconnect = partial(
             aconnect,
-            cluster=self._registry or "",
+            # Without an address, `aconnect` also uses what the configuration says about the nodes.
+            address=self.address if is_name else None,
+            cluster=self._registry or connection.client(),
             timeout=connection.timeout,
             tls=self._tls,
             # A registered server must not get this token, which may have more roles than its own.
@@ -120,9 +122,9 @@ class RemoteServer:
         while self._actors:
             await self._actors.pop().aclose()
 
-    async def _connect(self, interface: Any, address: str, **options: Any) -> Any:
+    async def _connect(self, interface: Any, **options: Any) -> Any:
         try:
-            return await self._aconnect(interface, address, **options)
+            return await self._aconnect(interface, **options)
         except Unauthenticated as error:
             if self._registry is None:
                 raise
@@ -146,9 +148,7 @@ class RemoteServer:
 
     async def names(self) -> list[str]:
         """Return the names of all objects."""
-        directory: ObjectDirectory = await self._connect(
-            ObjectDirectory, self.address, name=DIRECTORY_OBJECT
-        )
+        directory: ObjectDirectory = await self._connect(ObjectDirectory, name=DIRECTORY_OBJECT)
         try:
             return await directory.objects()
         finally:
@@ -159,9 +159,7 @@ class RemoteServer:
 
         Of the servers of a name, one that has the object and `method` is preferred.
         """
-        directory: ObjectDirectory = await self._connect(
-            ObjectDirectory, self.address, name=DIRECTORY_OBJECT
-        )
+        directory: ObjectDirectory = await self._connect(ObjectDirectory, name=DIRECTORY_OBJECT)
         try:
             described = read_description(await directory.describe(name))
         except NoSuchObject:
@@ -220,9 +218,7 @@ class RemoteServer:
                 raise
             described = await self.describe(matches[0])
         cls = interface_class(described)
-        stub: object = await self._connect(
-            cls, self.address, name=described.object, reads=self._reads
-        )
+        stub: object = await self._connect(cls, name=described.object, reads=self._reads)
         return RemoteObject(described, stub, Interface.of(cls))
 
 

@@ -1,5 +1,6 @@
 """`Client`: access to the cluster that the configuration names. The recipes' helpers use it."""
 
+import copy
 import os
 from collections.abc import Hashable
 from contextlib import closing
@@ -9,14 +10,21 @@ from typing import Any, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft.client.process import Process
-from liferaft.rpc.client.stub_creator import CallerStubCreator
+from liferaft.rpc.client.stub_creator import CallerStubCreator, is_hosted_by_nodes
 from liferaft.rpc.context import replica
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.schema.description import Description
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
-from liferaft.settings import ClientSettings, ConfigPath, find_config, read_client_settings
+from liferaft.settings import (
+    ClientSettings,
+    ConfigPath,
+    find_config,
+    names_a_peer,
+    read_client_settings,
+)
 from liferaft.transport.tls import Tls
 
 InterfaceT = TypeVar("InterfaceT")
@@ -41,7 +49,8 @@ class Client:
         self, address: str = "", *, config: ConfigPath = None, token: str = "", **settings: object
     ) -> None:
         replica.check_outside()  # first, because the settings may differ between nodes
-        found = read_client_settings(find_config(config), address=address or None, **settings)
+        config = find_config(config)
+        found = read_client_settings(config, address=address or None, **settings)
         chosen = ClientSettings(**found)
         self.address = chosen.address
         self.timeout = chosen.timeout
@@ -53,6 +62,7 @@ class Client:
             "token": token or chosen.token(),
             "is_insecure": chosen.insecure,
         }
+        self._is_cluster = names_a_peer(config, chosen.address)
         self._settings = repr(chosen), self._options["token"]
 
     def connect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
@@ -67,7 +77,10 @@ class Client:
         self, interface: TypeForm[InterfaceT], name: str = "", *, reads: Reads = "linearizable"
     ) -> CallerStubCreator[InterfaceT]:
         """Return a creator of stubs with these credentials, for any address and kind of reads."""
-        return CallerStubCreator(interface, name=name, reads=reads, **self._options)
+        is_cluster = self._is_cluster or is_hosted_by_nodes(Interface.of(interface).cls)
+        return CallerStubCreator(
+            interface, name=name, is_cluster=is_cluster, reads=reads, **self._options
+        )
 
     def describe(self, name: str = "") -> Description:
         """Return the description of an object, as `liferaft.describe` does."""
@@ -98,6 +111,18 @@ def credentials_of(client: Client) -> tuple[Tls | None, str, bool]:
     """Return the TLS settings of a client, its token, and whether it may send that without TLS."""
     options = client._options  # noqa: SLF001 - the token is not a public attribute
     return options["tls"], options["token"], options["is_insecure"]
+
+
+def has_only_nodes(client: Client) -> bool:
+    """Return whether the addresses of a client are known to be those of nodes."""
+    return client._is_cluster  # noqa: SLF001 - not a public attribute
+
+
+def with_only_nodes(client: Client) -> Client:
+    """Return a copy of a client whose stubs accept only nodes, for each interface."""
+    copied = copy.copy(client)
+    copied._is_cluster = True  # noqa: SLF001 - not a public attribute
+    return copied
 
 
 def local_client(address: str, timeout: float = ClientSettings.timeout) -> Client:

@@ -210,6 +210,8 @@ def _connection_problem(
         case "tls":
             name = configured_name(node)
             return ProblemKind.TLS_FAILS.of(node, cause=cause, name=name, address=address)
+        case "role":
+            return ProblemKind.NOT_A_NODE.of(node, cause=cause, address=address)
         case "credentials":
             return ProblemKind.CREDENTIALS_REFUSED.of(node, cause=cause)
         case _:

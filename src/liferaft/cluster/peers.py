@@ -57,6 +57,7 @@ from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Notify
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.base import Network
+from liferaft.transport.tls import PEER_ROLE
 
 StubT = TypeVar("StubT")
 
@@ -278,9 +279,6 @@ class PeerConnections:
 
 PEER_OBJECT: Final = "_raft"
 """The name of the `RaftPeer` on every node. The underscore separates it from users' objects."""
-
-PEER_ROLE: Final = "peer"
-"""The role that a node needs to call other nodes, if they use token authentication."""
 
 
 @role(PEER_ROLE)

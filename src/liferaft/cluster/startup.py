@@ -37,6 +37,7 @@ from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.storage.wal.recovery import Recovered
 from liferaft.transport.address import parse_address
 from liferaft.transport.base import Network
+from liferaft.transport.checked import CheckedNetwork
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -68,7 +69,8 @@ async def with_auto_join(
     own = config.node_id
     others = tuple(at for node, at in config.peers.items() if node != own)
     token = read_token(config.token) if config.token else ""
-    connections = PeerConnections({}, network=network, random=random, token=token)
+    checked = CheckedNetwork.of_node(network, config.tls)
+    connections = PeerConnections({}, network=checked, random=random, token=token)
     contacts = Contacts(config.cluster_name, others, connections.reach_identity)
     configured = Identity(config.cluster_name, own)
     choice = await choose_name(configured, config.data, contacts, disk=disk, random=random)

@@ -28,7 +28,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from liferaft.client.admin import AsyncAdmin
-from liferaft.client.client import Client
+from liferaft.client.client import Client, with_only_nodes
 from liferaft.client.monitor import AsyncMonitor
 from liferaft.dashboard.history import History, key_of
 from liferaft.dashboard.objects import Objects
@@ -81,7 +81,7 @@ class Dashboard:
         hosts: Collection[str] = (),
     ) -> None:
         self.token: Final = token or new_token()
-        self._client = Client(cluster) if isinstance(cluster, str) else cluster
+        self._client = with_only_nodes(Client(cluster) if isinstance(cluster, str) else cluster)
         AsyncMonitor(self._client)  # This checks the address now.
         self._allow_changes = allow_changes
         self._show_data = show_data

@@ -11,7 +11,7 @@ import ssl
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -41,6 +41,12 @@ ROLE_PREFIX: Final = "liferaft:"
 """A certificate grants a role by an organizational unit (OU) with this prefix. The prefix keeps the
 units that other authorities write from becoming roles."""
 
+PEER_ROLE: Final = "peer"
+"""The role of a node. A node needs it to call other nodes, and clients recognize a node by it."""
+
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's flag X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
+
 
 class Certificate(msgspec.Struct, frozen=True):
     """The common name, the serial number and the roles in a verified certificate."""
@@ -62,7 +68,10 @@ class Certificate(msgspec.Struct, frozen=True):
 
 def certificate_of(stream: asyncio.BaseTransport) -> Certificate | None:
     """Return the certificate of the other end of a connection, None if it has shown none."""
-    found = stream.get_extra_info("peercert")
+    return _parsed(stream.get_extra_info("peercert"))
+
+
+def _parsed(found: Any) -> Certificate | None:
     if not found:
         return None
     subject: list[tuple[str, str]] = [pair for part in found["subject"] for pair in part]
@@ -138,22 +147,42 @@ class Credentials:
 
 def verification_error(tls: Tls, host: str) -> str | None:
     """Return why a client would refuse a server at `host` if both have these settings, or None."""
-    to_client = ssl.MemoryBIO()
-    to_server = ssl.MemoryBIO()
-    client = Credentials(tls, is_server=False).context.wrap_bio(
-        to_client, to_server, server_hostname=host
-    )
-    server = Credentials(tls, is_server=True).context.wrap_bio(
-        to_server, to_client, server_side=True
-    )
     try:
-        # In TLS 1.3, the client has the certificate after one round trip.
-        for end in (client, server, client):
-            with suppress(ssl.SSLWantReadError):  # It is the turn of the other end.
-                end.do_handshake()
+        _handshake(Credentials(tls, is_server=False).context, tls, host)
     except ssl.SSLCertVerificationError as error:
         return error.verify_message.rstrip(".")
     return None
+
+
+def own_roles(tls: Tls) -> frozenset[str]:
+    """Return the roles in the certificate of a server; raises `ConfigurationError`."""
+    # `ssl` decodes only the certificate of the other end, and only after it has verified it. So
+    # trust this very certificate, even if it has ended: it can be renewed while the server runs.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN | ssl.VerifyFlags(_NO_CHECK_TIME)
+    try:
+        context.load_verify_locations(tls.certificate)
+        found = _parsed(_handshake(context, tls, None).getpeercert())
+    except OSError as error:
+        text = f"a server cannot use the certificate in {tls.certificate}: {error}"
+        raise ConfigurationError(text) from error
+    return frozenset() if found is None else found.roles
+
+
+def _handshake(context: ssl.SSLContext, tls: Tls, host: str | None) -> ssl.SSLObject:
+    """Return a client with this context that has verified a server with `tls`, in memory."""
+    to_client = ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    client = context.wrap_bio(to_client, to_server, server_hostname=host)
+    server = Credentials(tls, is_server=True).context.wrap_bio(
+        to_server, to_client, server_side=True
+    )
+    # In TLS 1.3, the client has the certificate after one round trip.
+    for end in (client, server, client):
+        with suppress(ssl.SSLWantReadError):  # It is the turn of the other end.
+            end.do_handshake()
+    return client
 
 
 def _new_context(tls: Tls, *, is_server: bool) -> ssl.SSLContext:

@@ -9,6 +9,16 @@ MUTANTS = (
         test="test_a_node_that_gets_no_entries_learns_revocations_from_the_status_of_the_others",
     ),
     Mutant(
+        "believe_a_node_without_the_role_peer",
+        Edit("CheckedNetwork.connect", "self._check_node(transport)", "pass"),
+        test="test_a_node_checks_the_role_of_another_node",
+    ),
+    Mutant(
+        "believe_each_claim_to_be_a_node",
+        Edit("ClientConnection._receive_control", "network.note_cluster(transport)", "pass"),
+        test="test_connect_skips_a_server_that_claims_to_be_a_node_without_the_role",
+    ),
+    Mutant(
         "keep_the_connections_of_a_revoked_name",
         Edit("Server.revoke", "self._check_clients()", "pass"),
         test="test_a_revoked_client_loses_its_connections_to_all_nodes",

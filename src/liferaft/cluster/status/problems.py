@@ -163,6 +163,12 @@ class ProblemKind(Enum):
         "connections-fail",
     )
     TLS_FAILS = _Wording("new connections to it fail because of TLS", *_RENEW)
+    NOT_A_NODE = _Wording(
+        "the server at its address has a certificate without the role peer",
+        "if another program listens at {address}, stop it and revoke its certificate; otherwise"
+        " give {node} a certificate with the role peer",
+        "a-server-is-not-a-node",
+    )
     CREDENTIALS_REFUSED = _Wording(
         "a token or a certificate is refused on its connections",
         "correct token_file or tokens in the configuration of the nodes, or replace what was"
@@ -227,6 +233,7 @@ def by_severity(problems: Iterable[Problem]) -> tuple[Problem, ...]:
 _REMEDIES: Final = {
     "paused": "continue or restart the processes that are paused or stuck",
     "tls": "check the TLS settings of this client, and then the certificates of the nodes",
+    "role": "correct the addresses, or give the nodes certificates with the role peer",
     "credentials": "check the token and the certificate of this client",
 }
 """The action for each `ConnectionStatus.failure` that says more than that a node is not reached."""

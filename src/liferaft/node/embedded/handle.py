@@ -282,6 +282,7 @@ class Node:
             interface,
             name=name,
             timeout=timeout,
+            is_cluster=True,
             reads=reads,
             interceptors=interceptors,
             tls=config.tls,

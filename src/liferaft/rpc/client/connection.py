@@ -40,7 +40,7 @@ from liferaft.rpc.protocol.effects import (
     ReferencesLost,
     ServerLeaving,
 )
-from liferaft.rpc.protocol.handshake import Handshake
+from liferaft.rpc.protocol.handshake import Handshake, claims_cluster
 from liferaft.rpc.protocol.liveness import Timing
 from liferaft.rpc.protocol.outgoing import GONE_AFTER, OutgoingCalls, State, copy_error
 from liferaft.rpc.protocol.session import PendingCall
@@ -57,6 +57,7 @@ from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import FRAME_BYTES_MAX, Network, NothingListens, Transport
+from liferaft.transport.checked import CheckedNetwork, NotANode
 from liferaft.transport.system import is_tls_failure, refusal_of
 
 logger = logging.getLogger("liferaft.rpc")
@@ -140,7 +141,7 @@ class ClientConnection(CallDriver):
         self.lender: Final = SocketLender(
             self, calls, lambda: None if self._has_references else self.transport
         )
-        self._is_tls_failure = False
+        self._tls_failure: type[TlsFailed] | None = None
         self._network = network
         self.revoked: tuple[str, ...] = ()
         """The revoked names that a node of a cluster has sent last."""
@@ -197,8 +198,8 @@ class ClientConnection(CallDriver):
         It is `TlsFailed` if the last attempt has failed because of TLS.
         """
         failure = None if self._calls.state.is_bound else self._calls.failure
-        if self._is_tls_failure and type(failure) in (Unreachable, ConnectionLost):
-            return TlsFailed(str(failure))
+        if self._tls_failure and type(failure) in (Unreachable, ConnectionLost):
+            return self._tls_failure(str(failure))
         return failure
 
     @override
@@ -249,7 +250,9 @@ class ClientConnection(CallDriver):
             elif isinstance(reason, Unreachable) and not self._book.has_failed:
                 # The first attempt still runs. The errors of later ones name the addresses.
                 reason = Unreachable(f"no server answers at {self.address_text}: {reason}")
-            if self._is_tls_failure and isinstance(reason, Unreachable):
+            # Helpers stop waiting at `TlsFailed`, which one impostor must not be able to cause.
+            is_skipped = self._tls_failure is NotANode and self._book.others
+            if self._tls_failure and not is_skipped and isinstance(reason, Unreachable):
                 reason = TlsFailed(str(reason))
             raise reason from None
 
@@ -319,11 +322,19 @@ class ClientConnection(CallDriver):
         except ProtocolError as error:
             logger.warning("%s: %s; the connection is closed", self.address_text, ascii(str(error)))
             self._leave(Disconnect(error))
+        except NotANode as error:
+            self._leave(Disconnect(TlsFailed(str(error)), is_skipped=True))
         self._flush()
 
     def _frame_is_slow(self) -> None:
         self._calls.liveness.note_slow_frame(self._loop.time())
         self._protocol.report_slow_frame()
+
+    def _receive_control(self, frame: wire.Frame, now: float) -> None:
+        network, transport = self._network, self.transport
+        if claims_cluster(frame) and isinstance(network, CheckedNetwork) and transport is not None:
+            network.note_cluster(transport)
+        self._calls.receive_control(frame, now)
 
     def _start_protocol(self) -> None:
         """Create the `RpcProtocol`.
@@ -337,7 +348,7 @@ class ClientConnection(CallDriver):
             send=self._send_if_bound,
             clock=self._loop.time,
             on_answer=self._calls.receive_answer,
-            on_control=self._calls.receive_control,
+            on_control=self._receive_control,
             on_reply=self._calls.receive_reply,
             frame_bytes_max=self._calls.frame_bytes_max,
         )
@@ -471,7 +482,7 @@ class ClientConnection(CallDriver):
         try:
             address, transport = await self._attempts.connect(self._book.current, after=pause)
         except LiferaftError as error:
-            self._is_tls_failure = isinstance(error, TlsFailed)
+            self._tls_failure = type(error) if isinstance(error, TlsFailed) else None
             self._calls.connection_lost(self._book.failed(Unreachable(str(error))))
             self._flush()
             self._hand_over(is_refused=isinstance(error, NothingListens))
@@ -626,9 +637,9 @@ class ClientConnection(CallDriver):
             if not self.is_closed and not transport.is_closed:
                 transport.abort()
             reason = reason or ConnectionLost(f"{transport.peer}: closed")
-            self._is_tls_failure = False
+            self._tls_failure = None
             if type(reason) is ConnectionLost and self._calls.state is State.GREETING:
-                self._is_tls_failure = is_tls_failure(reason)
+                self._tls_failure = TlsFailed if is_tls_failure(reason) else None
                 guess = refusal_of(self._network, reason)
                 reason = ConnectionLost(f"{reason} before it answered{guess}")
             self._calls.connection_lost(self._book.failed(reason), stays=events.stays)

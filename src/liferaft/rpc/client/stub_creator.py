@@ -47,6 +47,9 @@ class CallerStubCreator(Generic[InterfaceT]):
             uses them in turn, and "least-pending" uses the one with the fewest unanswered calls.
         registered_as: the name of the servers in a registry. The stub then skips each server that
             has another name or class.
+        is_cluster: whether all addresses are those of nodes. The stub then sends nothing to a
+            server whose certificate has roles, but not `peer`. By default it does so as soon as a
+            server has answered as a node.
         reads: how to read a replicated object. See docs/explanation/reads.md.
         interceptors: called around each call, the first one outermost.
         callback_interceptors: called around the calls that the server makes to objects of this
@@ -80,6 +83,7 @@ class CallerStubCreator(Generic[InterfaceT]):
         timeout: float | None = 10.0,
         balance: Balance = "failover",
         registered_as: str = "",
+        is_cluster: bool = False,
         reads: Reads = "linearizable",
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
@@ -93,13 +97,13 @@ class CallerStubCreator(Generic[InterfaceT]):
             raise ConfigurationError(f"balance is {balance!r}: it must be one of {known}")
         self._interface = Interface.of(interface)
         self._balance: Balance = balance
+        self._is_cluster = is_cluster
         self._interceptors = interceptors
         self._is_token_exposed = bool(token) and tls is None and not is_insecure
         self._network = choose_network(network, tls, is_insecure=is_insecure)
         self._make = functools.partial(
             ClientConnection,
             interface=self._interface,
-            network=self._network,
             random=random_module.SystemRandom(),
             object=name + read_mode_suffix(reads),
             timeout=timeout,
@@ -184,12 +188,14 @@ class CallerStubCreator(Generic[InterfaceT]):
     def _connector(self, address: str, updates: Updates | None = None) -> Callable[[], Connection]:
         """Check the address, and return a function that makes a connection to it."""
         addresses = self._checked(address)
+        network = CheckedNetwork(self._network, is_cluster=self._is_cluster)
 
         def new_connection() -> Connection:
-            make, follow = self._make, None
+            nonlocal network
+            # A forked child keeps what the stub knows about its servers, but not its connections.
+            network = CheckedNetwork(self._network, is_cluster=network.is_cluster)
+            make, follow = functools.partial(self._make, network=network), None
             if updates is not None:
-                network = CheckedNetwork(self._network)
-                make = functools.partial(make, network=network)
                 follow = functools.partial(self._follow, updates, network)
             connection = Router(addresses, make, self._balance, follow)
             if self._interceptors:
@@ -219,9 +225,16 @@ class CallerStubCreator(Generic[InterfaceT]):
                     logger.warning("the %s stub keeps its servers: %s", self._interface.name, error)
 
 
+def is_hosted_by_nodes(cls: type) -> bool:
+    """Return whether an interface is that of a recipe, of the actors, or of a node itself."""
+    return cls.__module__.startswith(
+        ("liferaft.recipes.", "liferaft.actors.", "liferaft.cluster.", "liferaft.replicated.")
+    )
+
+
 def _how_to_start(cls: type) -> str:
     module = cls.__module__
-    if module.startswith(("liferaft.recipes.", "liferaft.actors.", "liferaft.cluster.")):
+    if is_hosted_by_nodes(cls):
         return (
             "Start a cluster with `liferaft up`, or check the address in LIFERAFT_ADDRESS or"
             " liferaft.toml"

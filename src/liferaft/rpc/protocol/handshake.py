@@ -128,6 +128,13 @@ def _check_text(subject: str, text: object, characters_max: int) -> None:
         raise ConfigurationError(f"{subject} is not a plain str of valid Unicode") from None
 
 
+def claims_cluster(frame: wire.Frame) -> bool:
+    """Return whether only a node of a cluster sends such a frame."""
+    if isinstance(frame, wire.Bound):
+        return frame.is_durable or bool(frame.cluster)
+    return isinstance(frame, wire.Redirect | wire.Members)
+
+
 def check_version(frame: wire.Welcome) -> Disconnect | None:
     """Return the effect for a server that speaks another version of the protocol."""
     if frame.version == wire.PROTOCOL_VERSION:
