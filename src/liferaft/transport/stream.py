@@ -605,7 +605,9 @@ class StreamTransport(asyncio.Protocol):
             seconds, self._check_frame, self._frame_since, self._read_count, read_at
         )
 
-    def _check_frame(self, since_before: float, read_count_before: int, read_at: float) -> None:
+    def _check_frame(
+        self, since_before: float | None, read_count_before: int, read_at: float
+    ) -> None:
         """Close the connection if the incomplete frame is too slow, or tell the receiver of it."""
         self._frame_timer = None
         if self._frame_since is None or self._is_closed:
