@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
-from liferaft.actors.mail import VALUE_BYTES_MAX
+from liferaft.actors.mail import VALUE_BYTES_MAX, VOLUME_IS_FULL
 from liferaft.actors.status import ActorClassStatus, ActorsStatus
 from liferaft.actors.store import ActorStore
 from liferaft.catalog import RECIPES
@@ -87,6 +87,17 @@ def quota_warnings(recipe: str, quota: Quota, kind: QuotaKind = "memory") -> Ite
 
 def actor_warnings(status: ActorsStatus) -> Iterator[Problem]:
     """Yield at most one warning of each kind for each class."""
+    if status.is_volume_full:
+        yield Problem(
+            "volume_full",
+            text="commands that grow an actor are refused",
+            cause=VOLUME_IS_FULL,
+            action=(
+                "delete actors, or free space on the nodes that lack it. If only the leader does,"
+                " transfer the leadership. Growth then continues by itself"
+            ),
+            section="actors-cannot-grow",
+        )
     for check in (_waiting_mail, _dead_letters, _failing_actors, _stuck_method, _large_actor):
         for figures in status.classes:
             yield from check(figures, status)

@@ -75,6 +75,9 @@ class ListMachine:
         self.prepared += 1
         return Lines(self, int(head), [bytes.fromhex(line.decode()) for line in lines])
 
+    def has_actors(self) -> bool:
+        return False
+
     def time_status(self) -> tuple[float, int]:
         return 0.0, 0
 

@@ -17,6 +17,7 @@ from tests.mutation.mutants import (
     recipes,
     replication,
     snapshots,
+    space,
     status,
     timing,
 )
@@ -40,6 +41,7 @@ ALL = [
         status,
         actors,
         histories,
+        space,
         etcd,
         timing,
     )

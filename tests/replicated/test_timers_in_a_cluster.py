@@ -145,6 +145,7 @@ def test_a_large_command_does_not_take_its_reading_into_a_later_term(
     cluster: SimulatedCluster,
 ) -> None:
     driver, proposal = Mock(is_stopped=True, core=Mock(current_term=1)), Mock()
+    driver.room_bytes.return_value = None
 
     async def join_during_elections(join: Callable[[], bytes]) -> bytes:
         driver.core.current_term = 3

@@ -229,12 +229,18 @@ STATE_IS_MISSING: Final = (
 class StoreRoom(Struct, frozen=True, gc=False, array_like=True):
     """The bytes that commands may still add to the store. They are negative beyond a limit.
 
-    A value of more than `inline_bytes_max` is kept on disk.
+    A value of more than `inline_bytes_max` is kept on disk. `volume_bytes` limits all states and
+    pages together, and is None while the volumes of the nodes have ample room.
     """
 
     memory_bytes: int
     disk_bytes: int
     inline_bytes_max: int
+    volume_bytes: int | None = None
+
+
+VOLUME_IS_FULL: Final = "the volume of the leader, or those of most nodes, are low on disk space"
+VOLUME_ADVICE: Final = "Delete actors, or free space on the nodes that `liferaft status` names"
 
 
 def space_of(size_bytes: int, inline_bytes_max: int) -> tuple[int, int]:

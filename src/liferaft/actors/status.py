@@ -73,13 +73,17 @@ class LargeActor(Struct, frozen=True):
 
 
 class ActorsStatus(Struct, frozen=True):
-    """Classes, workers, the longest running methods, and some failing and large actors."""
+    """Classes, workers, the longest running methods, and some failing and large actors.
+
+    `is_volume_full` says that commands which grow an actor fail for lack of disk space.
+    """
 
     classes: list[ActorClassStatus]
     workers: list[WorkerStatus]
     running: list[RunningMethod]
     failing: list[FailingMail]
     large: list[LargeActor]
+    is_volume_full: bool = False
 
 
 class Deleted(Struct, frozen=True):

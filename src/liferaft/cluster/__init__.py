@@ -30,5 +30,5 @@ Modules:
 - Other nodes: `peers` (connections), `inbox` (checks of received messages), `questions` (the time
   limit of a call to one).
 - Checks while the node runs: `disk_watch` (its files still exist), `divergence` (the replicas are
-  equal).
+  equal), `space` (actors do not fill the volume).
 """

@@ -9,7 +9,6 @@ import importlib.util
 import logging
 import time
 from collections.abc import Iterator
-from contextlib import closing
 from importlib.metadata import version
 from typing import Final
 
@@ -27,7 +26,7 @@ from liferaft.operating_system import resident_bytes
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import Gauge
 from liferaft.rpc.server.access import reload_failure
-from liferaft.storage.directory import segment_numbers, segment_path
+from liferaft.storage.directory import log_bytes
 from liferaft.storage.disk import Disk
 from liferaft.transport.system import SystemNetwork, loaded_credentials
 
@@ -156,11 +155,7 @@ class ProcessStatus:
 
     def _measure_files(self) -> None:
         disk, config = self._disk, self._node.config
-        sizes = []
-        for number in segment_numbers(disk.names(config.data)):
-            with closing(disk.open(segment_path(config.data, number))) as file:
-                sizes.append(file.size())
-        self._log_bytes = sum(sizes)
+        self._log_bytes = log_bytes(disk, config.data)
         loaded = loaded_credentials(self._network)
         if loaded and importlib.util.find_spec("cryptography"):
             from liferaft.node.certificates import expiry_wall  # noqa: PLC0415 - an optional extra

@@ -12,7 +12,7 @@ from liferaft.errors import LiferaftError, NotYet, UsageError
 from liferaft.replicated.object_api import CommandContext, QueryContext, depends_on, running
 from liferaft.replicated.state.blob_type import Blob
 
-__all__ = ["LOADED", "Blob", "BlobMissing", "load_blob", "store_blob"]
+__all__ = ["LOADED", "Blob", "BlobMissing", "load_blob", "store_blob", "volume_room"]
 
 LOADED: Final = object()
 """The key for `depends_on` of all queries that wait for the disk."""
@@ -30,6 +30,18 @@ def store_blob(data: bytes) -> bytes | Blob:
     if context is None or context.blobs is None:
         return data
     return Blob(context.blobs.add(data))
+
+
+def volume_room() -> int | None:
+    """Return the bytes by which the state may grow, as the leader decided it for this command.
+
+    The result is None if the volumes have ample room, and without a node. See `cluster.space`.
+    """
+    context = running.context
+    if not isinstance(context, CommandContext):
+        return None
+    context.is_room_used = True
+    return context.room_bytes
 
 
 def load_blob(value: bytes | Blob, *, may_read: bool = True) -> bytes:

@@ -84,8 +84,8 @@ class QueryContext:
 class CommandContext:
     """The context of a running command or timer.
 
-    The state machine sets `wall_now` for each entry, and `new_seed` for each command. Unit tests
-    have no log entry, and pass a `seed` instead.
+    The state machine sets `wall_now` and `room_bytes` for each entry, and `new_seed` for each
+    command. Unit tests have no log entry, and pass a `seed` instead.
     """
 
     def __init__(self, log_time: LogTime, timers: "Timers", seed: int = 0) -> None:
@@ -94,6 +94,8 @@ class CommandContext:
         self.wakeups: Final = Wakeups()
         self.blobs: BlobMemory | None = None
         self.wall_now = 0.0
+        self.room_bytes: int | None = None
+        self.is_room_used = False
         self.generation = 0
         self._generator = random_module.Random(seed)
         self.new_seed: int | None = None

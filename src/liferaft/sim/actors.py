@@ -32,6 +32,7 @@ from liferaft.errors import (
     ClusterReplaced,
     InterfaceMismatch,
     InvalidState,
+    LimitReached,
     QuotaExceeded,
     Refused,
     RemoteError,
@@ -262,6 +263,9 @@ class ActorCalls(Scenario):
         except CALL_ERRORS as error:
             call.outcome = "refused" if isinstance(error, NOT_EXECUTED) else "unknown"
             self._outcomes[f"actor calls with {type(error).__name__}"] += 1
+        except LimitReached:
+            call.outcome = "undone"
+            self._outcomes["actor calls without room on the volumes"] += 1
         else:
             call.outcome = "done"
             self._outcomes[f"actor calls: {call.kind}"] += 1
@@ -356,7 +360,9 @@ class ActorCalls(Scenario):
         ]
 
     def _may_overtake(self) -> bool:
-        """Return whether a message may have failed for a lost state, and was repeated later."""
+        """Return whether a message may have failed for a lost state or a full disk."""
+        if self._world.counts["full disk"]:
+            return True
         return self._world.blobs is not None and self._world.blobs.has_failed_query
 
     def _should_fail(self) -> bool:

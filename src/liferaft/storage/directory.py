@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.storage.checksum import checksum
-from liferaft.storage.disk import Disk, read_file, sync, sync_directory
+from liferaft.storage.disk import Disk, file_size, read_file, sync, sync_directory
 
 _VERSION: Final = 5
 """The format of the directory, including that of the commands in its log."""
@@ -141,6 +141,12 @@ def segment_numbers(names: Sequence[str]) -> list[int]:
     """Return the sorted numbers of the segments among the names in a directory."""
     stems = [name.removesuffix(_SEGMENT_SUFFIX) for name in names if name.endswith(_SEGMENT_SUFFIX)]
     return sorted(int(stem) for stem in stems if stem.isdecimal())
+
+
+def log_bytes(disk: Disk, directory: str) -> int:
+    """Return the size of all segments of the log; blocking. Raises `OSError`."""
+    numbers = segment_numbers(disk.names(directory))
+    return sum(file_size(disk, segment_path(directory, number)) for number in numbers)
 
 
 def marked_segment(names: Sequence[str]) -> int:

@@ -66,7 +66,7 @@ KEYS_PER_PAGE: Final = 1000
 class ActorStore:
     """Stores actors for `liferaft.Actors` and `liferaft.Worker`; programs use those classes."""
 
-    liferaft_version = 4
+    liferaft_version = 5
 
     # The simulator and `LocalActors` derive classes with other leases.
     WORKER_LEASE: ClassVar[float] = 5.0
@@ -123,6 +123,7 @@ class ActorStore:
             raise BadInput("two requests have the same number. Nothing was changed")
         if client.lease.renew(self.CLIENT_LEASE):
             after(self.CLIENT_LEASE, self._remove_client, client_id)
+        self._ledger.note_volume_room()
         self._clients.confirm(client, received)
         responses = self._admission.accept(client, batch, requests)
         self._clients.note_batch(client, batch, responses)
@@ -195,6 +196,7 @@ class ActorStore:
         if worker.lease.renew(self.WORKER_LEASE):
             after(self.WORKER_LEASE, self._expire_worker, worker_id)
         worker.note_commit(slots)
+        self._ledger.note_volume_room()
         now_wall = now()
         for report in reports:
             self._reports.apply(worker, report, now_wall)

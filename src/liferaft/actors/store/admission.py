@@ -3,6 +3,8 @@
 from typing import Final
 
 from liferaft.actors.mail import (
+    VOLUME_ADVICE,
+    VOLUME_IS_FULL,
     Answer,
     Mail,
     MailError,
@@ -136,6 +138,9 @@ class MailAdmission(StatePart):
                 self._ledger.quota.check("ActorStore", added_bytes, "delete actors or dead letters")
             except QuotaExceeded as error:
                 return MailError("quota", str(error))
+            if mail.kind == "message" and not self._ledger.has_volume_for_message(added_bytes):
+                text = f"{VOLUME_IS_FULL}, and too much mail waits. Nothing was stored"
+                return MailError("quota", f"{text}. {VOLUME_ADVICE}")
         if is_full:
             cause = self._placement.cause_of_delay(mail.actor)
             return MailError("overloaded", f"the mailbox is full. Nothing was executed: {cause}")

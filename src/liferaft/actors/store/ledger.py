@@ -12,7 +12,7 @@ from liferaft.actors.mail import (
     space_of,
 )
 from liferaft.recipes.quota import MIB, Quota, text_bytes
-from liferaft.replicated.blob import Blob, store_blob
+from liferaft.replicated.blob import Blob, store_blob, volume_room
 from liferaft.replicated.object_api import generation
 from liferaft.replicated.state.parts import StatePart
 
@@ -24,6 +24,10 @@ CLASSES_MAX: Final = 80
 EXCESS_BYTES_MIN: Final = 16 * MIB
 """Accepted mail may exceed the memory quota by a quarter, and at least by this much. So a full
 quota refuses new mail before stored mail fails."""
+
+FULL_VOLUME_MAIL_BYTES: Final = 4 * MIB
+"""The messages that clients may add while the volumes have no room: snapshots contain all mail.
+Accepted mail may add as much again."""
 
 
 class ClassFigures(Struct, gc=False):
@@ -70,6 +74,22 @@ class Ledger(StatePart):
         self.disk_quota: Quota = Quota(DISK_QUOTA_BYTES)
         self.classes: dict[str, ClassFigures] = {}
         self.last_id: int = 0
+        self.volume_bytes: int | None = None
+        # While the volumes have no room, the use of the memory quota at which messages are refused.
+        self.mail_limit_bytes: int | None = None
+
+    def note_volume_room(self) -> None:
+        """Keep the room that the leader has written into the running command, for queries too."""
+        self.volume_bytes = volume_room()
+        if self.volume_bytes != 0:
+            self.mail_limit_bytes = None
+        elif self.mail_limit_bytes is None:
+            self.mail_limit_bytes = self.quota.used_bytes + FULL_VOLUME_MAIL_BYTES
+
+    def has_volume_for_message(self, size_bytes: int) -> bool:
+        """Return whether the volumes can take a further message of a client."""
+        limit_bytes = self.mail_limit_bytes
+        return limit_bytes is None or self.quota.used_bytes + size_bytes <= limit_bytes
 
     def next_id(self) -> int:
         """Return a new id or revision. A restored state must not reuse those after its backup."""
@@ -98,9 +118,12 @@ class Ledger(StatePart):
         """Return the bytes that the commands of actors may still add."""
         excess_bytes = max(self.quota.limit_bytes // 4, EXCESS_BYTES_MIN)
         memory_bytes = self.quota.limit_bytes + excess_bytes - self.quota.used_bytes
+        if self.mail_limit_bytes is not None:
+            limit_bytes = self.mail_limit_bytes + FULL_VOLUME_MAIL_BYTES
+            memory_bytes = min(memory_bytes, limit_bytes - self.quota.used_bytes)
         # Mail needs no disk, so this quota refuses none, and needs no excess for accepted mail.
         disk_bytes = self.disk_quota.limit_bytes - self.disk_quota.used_bytes
-        return StoreRoom(memory_bytes, disk_bytes, self.inline_bytes_max)
+        return StoreRoom(memory_bytes, disk_bytes, self.inline_bytes_max, self.volume_bytes)
 
     def figures(self, class_name: str) -> ClassFigures:
         """Return the figures of a class, and add the class if it is new."""

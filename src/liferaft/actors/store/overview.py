@@ -107,7 +107,11 @@ class Overview(StatePart):
             for actor, size_bytes in self._rows.large()
             if class_name in (None, class_of(actor))
         ]
-        return ActorsStatus(classes, workers, running[:RUNNING_MAX], failing, large[:LARGE_MAX])
+        # Without the commits of a worker, the room may be outdated.
+        is_volume_full = self._ledger.volume_bytes == 0 and bool(workers)
+        return ActorsStatus(
+            classes, workers, running[:RUNNING_MAX], failing, large[:LARGE_MAX], is_volume_full
+        )
 
     def class_gauges(self) -> Iterator[Gauge]:
         """Yield the metrics of each class."""

@@ -6,6 +6,7 @@ the worker lets a command fail before it is reported.
 
 import threading
 from collections.abc import Iterable
+from typing import Literal
 
 from liferaft.actors.mail import Done, Report, StoreRoom
 from liferaft.recipes.quota import QuotaKind
@@ -18,26 +19,34 @@ class Room:
         self.free = StoreRoom(0, 0, 0)
         """The room that the store has reported last."""
         self._lock = threading.Lock()
-        self._claims: dict[str, list[tuple[int, int]]] = {}
+        self._claims: dict[str, list[tuple[int, int, int]]] = {}
         self._memory_bytes = 0
         self._disk_bytes = 0
+        self._volume_bytes = 0
 
-    def claim(self, call_id: str, memory_bytes: int, disk_bytes: int) -> QuotaKind | None:
-        """Reserve room for a command until its commit, from any thread, or return the full quota.
+    def claim(
+        self, call_id: str, memory_bytes: int, disk_bytes: int, volume_bytes: int = 0
+    ) -> QuotaKind | Literal["volume"] | None:
+        """Reserve room for a command until its commit, from any thread, or return what is full.
 
         A command needs no room in a quota to which it adds nothing.
         """
         # Freed bytes count only after the commit, because the store may ignore the report.
         memory_bytes = max(memory_bytes, 0)
         disk_bytes = max(disk_bytes, 0)
+        volume_bytes = max(volume_bytes, 0)
         with self._lock:
+            room = self.free.volume_bytes
+            if volume_bytes and room is not None and self._volume_bytes + volume_bytes > room:
+                return "volume"
             if memory_bytes and self._memory_bytes + memory_bytes > self.free.memory_bytes:
-                return "memory"
+                return "volume" if room == 0 else "memory"  # Full volumes also limit the mail.
             if disk_bytes and self._disk_bytes + disk_bytes > self.free.disk_bytes:
                 return "disk"
-            self._claims.setdefault(call_id, []).append((memory_bytes, disk_bytes))
+            self._claims.setdefault(call_id, []).append((memory_bytes, disk_bytes, volume_bytes))
             self._memory_bytes += memory_bytes
             self._disk_bytes += disk_bytes
+            self._volume_bytes += volume_bytes
             return None
 
     def note_commit(self, reports: Iterable[Report], free: StoreRoom) -> None:
@@ -46,9 +55,11 @@ class Room:
             self.free = free
             for report in reports if self._claims else ():
                 if isinstance(report, Done):
-                    for memory_bytes, disk_bytes in self._claims.pop(report.call_id, ()):
+                    claims = self._claims.pop(report.call_id, [])
+                    for memory_bytes, disk_bytes, volume_bytes in claims:
                         self._memory_bytes -= memory_bytes
                         self._disk_bytes -= disk_bytes
+                        self._volume_bytes -= volume_bytes
 
     def clear(self) -> None:
         """End all claims, because their reports will never be committed."""
@@ -56,3 +67,4 @@ class Room:
             self._claims.clear()
             self._memory_bytes = 0
             self._disk_bytes = 0
+            self._volume_bytes = 0

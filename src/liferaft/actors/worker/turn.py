@@ -36,6 +36,8 @@ from liferaft.actors.mail import (
     STATE_IS_MISSING,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
+    VOLUME_ADVICE,
+    VOLUME_IS_FULL,
     Done,
     ErrorKind,
     Failed,
@@ -447,6 +449,8 @@ class RunningTurn:
         memory_bytes, disk_bytes = space_of(len(state), inline_bytes_max)
         memory_bytes -= old_memory_bytes + _stored_bytes(mail)
         disk_bytes -= old_disk_bytes
+        # Small states are on the volume too, in the snapshots.
+        volume_bytes = len(state) - len(self._state or b"")
         if self._state is None and state:
             memory_bytes += MAIL_BYTES  # A new row needs less, but a chain of new actors must end.
         if effects is not None:
@@ -456,11 +460,18 @@ class RunningTurn:
                 in_memory, on_disk = space_of(len(page.body), inline_bytes_max)
                 memory_bytes += in_memory + page_row_bytes(self.actor)
                 disk_bytes += on_disk
+                volume_bytes += len(page.body)
             # Only the store knows the size of dropped pages. A full quota must not prevent a drop.
-            disk_bytes -= _INDEXES_BYTES * len(effects.drops)
-        if memory_bytes <= 0 and disk_bytes <= 0:
+            dropped_bytes = _INDEXES_BYTES * len(effects.drops)
+            disk_bytes -= dropped_bytes
+            volume_bytes -= dropped_bytes
+        if memory_bytes <= 0 and disk_bytes <= 0 and volume_bytes <= 0:
             return
-        if full := self._room.claim(mail.call_id, memory_bytes, disk_bytes):
+        full = self._room.claim(mail.call_id, memory_bytes, disk_bytes, volume_bytes)
+        if full == "volume":
+            text = f"{VOLUME_IS_FULL}, and this command would add data. {_UNDONE}. {VOLUME_ADVICE}"
+            raise _Rejected(Failed, "limit", text)
+        if full is not None:
             text = (
                 f"the {full} quota of ActorStore is full, and this command would add to it."
                 f" {_UNDONE}. Delete data in a command that adds none, or raise the quota: see"

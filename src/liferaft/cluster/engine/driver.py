@@ -134,6 +134,10 @@ class Driver:
         self.record_time: Callable[[], None] = lambda: None
         """Lets a leader propose an entry with its clock. Call it before the term ends in an orderly
         way, because log time omits the time after the last entry of a term."""
+        self.room_bytes: Callable[[], int | None] = lambda: None
+        """Returns the room that a leader writes into its entries; see `space`."""
+        self.keep_bytes_max: int | None = None
+        """Lowers `RaftConfig.keep_bytes_max` while the volume has little room."""
         self._propose_collected: Callable[[], None] | None = None
         self._changes = Changes()
         self._snapshots = snapshots(
@@ -146,6 +150,7 @@ class Driver:
         self._is_scheduled = False
         self._has_deferred_write = False
         self._after_pause: list[Callable[[], None]] | None = None  # None unless applying is paused
+        self._pause_reasons: set[str] = set()
         self.is_stopped = False
         """Whether the driver was stopped, or has failed, perhaps in the middle of a turn."""
         self._leader_waiters: list[asyncio.Future[None]] = []
@@ -250,6 +255,8 @@ class Driver:
     def _post_snapshot_event(self, event: Event) -> None:
         if isinstance(event, SnapshotStored):
             bytes_max = self.core.state.config.keep_bytes_max
+            if self.keep_bytes_max is not None:
+                bytes_max = min(bytes_max, self.keep_bytes_max)
             first_kept = self._log.first_within(event.snapshot.index, bytes_max)
             event = SnapshotStored(event.snapshot, first_kept)
         self.post(event)
@@ -449,15 +456,20 @@ class Driver:
         for observer in self._observers:
             observer(turn)
 
-    def pause_applying(self, is_paused: bool, /) -> None:
+    def pause_applying(self, is_paused: bool, /, *, reason: str = "blobs") -> None:
         """Begin no further entry, or continue. The state machine's own writes need this to keep up.
 
         Meanwhile the log reports no writes and reads, as on a stalled disk. So the waiting entries
-        stay bounded, and after `disk_stall_max` a leader steps down.
+        stay bounded, and after `disk_stall_max` a leader steps down. Applying continues when no
+        `reason` is left.
         """
+        if is_paused:
+            self._pause_reasons.add(reason)
+        else:
+            self._pause_reasons.discard(reason)
         if is_paused and self._after_pause is None:
             self._after_pause = []
-        elif not is_paused and self._after_pause is not None:
+        elif not self._pause_reasons and self._after_pause is not None:
             # The caller may be an effect of the running turn.
             for step in self._after_pause:
                 self._loop.call_soon(self._run, step)

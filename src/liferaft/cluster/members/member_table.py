@@ -80,6 +80,10 @@ class MemberTable:
         """Send this `NodeInfo.is_fit` in all further envelopes."""
         self.own = self._infos[self.node_id] = replace(self.own, is_fit=is_fit)
 
+    def announce_room(self, room_bytes: int | None) -> None:
+        """Send this `NodeInfo.room_bytes` in all further envelopes."""
+        self.own = self._infos[self.node_id] = replace(self.own, room_bytes=room_bytes)
+
     def joined(self, founding: Founding) -> None:
         """Store the identity of the node's cluster and the disks of its founders."""
         self._founding, self.cluster = founding, founding.cluster

@@ -80,6 +80,7 @@ class Proposer:
             wall_now=self._wall_clock(),
             reading=self._clock.read(self._loop.time()),
             seed=self._random.getrandbits(64),
+            room_bytes=self._driver.room_bytes(),
         )
         pieces = [header, *body]
         if sum(map(len, pieces)) < LARGE_COMMAND_BYTES:

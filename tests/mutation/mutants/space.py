@@ -1,0 +1,123 @@
+"""The guards against a volume that actors fill: rules 25 and 26 of large-state.md, switched off."""
+
+from tests.mutation.mutant import Edit, Mutant
+
+REFUSAL = "test_without_room_only_the_commands_that_grow_an_actor_fail"
+RETRIES = "test_refused_commands_do_not_fill_the_volume_even_if_snapshots_are_slow"
+
+
+def guard(name: str, function: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(f"space_{name}", Edit(function, old, new), test=test)
+
+
+MUTANTS = (
+    guard(
+        "leave_the_room_out_of_entries",
+        "Proposer.propose",
+        "self._driver.room_bytes()",
+        "None",
+        REFUSAL,
+    ),
+    guard(
+        "ignore_pages", "RunningTurn._claim_room", "volume_bytes += len(page.body)", "pass", REFUSAL
+    ),
+    guard(
+        "ignore_uncommitted_commands",
+        "Room.claim",
+        "self._volume_bytes + volume_bytes",
+        "volume_bytes",
+        "test_concurrent_commands_share_the_room",
+    ),
+    guard(
+        "accept_all_messages",
+        "MailAdmission._add_mail",
+        "self._ledger.has_volume_for_message(added_bytes)",
+        "True",
+        "test_messages_are_kept_or_refused_without_room",
+    ),
+    guard(
+        "accept_all_messages_of_actors",
+        "Ledger.room",
+        "self.mail_limit_bytes is not None",
+        "False",
+        "test_the_messages_of_actors_are_limited_without_room",
+    ),
+    guard(
+        "ignore_the_followers",
+        "SpaceKeeper.room_bytes",
+        "quorum_reached(rooms, core.configuration)",
+        "room_bytes",
+        "test_one_follower_without_room_stops_nothing_but_two_do",
+    ),
+    guard(
+        "stop_for_one_follower",
+        "SpaceKeeper.room_bytes",
+        "quorum_reached(rooms, core.configuration)",
+        "lowest",
+        "test_one_follower_without_room_stops_nothing_but_two_do",
+    ),
+    guard(
+        "ignore_the_leader",
+        "SpaceKeeper.room_bytes",
+        "self._rooms.get(core.state.node_id, AMPLE_BYTES)",
+        "AMPLE_BYTES",
+        "test_a_leader_without_room_refuses_growth_until_another_node_leads",
+    ),
+    guard(
+        "count_an_unreachable_voter",
+        "SpaceKeeper.room_bytes",
+        "state == 'unreachable'",
+        "False",
+        "test_the_room_of_an_unreachable_voter_does_not_count",
+    ),
+    guard(
+        "measure_only_by_time",
+        "SpaceKeeper.observe",
+        "applied_bytes >= self._measure_at_bytes",
+        "False",
+        "test_a_fast_writer_stops_at_the_reserve",
+    ),
+    guard(
+        "measure_late_after_a_start",
+        "ClusterNode._start",
+        "self._space.note_free(self._disk.free_bytes(config.data))",
+        "pass",
+        "test_a_restarted_node_knows_its_room_at_once",
+    ),
+    guard(
+        "resume_with_little_room",
+        "SpaceKeeper._update",
+        "RESUME_BYTES",
+        "ROOM_BYTES_MIN",
+        "test_a_little_space_does_not_end_the_refusal",
+    ),
+    guard(
+        "take_no_snapshot_when_idle",
+        "SpaceKeeper.keep_reclaiming",
+        "began < due_at",
+        "True",
+        "test_growth_continues_after_deletions_in_an_idle_cluster",
+    ),
+    guard(
+        "keep_the_usual_log",
+        "Driver._post_snapshot_event",
+        "self.keep_bytes_max is not None",
+        "False",
+        RETRIES,
+    ),
+    guard("save_only_with_blobs", "volume_room", "context.is_room_used = True", "pass", RETRIES),
+    guard(
+        "end_all_pauses_at_once",
+        "Driver.pause_applying",
+        "not self._pause_reasons",
+        "not is_paused",
+        "test_a_pause_for_space_outlasts_one_for_blobs",
+    ),
+    guard(
+        "let_writers_outrun_snapshots",
+        "SpaceKeeper.observe",
+        "self._snapshot_at_bytes is not None",
+        "False",
+        RETRIES,
+    ),
+)
