@@ -111,6 +111,20 @@ def test_deleting_returns_the_space(tmp_path: Path, file: Path) -> None:
     assert file.stat().st_size < 40_000
 
 
+@pytest.mark.parametrize(("free_bytes", "is_returned"), [(2**40, False), (2**29, True)])
+def test_a_few_free_pages_are_returned_only_if_space_is_scarce(
+    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch, free_bytes: int, is_returned: bool
+) -> None:
+    monkeypatch.setattr(SystemDisk, "free_bytes", lambda *_: free_bytes)
+    monkeypatch.setattr(sqlite, "_VACUUM_PAGES", 2)
+    before_bytes = file.stat().st_size
+    with opened(tmp_path) as store:
+        store.delete(IDS[:10])
+
+        assert is_returned == (file.stat().st_size < before_bytes - 30_000)
+        assert is_returned == (Path(f"{file}-wal").stat().st_size == 0)
+
+
 def test_a_malformed_file_stays_a_source_until_it_is_discarded(tmp_path: Path, file: Path) -> None:
     with file.open("r+b") as raw:
         raw.seek(30 * 4096)

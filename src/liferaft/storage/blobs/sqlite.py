@@ -51,6 +51,12 @@ _FREE_PAGES_MAX: Final = 32 * 1024
 """The file keeps these 128 MiB of free pages, or a quarter of its size if that is less. The next
 snapshot reuses them, whereas returning them moves other pages."""
 
+_SCARCE_BYTES: Final = 1024 * 1024 * 1024
+"""With less free space, the file keeps no free pages: only the volume's space lets actors grow."""
+
+_VACUUM_PAGES: Final = 2048
+"""The pages that one transaction returns. The write-ahead log needs room for as many."""
+
 _SETUP: Final = """
     PRAGMA page_size = 4096;
     PRAGMA auto_vacuum = INCREMENTAL;
@@ -288,10 +294,12 @@ class _Database:
                     connection.execute(f"DELETE FROM blobs WHERE id IN ({_marks(page)})", page)
             (free,) = _row(connection, "PRAGMA freelist_count")
             (total,) = _row(connection, "PRAGMA page_count")
-            surplus = free - min(_FREE_PAGES_MAX, (total - free) // 3)
-            if surplus > 0:
-                connection.executescript(f"PRAGMA incremental_vacuum({surplus})")
-            _checkpoint(connection)
+            is_scarce = self._disk.free_bytes(str(Path(self.path).parent)) < _SCARCE_BYTES
+            surplus = free if is_scarce else free - min(_FREE_PAGES_MAX, (total - free) // 3)
+            for left in range(surplus, 0, -_VACUUM_PAGES):
+                _checkpoint(connection)
+                connection.executescript(f"PRAGMA incremental_vacuum({min(left, _VACUUM_PAGES)})")
+            _checkpoint(connection, "TRUNCATE" if is_scarce else "PASSIVE")
 
     def close(self) -> None:
         self._reader.close()
