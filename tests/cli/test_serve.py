@@ -149,6 +149,12 @@ def test_a_command_does_not_send_the_token_of_the_cluster_to_a_registered_server
         assert f"give the address {address}" in named.stderr
 
 
+def test_a_server_does_not_take_the_address_of_a_node_by_default(up: Up) -> None:
+    up.env["LIFERAFT_PEERS"] = f"n1={up.address}"
+    with up.start(*LIFERAFT, "serve", "model:model", "--json") as server:
+        assert up.address != json.loads(line_of(server))["address"]
+
+
 def test_mistakes_are_reported_with_advice(up: Up) -> None:
     class Other:
         def nothing(self) -> None: ...

@@ -22,6 +22,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.supervisor import StopRequest, Supervisor, supervised_command
+from liferaft.client.client import has_only_nodes
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.loader import find_named
@@ -76,7 +77,8 @@ def serve(
         object itself. Modules are also found in the current directory.
     listen
         Address to listen on. By default it is the first configured address, 127.0.0.1:7401, where
-        clients need no address. With --register it is a free port of 127.0.0.1.
+        clients need no address. With --register, or if that address belongs to a node, it is a
+        free port of 127.0.0.1.
     register
         Enter the server into the registry of the cluster at --address, so that clients reach it as
         name:NAME. Several servers can have one name. On a secured cluster, this needs the role
@@ -123,7 +125,9 @@ def serve(
     with redirect_stdout(sys.stderr):  # The first line of stdout says that the server is ready.
         set_up_django()
         found = find_named(served)
-    default = "127.0.0.1:0" if register else connection.address.partition(",")[0]
+    # Clients accept only nodes at the addresses of the setting `peers`.
+    takes_free_port = register or has_only_nodes(connection.client())
+    default = "127.0.0.1:0" if takes_free_port else connection.address.partition(",")[0]
 
     async def start() -> tuple[CalleeStub, str]:
         pool = ThreadPool(THREADS if concurrent else 1, "liferaft-worker")

@@ -35,7 +35,7 @@ MUTANTS = (
     ),
     Mutant(
         "let_a_refused_client_stay_connected",
-        Edit("ServedConnection._admit", "not self._refusal", "True"),
+        Edit("ServedConnection._hello", "not self._refusal", "True"),
         test="test_a_revoked_client_can_hold_no_connection_to_the_public_object",
     ),
     Mutant(
