@@ -1,7 +1,7 @@
 """/livez, /readyz and /metrics with slow clients, a blocked loop, and wrong addresses."""
 
-import asyncio
 import socket
+import threading
 import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
@@ -11,6 +11,7 @@ import pytest
 
 from liferaft.cluster.status.recorder import Recorder
 from liferaft.errors import AddressError
+from liferaft.node import endpoints as endpoints_module
 from liferaft.node.endpoints import CONNECTIONS_MAX, Endpoints
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import get
@@ -24,7 +25,10 @@ def recorder() -> Recorder:
 
 
 @pytest.fixture
-async def address(recorder: Recorder) -> AsyncIterator[str]:
+async def address(recorder: Recorder, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[str]:
+    monkeypatch.setattr(endpoints_module, "open_files_max", lambda: 256)
+    monkeypatch.setattr(endpoints_module, "SOCKET_TIMEOUT", 3600)
+    monkeypatch.setattr(endpoints_module, "POLL_INTERVAL", 0.01)
     endpoints = Endpoints("127.0.0.1:0", recorder)
     yield f"127.0.0.1:{endpoints.server_address[1]}"
     await endpoints.stop()
@@ -57,11 +61,57 @@ async def test_clients_that_send_nothing_do_not_block_a_probe(address: str) -> N
         ]
 
         assert 200 == get(address, "/livez")[0]
-        first.setblocking(False)
-        assert b"" == await asyncio.get_running_loop().sock_recv(first, 1)
+        assert is_closed(first)
 
 
 async def test_an_address_that_cannot_be_used_is_refused(address: str, recorder: Recorder) -> None:
     for wrong in (address, "unix:/tmp/x", "7500"):
         with pytest.raises(AddressError):
             Endpoints(wrong, recorder)
+
+
+def connect(address: str, sent: bytes = b"") -> socket.socket:
+    connection = socket.create_connection(("127.0.0.1", int(address.partition(":")[2])), DEADLINE)
+    connection.sendall(sent)
+    return connection
+
+
+def is_closed(connection: socket.socket) -> bool:
+    """Wait for the end of a connection, and return False if a response comes instead."""
+    try:
+        return connection.recv(1) == b""
+    except ConnectionError:
+        return True
+
+
+async def test_an_unfinished_request_takes_no_thread(address: str) -> None:
+    before = threading.active_count()
+    with ExitStack() as stack:
+        for _ in range(10):
+            stack.enter_context(connect(address, b"GET /livez HTTP/1.1\r\n"))
+        get(address, "/livez")
+
+        assert threading.active_count() <= before + 1
+
+
+async def test_a_request_may_arrive_in_pieces(address: str) -> None:
+    with connect(address, b"GET /livez HTTP/1.1\r\n\r") as connection:
+        get(address, "/livez")  # The server has then read the first piece.
+        connection.sendall(b"\n")
+
+        assert connection.recv(100).startswith(b"HTTP/1.0 200")
+
+
+async def test_large_headers_are_not_read(address: str) -> None:
+    header = b"Cookie: " + b"a" * endpoints_module.REQUEST_BYTES_MAX
+    with connect(address, b"GET /livez HTTP/1.1\r\n" + header + b"\r\n\r\n") as connection:
+        assert is_closed(connection)
+
+
+@pytest.mark.parametrize(("limit", "value"), [("SOCKET_TIMEOUT", 0), ("PIECES_MAX", 1)])
+async def test_a_request_that_trickles_is_ended(
+    address: str, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(endpoints_module, limit, value)
+    with connect(address, b"GET /livez HTTP/1.1\r\n") as connection:
+        assert is_closed(connection)

@@ -1,22 +1,25 @@
 """/livez, /readyz and /metrics of a node, for Kubernetes and Prometheus.
 
 The server runs on threads of its own, so a slow client never delays Raft, and /livez answers while
-the event loop is stuck. The loop only copies its counters, at most once per `CACHE_SECONDS`. The
-responses contain no data of the hosted objects except the gauges that their classes publish, so
-they need no token and accept any `Host`.
+the event loop is stuck. One thread reads all requests, and only a complete one gets a thread for
+its response. The loop only copies its counters, at most once per `CACHE_SECONDS`. The responses
+contain no data of the hosted objects except the gauges that their classes publish, so they need no
+token and accept any `Host`.
 """
 
 import asyncio
 import concurrent.futures
+import io
 import logging
+import re
+import selectors
 import socket
-import socketserver
 import threading
 import time
 from collections.abc import Coroutine
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from typing_extensions import override
 
@@ -24,6 +27,7 @@ from liferaft.cluster.status.recorder import Recorder
 from liferaft.errors import ConfigurationError, Refused
 from liferaft.node.process_status import ProcessStatus
 from liferaft.node.watchdog import STUCK_AFTER
+from liferaft.operating_system import open_files_max
 from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import close_on_fork
 from liferaft.transport.exposure import Exposure
@@ -34,23 +38,38 @@ ResultT = TypeVar("ResultT")
 CACHE_SECONDS: Final = 0.25
 LOOP_TIMEOUT: Final = 2.0
 SOCKET_TIMEOUT: Final = 10.0
+"""Seconds for a whole request, and again for reading the response."""
+REQUEST_BYTES_MAX: Final = 16 * 1024
+PIECES_MAX: Final = 32
+"""The reads for one request. A client that sends single bytes must not occupy the GIL."""
+
 CONNECTIONS_MAX: Final = 32
 """Beyond this number the oldest connection is closed, so that idle ones cannot block a probe."""
+CONNECTIONS_MAX_WITH_MANY_FILES: Final = 512
+MANY_FILES: Final = 16_384
+"""With this limit of open files, the node's clients cannot need all of them."""
 
+ROUND_PAUSE: Final = 0.002
 REQUEST_PAUSE: Final = 0.01
-"""Seconds between two accepted connections. All threads share the GIL with the event loop, so a
-flood of requests must not get much of it."""
+"""Seconds after each round of accepting and reading, and after each complete request. All threads
+share the GIL with the event loop, so a flood must not get much of it. The first pause is short,
+because a probe waits in the kernel behind all silent connections."""
+POLL_INTERVAL: Final = 0.5
 
 _log: Final = logging.getLogger("liferaft.node")
 
 
-class Endpoints(socketserver.ThreadingTCPServer):
+class _Request(NamedTuple):
+    client: Any
+    deadline: float
+    pieces: list[bytes]
+
+
+class Endpoints:
     """Listens at `address` until `stop`. Create it on the node's event loop.
 
     Raises `AddressError` if it cannot listen, and `ConfigurationError` without prometheus-client.
     """
-
-    daemon_threads = True
 
     def __init__(self, address: str, recorder: Recorder) -> None:
         try:
@@ -60,29 +79,34 @@ class Endpoints(socketserver.ThreadingTCPServer):
                 f"--http-listen needs the package {error.name}: pip install 'liferaft[prometheus]'"
             ) from error
         exposure = Exposure(name="--http-listen", serves_data=False)
-        listening = open_listener(parse_address(address), exposure)
-        super().__init__(listening.getsockname(), _Handler, bind_and_activate=False)
-        # The base class always makes its own socket. Use the one whose address was checked.
-        self.socket.close()
-        self.socket = listening
+        self._listening = open_listener(parse_address(address), exposure)
+        self._listening.setblocking(False)
+        self.server_address: Final = self._listening.getsockname()
         self.process: ProcessStatus | None = None
         """None until the node has read its data directory."""
         self._exposition = exposition
         self._recorder = recorder
         self._loop = asyncio.get_running_loop()
         # The node forks to write a snapshot, and that process must not keep the port.
-        self._closed = close_on_fork(self.fileno())
-        self._open: dict[socket.socket, None] = {}
+        self._closed = close_on_fork(self._listening.fileno())
+        has_many_files = (open_files_max() or MANY_FILES) >= MANY_FILES
+        self._open_max = CONNECTIONS_MAX_WITH_MANY_FILES if has_many_files else CONNECTIONS_MAX
+        self._selector = selectors.DefaultSelector()
+        self._selector.register(self._listening, selectors.EVENT_READ)
+        # Both are in order of arrival.
+        self._unfinished: dict[socket.socket, _Request] = {}
+        self._answering: dict[socket.socket, None] = {}
+        self._is_stopped = False
         self._collecting = threading.Lock()
         self._metrics, self._metrics_until = b"", 0.0
-        threading.Thread(target=self.serve_forever, name="liferaft-http", daemon=True).start()
+        self._thread = threading.Thread(target=self._serve, name="liferaft-http", daemon=True)
+        self._thread.start()
 
     async def stop(self) -> None:
         """Stop listening."""
         self.process = None
-        # `shutdown` blocks until the server's thread has noticed it.
-        await asyncio.to_thread(self.shutdown)
-        self.server_close()
+        self._is_stopped = True
+        await asyncio.to_thread(self._thread.join)
         self._closed()
 
     def respond(self, path: str) -> tuple[int, bytes]:
@@ -115,32 +139,92 @@ class Endpoints(socketserver.ThreadingTCPServer):
     def _on_loop(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(LOOP_TIMEOUT)
 
-    @override
-    def process_request(self, request: Any, client_address: Any) -> None:
-        self._open[request] = None
-        for oldest in list(self._open)[:-CONNECTIONS_MAX]:
-            with suppress(OSError):  # It has just been closed.
-                oldest.shutdown(socket.SHUT_RDWR)
-        super().process_request(request, client_address)
-        time.sleep(REQUEST_PAUSE)
+    def _serve(self) -> None:
+        with self._listening, self._selector:
+            while not self._is_stopped:
+                for key, _ in self._selector.select(POLL_INTERVAL):
+                    if key.fileobj is self._listening:
+                        self._accept()
+                    else:
+                        self._read(cast("socket.socket", key.fileobj))
+                self._close_oldest()
+                time.sleep(ROUND_PAUSE)
+            for connection in list(self._unfinished):
+                self._take(connection).close()
 
-    @override
-    def close_request(self, request: Any) -> None:
-        self._open.pop(request, None)
-        super().close_request(request)
+    def _accept(self) -> None:
+        if len(self._answering) > CONNECTIONS_MAX:
+            return  # Their threads wait for the event loop, and keep their files meanwhile.
+        try:
+            connection, client = self._listening.accept()
+        except OSError as error:
+            _log.debug("an HTTP connection could not be accepted: %s", error)
+            return
+        connection.setblocking(False)
+        deadline = time.monotonic() + SOCKET_TIMEOUT
+        self._unfinished[connection] = _Request(client, deadline, [])
+        self._selector.register(connection, selectors.EVENT_READ)
+
+    def _read(self, connection: socket.socket) -> None:
+        request = self._unfinished[connection]
+        try:
+            data = connection.recv(REQUEST_BYTES_MAX - sum(map(len, request.pieces)))
+        except OSError:
+            data = b""  # The client has left.
+        request.pieces.append(data)
+        received = b"".join(request.pieces)
+        if re.search(rb"\n\r?\n", received):
+            self._answering[self._take(connection)] = None
+            for oldest in list(self._answering)[:-CONNECTIONS_MAX]:
+                with suppress(OSError):  # It has just been closed.
+                    oldest.shutdown(socket.SHUT_RDWR)
+            threading.Thread(target=self._answer, args=(connection, request), daemon=True).start()
+            time.sleep(REQUEST_PAUSE)
+        elif not data or len(received) >= REQUEST_BYTES_MAX or len(request.pieces) >= PIECES_MAX:
+            self._take(connection).close()
+
+    def _close_oldest(self) -> None:
+        room = max(1, self._open_max - len(self._answering))
+        while self._unfinished:
+            oldest, request = next(iter(self._unfinished.items()))
+            if len(self._unfinished) <= room and time.monotonic() < request.deadline:
+                return
+            self._take(oldest).close()
+
+    def _take(self, connection: socket.socket) -> socket.socket:
+        """Stop reading a connection, and return it."""
+        self._selector.unregister(connection)
+        del self._unfinished[connection]
+        return connection
+
+    def _answer(self, connection: socket.socket, request: _Request) -> None:
+        try:
+            with connection, suppress(OSError):  # The client has left.
+                _Handler(connection, request, self)
+                # A process that the node has forked meanwhile may still have the socket.
+                connection.shutdown(socket.SHUT_WR)
+        finally:
+            del self._answering[connection]
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: Endpoints
+    """Answers a request that has been read, when it is created."""
+
     timeout = SOCKET_TIMEOUT
+
+    def __init__(self, connection: socket.socket, request: _Request, endpoints: Endpoints) -> None:
+        self._received = b"".join(request.pieces)
+        self._endpoints = endpoints
+        super().__init__(connection, request.client, cast("Any", None))
 
     @override
     def handle(self) -> None:
-        with suppress(ConnectionError):  # The client has left.
-            super().handle()
+        self.rfile.close()
+        self.rfile = io.BytesIO(self._received)
+        super().handle()
 
     def do_HEAD(self) -> bytes:
-        status, body = self.server.respond(self.path.partition("?")[0])
+        status, body = self._endpoints.respond(self.path.partition("?")[0])
         self.send_response(status)
         # 0.0.4 is the version of Prometheus's text format.
         self.send_header("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
