@@ -2,16 +2,15 @@
 
 import asyncio
 import re
-from unittest.mock import Mock
 
 import httpx
 import pytest
 from grpclib import GRPCError
 from prometheus_client.parser import text_string_to_metric_families
 
-from liferaft.etcd import server
 from liferaft.etcd.messages import pb
-from liferaft.etcd.server import Refusals, _Connection
+from liferaft.etcd.server import Refusals
+from liferaft.http import listener
 from liferaft.testing.processes import LocalCluster
 from tests.docs.pages import ROOT
 from tests.etcd.harness import Client, eventually, front_of
@@ -21,18 +20,17 @@ def http_of(address: str) -> httpx.AsyncClient:
     return httpx.AsyncClient(base_url=f"http://{address}", trust_env=False, timeout=60)
 
 
-@pytest.mark.parametrize("is_refused", [False, True])
-async def test_data_that_arrives_after_a_refusal_is_not_served(*, is_refused: bool) -> None:
-    front = Mock(refusals=Refusals(), backend=Mock(is_stopping=False))
-    transport = Mock(asyncio.Transport)
-    transport.is_closing = lambda: transport.abort.called
-    front.refusals.refuse(lambda _: is_refused)
-    connection = _Connection(front)
-    connection.connection_made(transport)
-    connection.data_received(b"POST /v3/kv/put HTTP/1.1")
-    connection.connection_lost(None)
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_a_refused_client_is_not_served(node: LocalCluster) -> None:
+    refusals = Refusals()
+    async with front_of(node, refusals=refusals) as client, http_of(client.address) as http:
+        assert 200 == (await http.get("livez")).status_code
+        refusals.refuse(lambda _: True)
 
-    assert is_refused != front.accept_http.called
+        for _ in ("the present connection", "a new one"):
+            with pytest.raises(httpx.TransportError):
+                await http.get("livez")
 
 
 @pytest.mark.slow
@@ -41,7 +39,7 @@ async def test_data_that_arrives_after_a_refusal_is_not_served(*, is_refused: bo
 async def test_a_connection_whose_headers_do_not_arrive_is_closed(
     client: Client, monkeypatch: pytest.MonkeyPatch, sent: bytes
 ) -> None:
-    monkeypatch.setattr(server, "HEADERS_TIMEOUT", 0.05)
+    monkeypatch.setattr(listener, "REQUEST_TIMEOUT", 0.05)
     reader, writer = await asyncio.open_connection(*client.address.split(":"))
     writer.write(sent)
 

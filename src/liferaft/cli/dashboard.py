@@ -9,7 +9,7 @@ from cyclopts import Parameter
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.http_server import open_page, serving
+from liferaft.cli.http_server import opened_privately, serving
 from liferaft.cli.output import Json, report
 from liferaft.client.client import local_client
 from liferaft.dashboard.app import Dashboard
@@ -68,9 +68,8 @@ def dashboard(
     async def serve() -> None:
         async with _serving(app, listen, certificate, key) as url:
             report(json, {"url": url}, f"The dashboard is at {url}")
-            if open_browser:
-                open_page(url)
-            await asyncio.Event().wait()
+            with opened_privately(url) if open_browser else contextlib.nullcontext():
+                await asyncio.Event().wait()
 
     with contextlib.suppress(KeyboardInterrupt):
         asyncio.run(serve())
@@ -82,8 +81,8 @@ async def for_local_cluster(address: str) -> AsyncIterator[str]:
     """Serve and open a dashboard that may do everything, at a free port; yield its address."""
     app = Dashboard(local_client(address), allow_changes=True, show_data=True)
     async with _serving(app, "127.0.0.1:0") as url:
-        open_page(url)
-        yield url
+        with opened_privately(url):
+            yield url
 
 
 @contextlib.asynccontextmanager

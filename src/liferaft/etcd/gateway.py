@@ -30,7 +30,6 @@ from liferaft.rpc.context.deadline import deadline
 
 ResultT = TypeVar("ResultT")
 
-BODY_TIMEOUT: Final = 30.0
 BODY_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX  # base64 needs a third more
 REQUESTS_MAX: Final = 10_000
 
@@ -163,12 +162,11 @@ def _json(value: object, status: int = HTTPStatus.OK) -> Response:
 async def _body(request: Request) -> bytes:
     body = bytearray()
     try:
-        async with asyncio.timeout(BODY_TIMEOUT):
-            async for piece in request.stream():
-                body += piece
-                if len(body) > BODY_BYTES_MAX:
-                    raise EtcdError(*errors.TOO_LARGE)
-    except (ClientDisconnect, TimeoutError) as error:
+        async for piece in request.stream():
+            body += piece
+            if len(body) > BODY_BYTES_MAX:
+                raise EtcdError(*errors.TOO_LARGE)
+    except ClientDisconnect as error:
         raise invalid("the request is incomplete") from error
     return bytes(body)
 

@@ -4,6 +4,7 @@ The package needs `liferaft[http]`.
 
     gateway       Gateway: the Starlette app. Reads the request, sends the response
     guard         OriginGuard: refuses requests that web pages of other sites cause
+    listener      Listener: accepts connections for uvicorn, and limits unfinished requests
     route         Route: one method. JSON to arguments, the call, the result to JSON
     actor_route   ActorRoute: a method of actors, called by key or sent as a message
     idempotency   executes a repeated request once, with a session of the cluster
@@ -15,8 +16,9 @@ The package needs `liferaft[http]`.
 try:
     from liferaft.http.gateway import Gateway
     from liferaft.http.guard import OriginGuard
+    from liferaft.http.listener import Listener
 except ModuleNotFoundError as error:
     error.add_note("liferaft.http needs an extra: pip install 'liferaft[http]'")
     raise
 
-__all__ = ["Gateway", "OriginGuard"]
+__all__ = ["Gateway", "Listener", "OriginGuard"]
