@@ -1,4 +1,4 @@
-"""What the gateway, the dashboard and the playground share: TLS, the log, and the browser."""
+"""The shared server of the gateway, the dashboard and the playground: TLS, log and browser."""
 
 import asyncio
 import logging

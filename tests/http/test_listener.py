@@ -1,13 +1,14 @@
 """Unfinished requests end and give way to other clients; honest slow ones do not."""
 
 import asyncio
+import errno
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import uvicorn
@@ -171,6 +172,16 @@ async def test_a_slow_upload_continues_unless_it_was_refused(
     assert state == peer.state()
 
 
+async def test_a_handshake_that_stalls_is_ended(
+    site: Site, tls: Callable[[], ssl.SSLContext]
+) -> None:
+    site.listen(tls=tls)
+    peer = await site.connect(b"\x16\3\1")
+    await site.advance(REQUEST_TIMEOUT)
+
+    assert "closed" == peer.state()
+
+
 async def test_a_long_call_has_no_time_limit(site: Site) -> None:
     site.listen()
     peer = await site.connect(LONG_CALL)
@@ -245,6 +256,18 @@ async def test_without_files_a_connection_that_the_server_waits_for_gives_way(
     assert "open" == busy.state()
 
 
+async def test_a_connection_gives_way_if_other_files_have_used_up_the_limit(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.listen()
+    oldest = await site.connect()
+    await site.advance(GRACE)
+    monkeypatch.setattr(listener, "_accept", AsyncMock(side_effect=OSError(errno.EMFILE, "")))
+    await site.connect()
+
+    assert "closed" == oldest.state()
+
+
 async def test_silent_connections_do_not_displace_an_idle_client(
     site: Site, limit_files: Callable[[int], None]
 ) -> None:
@@ -253,7 +276,7 @@ async def test_silent_connections_do_not_displace_an_idle_client(
     idle = await site.connect(GET)
     for _ in range(6):
         await site.connect()
-        await site.advance(GRACE)
+        await site.advance(listener.GRACE_WITHOUT_FILES)
 
     assert "answered" == idle.state()
 

@@ -115,3 +115,29 @@ async def test_a_request_that_trickles_is_ended(
     monkeypatch.setattr(endpoints_module, limit, value)
     with connect(address, b"GET /livez HTTP/1.1\r\n") as connection:
         assert is_closed(connection)
+
+
+async def test_no_connection_is_accepted_while_too_many_responses_wait(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun, may_answer = threading.Semaphore(0), threading.Event()
+
+    def respond(*_: object) -> tuple[int, bytes]:
+        begun.release()
+        may_answer.wait(DEADLINE)
+        return 200, b""
+
+    monkeypatch.setattr(Endpoints, "respond", respond)
+    monkeypatch.setattr(endpoints_module, "CONNECTIONS_MAX", 1)
+    with ExitStack() as stack:
+        stack.callback(may_answer.set)
+        markers = [stack.enter_context(connect(address)) for _ in range(4)]
+        for _ in range(2):
+            stack.enter_context(connect(address, b"GET /metrics HTTP/1.0\r\n\r\n"))
+            assert begun.acquire(timeout=DEADLINE)
+        stack.enter_context(connect(address, b"GET /metrics HTTP/1.0\r\n\r\n"))
+        for marker in markers:  # Each takes one round of the server.
+            marker.shutdown(socket.SHUT_WR)
+            assert is_closed(marker)
+
+        assert not begun.acquire(blocking=False)

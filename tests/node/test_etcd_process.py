@@ -121,7 +121,8 @@ async def test_both_protocols_need_a_client_certificate(tmp_path: Path) -> None:
             assert "true" == (await http.get(f"{url}/health")).json()["health"]
         async with httpx.AsyncClient(verify=context(), trust_env=False) as http:
             for each in (url, url.replace("https", "http")):
-                with pytest.raises(httpx.TransportError):
+                # httpx does not convert the alert "certificate required".
+                with pytest.raises((httpx.TransportError, ssl.SSLError)):
                     await http.get(f"{each}/health")
 
         async def has_logged() -> bool:

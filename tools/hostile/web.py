@@ -233,7 +233,7 @@ def _client(target: Target) -> httpx.AsyncClient:
 async def _answers(client: httpx.AsyncClient, target: Target) -> bool:
     try:
         return (await client.get(target.url)).is_success
-    except httpx.TransportError:
+    except (httpx.TransportError, ssl.SSLError):
         return False
 
 

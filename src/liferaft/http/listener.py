@@ -12,6 +12,7 @@ waited longest. A busy one never is, so long calls and streams continue.
 """
 
 import asyncio
+import errno
 import itertools
 import logging
 import math
@@ -30,11 +31,12 @@ from liferaft.transport.tls_session import TlsSession
 from liferaft.transport.tls_stream import TlsStream
 
 REQUEST_TIMEOUT: Final = 10.0
-"""Seconds for the TLS handshake and the headers, and again for each `PROGRESS_BYTES` of a body."""
+"""Seconds for the TLS handshake, for the headers, and for each `PROGRESS_BYTES` of a body."""
 PROGRESS_BYTES: Final = 10 * 1024
 
-NEW_MAX: Final = 512
-GRACE: Final = 3.0
+NEW_MAX: Final = 1024
+"""An unfinished TLS handshake takes about 55 KiB."""
+GRACE: Final = 5.0
 GRACE_WITHOUT_FILES: Final = 1.0
 """Seconds for which a connection is not closed to make room. Further clients wait in the kernel.
 Otherwise many clients that return at once would displace each other. With few files that wait is
@@ -95,6 +97,8 @@ class Listener:
                 accepted = await _accept(listening)
             except OSError as error:
                 _log.debug("a connection could not be accepted: %s", error)
+                if error.errno == errno.EMFILE:  # Responses can keep further files open.
+                    self._connections.drop_oldest(is_out_of_files=True)
                 await asyncio.sleep(RETRY_PAUSE)
                 continue
             _Connection(accepted, self._connections, self._options)  # It adds itself.
@@ -138,18 +142,23 @@ class _Connections:
     async def make_room(self) -> None:
         """Return when the connections are within their limits."""
         while len(self.new) > NEW_MAX or len(self.open) > self._open_max:
-            if len(self.open) > self._open_max:
-                # The larger group gives way, so that a flood of one kind cannot displace the other.
-                group, grace = max(self.new, self.waiting, key=len), GRACE_WITHOUT_FILES
-            else:
-                group, grace = self.new, GRACE
-            oldest = next(iter(group), None)
-            # Activity does not renew the grace, or a byte each second would keep all room.
-            if oldest and asyncio.get_running_loop().time() >= oldest.accepted_at + grace:
-                self.remove(oldest)
-                oldest.drop()
-            else:
+            if not self.drop_oldest(is_out_of_files=len(self.open) > self._open_max):
                 await asyncio.sleep(RETRY_PAUSE)
+
+    def drop_oldest(self, *, is_out_of_files: bool) -> bool:
+        """Close one connection if its grace has ended, and return whether it had."""
+        if is_out_of_files:
+            # The larger group gives way, so that a flood of one kind cannot displace the other.
+            group, grace = max(self.new, self.waiting, key=len), GRACE_WITHOUT_FILES
+        else:
+            group, grace = self.new, GRACE
+        oldest = next(iter(group), None)
+        # Activity does not renew the grace, or a byte each second would keep all room.
+        if oldest is None or asyncio.get_running_loop().time() < oldest.accepted_at + grace:
+            return False
+        self.remove(oldest)
+        oldest.drop()
+        return True
 
 
 class _Connection(asyncio.Protocol):
@@ -173,7 +182,6 @@ class _Connection(asyncio.Protocol):
         self._task = asyncio.create_task(self._run(accepted))
         connections.open.add(self)
         connections.new[self] = None
-        self._start_clock()
 
     def drop(self) -> None:
         """Close the connection at once."""
@@ -254,6 +262,7 @@ class _Connection(asyncio.Protocol):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self._start_clock()  # Until now, the limit of `TlsStream` has applied.
         if self._options.admit is not None and not self._options.admit(self._transport):
             self._transport.abort()
 
