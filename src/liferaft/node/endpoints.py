@@ -43,8 +43,9 @@ REQUEST_BYTES_MAX: Final = 16 * 1024
 PIECES_MAX: Final = 32
 """The reads for one request. A client that sends single bytes must not occupy the GIL."""
 
-CONNECTIONS_MAX: Final = 32
-"""Beyond this number the oldest connection is closed, so that idle ones cannot block a probe."""
+CONNECTIONS_MAX: Final = 16
+"""Beyond this number the oldest connection is closed, so that idle ones cannot block a probe. These
+connections take from `descriptors.OTHER_FILES`, which the log needs too."""
 CONNECTIONS_MAX_WITH_MANY_FILES: Final = 512
 MANY_FILES: Final = 16_384
 """With this limit of open files, the node's clients cannot need all of them."""
