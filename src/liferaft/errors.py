@@ -59,8 +59,8 @@ _ESCAPES = {code: f"\\x{code:02x}" for code in range(32) if chr(code) not in "\n
 
 
 def escape_controls(text: str) -> str:
-    """Escape the characters that control a terminal or reorder a line, except newline and tab."""
-    return text.translate(_ESCAPES)
+    """Escape the characters that control a terminal or reorder a line, but no line end or tab."""
+    return "\r\n".join(part.translate(_ESCAPES) for part in text.split("\r\n"))
 
 
 class LiferaftError(Exception):

@@ -135,7 +135,8 @@ def names_a_peer(config: ConfigPath, addresses: str) -> bool:
     The setting `address` does not tell: `liferaft serve` listens there too.
     """
     peers = read_sources(config, {}, {"peers": str}).get("peers", "")
-    return bool(peers) and not set(addresses.split(",")).isdisjoint(parse_peers(peers).values())
+    named = {each.strip() for each in addresses.split(",")}
+    return bool(peers) and not named.isdisjoint(parse_peers(peers).values())
 
 
 def environment_without_settings() -> dict[str, str]:

@@ -41,8 +41,12 @@ class Hostile:
         raise liferaft.Refused(HOSTILE)
 
     @liferaft.raises(Declared)
-    def declared(self) -> None:
-        raise Declared(HOSTILE)
+    def declared(self, text: str = HOSTILE) -> None:
+        raise Declared(text)
+
+    @liferaft.raises(Declared)
+    def caused(self) -> None:
+        raise Declared from SyntaxError("bad", ("file", 1, 1, HOSTILE))
 
 
 class Terminal(io.StringIO):
@@ -74,7 +78,7 @@ def test_the_error_of_a_command_is_escaped(
     assert r"liferaft: ValueError: a\x1b[2J \u007f\u009b\u202eb" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("method", ["fail", "refuse", "declared"])
+@pytest.mark.parametrize("method", ["fail", "refuse", "declared", "caused"])
 def test_an_uncaught_exception_is_escaped(address: str, method: str) -> None:
     stub = liferaft.connect(Hostile, address)
     with pytest.raises((liferaft.LiferaftError, Declared)) as caught:
@@ -84,6 +88,16 @@ def test_an_uncaught_exception_is_escaped(address: str, method: str) -> None:
     printed = "".join(traceback.format_exception(caught.value))
     assert SHOWN in printed
     assert printed.replace("\n", "").isprintable()
+
+
+def test_an_exception_with_the_line_ends_of_http_arrives_unchanged(address: str) -> None:
+    stub = liferaft.connect(Hostile, address)
+    with pytest.raises(Declared) as caught:
+        stub.declared("line\r\n")
+    liferaft.close(stub)
+
+    assert Declared is caught.type
+    assert "line\r\n" == str(caught.value)
 
 
 def test_a_client_cannot_forge_a_line_of_the_log(

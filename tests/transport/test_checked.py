@@ -23,6 +23,8 @@ from liferaft.rpc.client import stub_creator
 from liferaft.rpc.runtime.stub import StubCore
 from liferaft.rpc.wire import frames as wire
 from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.transport.address import Address
+from liferaft.transport.base import Transport
 from liferaft.transport.tls import Tls, own_roles
 from tests.cluster.harness import NodeCluster
 from tests.impostors import Scripted, certify
@@ -81,8 +83,20 @@ async def test_the_only_server_is_refused_with_the_reason(network: MemoryNetwork
         await client_of("memory:fake").aconnect(Counter, "x")
 
 
-async def test_an_impostor_does_not_end_the_wait_for_other_nodes(network: MemoryNetwork) -> None:
+@pytest.mark.parametrize("is_trusted", [True, False])
+async def test_an_impostor_does_not_end_the_wait_for_other_nodes(
+    network: MemoryNetwork, monkeypatch: pytest.MonkeyPatch, is_trusted: bool
+) -> None:
     await Scripted(REPLICATED).listen(network, "fake")
+    connect = network.connect
+
+    async def refuse_certificate(address: Address) -> Transport:
+        if address.host == "fake":
+            raise TlsFailed("the server's certificate is not valid")
+        return await connect(address)
+
+    if not is_trusted:
+        monkeypatch.setattr(network, "connect", refuse_certificate)
 
     # The last attempt before the deadline may go to either address.
     for tenths in range(10, 30):

@@ -44,7 +44,6 @@ from liferaft.operating_system import dump_stacks_at, existing_signals, new_even
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.replicated.state_tree import STATE_OBJECT, StateSource, StateTree
-from liferaft.replicated.versions.fingerprint import is_recipe
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
@@ -290,9 +289,7 @@ def _check_roles(config: NodeConfig, objects: dict[str, object]) -> None:
     if config.is_authenticating or parse_address(config.address).is_loopback:
         return
     for name, each in objects.items():
-        cls = type(each)
-        # The operator has not asked for the roles of the recipes.
-        if not any(map(is_recipe, cls.__mro__)) and Interface.of(cls).needs_roles(each):
+        if Interface.of(type(each)).needs_own_roles(each):
             raise ConfigurationError(
                 f"{name} needs roles, but other machines could call {config.address} without any:"
                 " give the node --tokens or --tls-authority, as `liferaft init` does"

@@ -91,6 +91,43 @@ class Static:
         return "written"
 
 
+def calling(helper: Any) -> Callable[[Any], Any]:
+    def decorate(method: Any) -> Any:
+        async def wrapper(self: object) -> str:
+            await helper(self)
+            return str(await method(self))
+
+        return wrapper
+
+    return decorate
+
+
+@role("writer")
+class WithHelper:
+    @role("reader", "writer")
+    async def verify(self) -> None: ...
+
+    @calling(verify)
+    async def write(self) -> str:
+        return "written"
+
+
+class Assigning:
+    def __init__(self) -> None:
+        self.write = self.write_fast
+
+    @role("writer")
+    async def write_fast(self) -> str:
+        return "written"
+
+
+@role("writer")
+class OnlyStatic:
+    @staticmethod
+    async def write() -> str:
+        return "written"
+
+
 def combined(*bases: type) -> Any:
     return type("Combined", bases, {})
 
@@ -120,6 +157,10 @@ async def stub_of(served: object, interface: Any, held: str) -> AsyncIterator[An
         pytest.param(combined(Open, OnMethod)(), Vault, id="override by a mixin"),
         pytest.param(combined(Readers, OnClass)(), Vault, id="mixin with another role"),
         pytest.param(combined(Everybody, Marker)(), Vault, id="mixin without methods"),
+        pytest.param(role("reader", "writer")(combined(OnClass))(), Vault, id="wider subclass"),
+        pytest.param(WithHelper(), Vault, id="decorator that calls a wider method"),
+        pytest.param(Assigning(), Vault, id="method that the instance assigns"),
+        pytest.param(OnlyStatic, Vault, id="class as the object"),
         pytest.param(Hidden(), Vault, id="decorator without wraps"),
         pytest.param(Static(), Vault, id="static method"),
         pytest.param(SimpleNamespace(write=OnClass().write), Vault, id="method of another object"),
@@ -133,7 +174,7 @@ async def test_only_a_writer_may_write(served: object, interface: Any) -> None:
             await reader.write()
 
 
-def test_a_subclass_may_replace_a_role() -> None:
+def test_an_override_may_replace_a_role() -> None:
     class Opened(OnMethod):
         @role()
         async def write(self) -> str:
@@ -145,7 +186,18 @@ def test_a_subclass_may_replace_a_role() -> None:
 
     assert set() == Interface.of(Opened).methods["write"].roles
     assert set() == Interface.of(Further).methods["write"].roles
-    assert {"admin"} == Interface.of(role("admin")(combined(OnClass))).methods["write"].roles
+
+
+def test_the_role_of_a_subclass_does_not_replace_that_of_an_inherited_method() -> None:
+    with pytest.raises(InterfaceError, match="write needs the role admin, and also writer"):
+        Interface.of(role("admin")(combined(OnClass)))
+
+
+def test_a_private_name_for_a_public_method_is_allowed() -> None:
+    class Aliased(OnMethod):
+        _plain_write = OnMethod.write
+
+    assert {"writer"} == Interface.of(Aliased).methods["write"].roles
 
 
 def test_a_new_method_has_the_role_of_the_base_class() -> None:
@@ -161,9 +213,9 @@ def test_each_form_of_a_member_keeps_its_role() -> None:
         @size.setter
         def size(self, size: int) -> None: ...
         @overload
-        @role("writer")
         def convert(self, value: int) -> int: ...
         @overload
+        @role("writer")
         def convert(self, value: str) -> str: ...
 
     class Served:
@@ -187,7 +239,19 @@ def test_each_form_of_a_member_keeps_its_role() -> None:
     assert {name: {"writer"} for name in ("cached", "size", "size=", "convert")} == found
 
 
+class Stamp:
+    @role("writer")
+    async def __call__(self) -> str:
+        return "written"
+
+
 class Bank:
+    async def stamp(self) -> Callable[[], Awaitable[str]]:
+        return Stamp()
+
+    async def partial(self) -> Callable[[], Awaitable[str]]:
+        return functools.partial(OnClass().write)
+
     async def vault(self) -> Vault:
         return OnClass()
 
@@ -202,8 +266,9 @@ async def test_a_reference_has_the_roles_of_its_object() -> None:
     async with stub_of(Bank(), Bank, "reader") as bank:
         with pytest.raises(PermissionDenied):
             await (await bank.vault()).write()
-        with pytest.raises(PermissionDenied):
-            await (await bank.pen())()
+        for make in (bank.pen, bank.stamp, bank.partial):
+            with pytest.raises(PermissionDenied):
+                await (await make())()
 
 
 async def test_a_callback_with_a_role_is_refused() -> None:
@@ -236,6 +301,8 @@ def test_a_wrong_use_of_the_decorator_is_refused() -> None:
         decorator(Open.write)
     with pytest.raises(InterfaceError, match="below it"):
         decorator("a")(property(len))
+    with pytest.raises(InterfaceError, match="overload would lose the role"):
+        decorator("a")(overload(lambda: None))
     with pytest.raises(InterfaceError, match="has roles already"):
         decorator("a")(decorator("b")(lambda: None))
 
@@ -253,7 +320,12 @@ def test_a_server_on_the_network_must_check_the_roles_that_it_needs() -> None:
 
 
 @pytest.mark.parametrize(
-    ("hosted", "refusal"), [(OnMethod(), "X needs roles"), (Counter(), "not among the peers")]
+    ("hosted", "refusal"),
+    [
+        (OnMethod(), "X needs roles"),
+        (combined(Counter, OnMethod)(), "X needs roles"),
+        (combined(Counter)(), "not among the peers"),
+    ],
 )
 async def test_a_node_on_the_network_must_check_the_roles_of_a_users_class(
     hosted: object, refusal: str

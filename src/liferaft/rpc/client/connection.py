@@ -142,6 +142,8 @@ class ClientConnection(CallDriver):
             self, calls, lambda: None if self._has_references else self.transport
         )
         self._tls_failure: type[TlsFailed] | None = None
+        # The addresses at which the last attempt has failed because of TLS.
+        self._failing_tls: set[Address] = set()
         self._network = network
         self.revoked: tuple[str, ...] = ()
         """The revoked names that a node of a cluster has sent last."""
@@ -251,8 +253,9 @@ class ClientConnection(CallDriver):
                 # The first attempt still runs. The errors of later ones name the addresses.
                 reason = Unreachable(f"no server answers at {self.address_text}: {reason}")
             # Helpers stop waiting at `TlsFailed`, which one impostor must not be able to cause.
-            is_skipped = self._tls_failure is NotANode and self._book.others
-            if self._tls_failure and not is_skipped and isinstance(reason, Unreachable):
+            addresses = self._book.addresses
+            is_common = 2 * len(self._failing_tls.intersection(addresses)) > len(addresses)
+            if is_common and isinstance(reason, Unreachable):
                 reason = TlsFailed(str(reason))
             raise reason from None
 
@@ -496,6 +499,9 @@ class ClientConnection(CallDriver):
                 self._hand_over(is_refused=True)
             is_gone = events.is_gone
             stays = events.stays
+        self._failing_tls.discard(self._book.current)
+        if self._tls_failure:
+            self._failing_tls.add(self._book.current)
         stays |= self._calls.is_failure_permanent and not self._calls.handshake.registered_as
         return self._book.choose_next(self._loop.time(), is_gone=is_gone, stays=stays)
 

@@ -43,7 +43,14 @@ from liferaft.rpc.schema.reference_types import (
     replace_references,
     walk_of,
 )
-from liferaft.rpc.schema.roles import ROLES, common_roles, refuse_private_roles, roles_in, roles_on
+from liferaft.rpc.schema.roles import (
+    ROLES,
+    class_of,
+    common_roles,
+    refuse_private_roles,
+    roles_in,
+    roles_on,
+)
 from liferaft.rpc.wire.buffers import may_be_large
 from liferaft.rpc.wire.call_limits import check_item
 from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, mark_as_call_error
@@ -89,6 +96,8 @@ def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
     def mark(decorated: DecoratedT) -> DecoratedT:
         if isinstance(decorated, property):
             raise InterfaceError("a property cannot have a role: put @liferaft.role below it")
+        if getattr(decorated, "__module__", "") == "typing":  # One function stands for all.
+            raise InterfaceError("@overload would lose the role: put @liferaft.role below it")
         if ROLES in vars(decorated) and not hasattr(decorated, "__wrapped__"):
             raise InterfaceError(f"{decorated!r} has roles already: name all in one decorator")
         setattr(decorated, ROLES, frozenset(names))
@@ -405,9 +414,16 @@ class Interface:
         """Return whether any of `methods_on` has a role."""
         return any(each.roles for each in self.methods_on(implementation).values())
 
+    def needs_own_roles(self, implementation: object) -> bool:
+        """Like `needs_roles`, without the roles of a recipe, for which the user has not asked."""
+        bases = class_of(implementation).__mro__
+        recipe = next((each for each in bases if each.__module__.startswith("liferaft.")), object)
+        methods = self.methods_on(implementation).items()
+        return any(each.roles and each.roles != roles_in(recipe, name) for name, each in methods)
+
     def methods_on(self, implementation: object) -> dict[str, MethodSignature]:
         """Return the methods, with the roles of `implementation` too; raises `InterfaceError`."""
-        cls: type = type(implementation)
+        cls = class_of(implementation)
         refuse_private_roles(cls)
         methods = dict(self.methods)
         for name, method in self.methods.items():
@@ -417,7 +433,8 @@ class Interface:
             elif not method.is_property:
                 # The object may take a method from another one, as a proxy does.
                 found = getattr(implementation, name)
-                if getattr(found, "__self__", None) is not implementation:
+                is_assigned = name in getattr(implementation, "__dict__", ())
+                if is_assigned or getattr(found, "__self__", None) is not implementation:
                     required.append(roles_on(found))
             if (roles := common_roles(f"{cls.__name__}.{name}", required)) != method.roles:
                 methods[name] = copy.copy(method)

@@ -233,6 +233,11 @@ def layers_of(member: Any) -> list[Any]:
 
 def first_overload(owner: type, name: str, member: Any) -> Any:
     """Return the first overload of a method, or the method itself if it has none."""
+    return overloads_of(owner, name, member)[0]
+
+
+def overloads_of(owner: type, name: str, member: Any) -> list[Any]:
+    """Return the overloads of a method, or only the method itself if it has none."""
     # An overloaded method of a Protocol has no implementation to pass to `get_overloads`. That
     # function reads only `__module__` and `__qualname__`, so pass an object with these attributes.
     named: Any = types.SimpleNamespace(
@@ -247,7 +252,7 @@ def first_overload(owner: type, name: str, member: Any) -> Any:
         for each in overloads
         if _file_of(each) == _file_of(last) and vars(each).setdefault(_OWNER, owner) is owner
     ]
-    return own[0] if own else last
+    return own or [last]
 
 
 def _file_of(function: object) -> str:

@@ -1,8 +1,8 @@
 """Finds the roles that a method requires, wherever `@liferaft.role` stands.
 
 A role may stand on a method or a class, in an interface or its implementation, in a base class or a
-mixin. Only a subclass can replace a role. If several others apply to one method, a client needs a
-role that all of them name. No roles mean that every client may call the method.
+mixin. Only the decorator of a method can replace a role. If several others apply to one method, a
+client needs a role that all of them name. No roles mean that every client may call the method.
 """
 
 import contextlib
@@ -10,15 +10,15 @@ import functools
 import inspect
 from collections.abc import Iterable
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema.members import (
     SETTER_MARK,
-    first_overload,
     has_methods,
     is_public,
     layers_of,
+    overloads_of,
 )
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 
@@ -39,24 +39,37 @@ def roles_in(cls: type, name: str) -> frozenset[str]:
     related = [e for e in marked if not (set(e.__mro__).isdisjoint(defining) and has_methods(e))]
     classes = related if related or on_methods else marked
     found = [mark for each, mark in on_methods.items() if not _has_subclass(each, on_methods)]
-    found += [
-        vars(each)[ROLES]
-        for each in classes
-        if each not in on_methods and not _has_subclass(each, [*classes, *on_methods])
-    ]
+    for each in classes:
+        if each in on_methods or _has_subclass(each, on_methods):
+            continue
+        # The role of a subclass is for the methods that it adds. It cannot open those of its base.
+        if not set(each.__mro__).isdisjoint(defining) or not _has_subclass(each, classes):
+            found.append(vars(each)[ROLES])
+    for each in defining:
+        if each not in on_methods and not _has_subclass(each, on_methods):
+            found += _hidden_marks(_member_in(each, name))
     if not found and name != attribute:
         return roles_in(cls, attribute)  # A client that may not read a property may not set it.
     return common_roles(f"{cls.__name__}.{attribute}", found)
 
 
 def roles_on(function: object) -> frozenset[str]:
-    """Return the roles that a function or a bound method requires; raises `InterfaceError`."""
-    mark = _mark_of(function)
-    if mark is None and inspect.ismethod(function):
-        cls: type = type(function.__self__)
-        name = getattr(function, "__name__", "")
-        return roles_in(cls, name) if is_public(name) else frozenset()
-    return mark or frozenset()
+    """Return the roles that any callable requires; raises `InterfaceError`."""
+    if (mark := _mark_of(function)) is not None:
+        return mark
+    found = _hidden_marks(function)
+    for layer in layers_of(function):
+        if inspect.ismethod(layer) and is_public(name := getattr(layer, "__name__", "")):
+            found.append(roles_in(class_of(layer.__self__), name))
+        elif not inspect.isroutine(layer):
+            found.append(roles_in(class_of(layer), "__call__"))
+    return common_roles(getattr(function, "__qualname__", "a function"), found)
+
+
+def class_of(implementation: object) -> type:
+    """Return the class that has the methods of an object, which may itself be a class."""
+    cls: type = type(implementation)
+    return cast("type", implementation) if issubclass(cls, type) else cls
 
 
 def common_roles(where: str, required: Iterable[frozenset[str]]) -> frozenset[str]:
@@ -66,8 +79,8 @@ def common_roles(where: str, required: Iterable[frozenset[str]]) -> frozenset[st
     if limits and not common:
         named = ", and also ".join(" or ".join(sorted(each)) for each in limits)
         raise InterfaceError(
-            f"{where} needs the role {named}: remove one of the decorators @liferaft.role, or let"
-            " them share a role"
+            f"{where} needs the role {named}: give the method its own @liferaft.role, or let"
+            " the decorators share a role"
         )
     return common
 
@@ -75,14 +88,15 @@ def common_roles(where: str, required: Iterable[frozenset[str]]) -> frozenset[st
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def refuse_private_roles(cls: type) -> None:
     """Raise `InterfaceError` if a method that no client can call has a role."""
-    for owner in cls.__mro__:
-        for name, member in vars(owner).items():
-            is_method = hasattr(type(member), "__get__")
-            if is_method and not is_public(name) and _mark_in(owner, name):
-                raise InterfaceError(
-                    f"{owner.__name__}.{name} has a role, but only the calls of clients are"
-                    " checked: move @liferaft.role to the public methods that use this one"
-                )
+    members = [(owner, *each) for owner in cls.__mro__ for each in vars(owner).items()]
+    public = {id(member) for _, name, member in members if is_public(name)}
+    for owner, name, member in members:
+        is_method = hasattr(type(member), "__get__")
+        if is_method and id(member) not in public and _mark_in(owner, name):
+            raise InterfaceError(
+                f"{owner.__name__}.{name} has a role, but only the calls of clients are"
+                " checked: move @liferaft.role to the public methods that use this one"
+            )
 
 
 def _has_subclass(cls: type, others: Iterable[type]) -> bool:
@@ -90,25 +104,45 @@ def _has_subclass(cls: type, others: Iterable[type]) -> bool:
     return any(cls in each.__mro__[1:] for each in others)
 
 
-def _mark_in(owner: type, name: str) -> frozenset[str] | None:
-    """Return the roles on a method that `owner` itself defines, None without the decorator."""
+def _member_in(owner: type, name: str) -> Any:
     member = vars(owner)[name.removesuffix(SETTER_MARK)]
     if isinstance(member, property):
-        return _mark_of(member.fset if name.endswith(SETTER_MARK) else member.fget)
-    return _mark_of(member, first_overload(owner, name, member))
+        return member.fset if name.endswith(SETTER_MARK) else member.fget
+    return member
 
 
-def _mark_of(*members: object) -> frozenset[str] | None:
-    """Return the outermost roles, also behind decorators that do not use `functools.wraps`."""
-    layers = [layer for member in members for layer in layers_of(member)]
+def _mark_in(owner: type, name: str) -> frozenset[str] | None:
+    """Return the roles on a method that `owner` itself defines, None without the decorator."""
+    member = _member_in(owner, name)
+    forms = [member, *overloads_of(owner, name, member)]
+    marks = [mark for mark in map(_mark_of, forms) if mark is not None]
+    return common_roles(f"{owner.__name__}.{name}", marks) if marks else None
+
+
+def _mark_of(member: object) -> frozenset[str] | None:
+    """Return the outermost roles of a function and of those that it wraps."""
+    for layer in layers_of(member):
+        if ROLES in (attributes := getattr(layer, "__dict__", {})):
+            return frozenset(attributes[ROLES])
+    return None
+
+
+def _hidden_marks(member: object) -> list[frozenset[str]]:
+    """Return the roles behind decorators that do not use `functools.wraps`.
+
+    Such a function may also be a helper of the decorator. So its roles never replace others.
+    """
+    marks: list[frozenset[str]] = []
+    layers = layers_of(member)[-1:]
     for layer in layers:  # The list grows meanwhile.
         attributes: dict[str, Any] = getattr(layer, "__dict__", {})
         if ROLES in attributes:
-            return frozenset(attributes[ROLES])
+            marks.append(attributes[ROLES])
+            continue
         held = list(attributes.values())
         for cell in layer.__closure__ or () if inspect.isfunction(layer) else ():
             with contextlib.suppress(ValueError):  # The variable has no value yet.
                 held.append(cell.cell_contents)
         # `isinstance` would evaluate a lazy proxy, such as Django's settings.
         layers += [each for each in held if type(each) is FunctionType and each not in layers]
-    return None
+    return marks

@@ -224,9 +224,7 @@ class CalleeStub:
             callback_interceptors=callback_interceptors,
         )
         dispatcher = make()
-        # The user has not asked for the roles of the recipes.
-        is_recipe = type(implementation).__module__.startswith("liferaft.")
-        if self._is_open_to_network and not is_recipe and interface.needs_roles(implementation):
+        if self._is_open_to_network and interface.needs_own_roles(implementation):
             raise ConfigurationError(
                 f"{name} needs roles, but other machines could call {self._address} without any:"
                 " give the server tokens (tokens=, --tokens), or a TLS authority"

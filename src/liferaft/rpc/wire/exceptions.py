@@ -330,6 +330,10 @@ def _recreate(
         # message if the server raised a subclass, or replaced a value that it could not send.
         # Python prints the message and the notes, so they must not control the terminal.
         error = _create_with_text(cls, args, attributes | {_TEXT: message})
+    if isinstance(error, SyntaxError):  # Python prints its attributes, and not its message.
+        for name in ("msg", "filename", "lineno", "text"):
+            if isinstance(value := getattr(error, name), str):
+                setattr(error, name, escape_controls(value))
     if _CAUSE in nested:
         object.__setattr__(error, _CAUSE, nested[_CAUSE])
     vars(error)[_TRACEBACK] = failure.traceback
