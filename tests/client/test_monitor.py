@@ -4,6 +4,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import AsyncIterator
+from concurrent.futures import Future
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from liferaft import AsyncMonitor
 from liferaft.client import node_connection
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus, StatusSource
 from liferaft.node.certificates import issue_certificate, make_authority
+from liferaft.transport import names
 from liferaft.transport.tls import Credentials
 from tests.certificates import Files
 from tests.client.reports import follower
@@ -104,8 +106,25 @@ async def test_a_connection_that_closes_without_an_alert_is_no_failure_of_tls(
     assert "certificate" not in found.cause
 
 
-async def test_a_monitor_connects_again_while_the_name_server_fails(
+def unanswered() -> Future[list[str]]:
+    lookup: Future[list[str]] = Future()
+    lookup.set_running_or_notify_cancel()
+    return lookup
+
+
+async def test_a_silent_name_server_is_not_reported_as_a_silent_machine(
     monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(node_connection, "HANDSHAKE_TIMEOUT", 0.01)
+    monkeypatch.setattr(names, "_start_lookup", lambda _: unanswered())
+
+    with pytest.raises(liferaft.Unreachable, match="the name server does not answer"):
+        await node_connection.probe("db1:7400")
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_a_monitor_connects_again_while_the_name_server_fails(
+    monkeypatch: pytest.MonkeyPatch, is_silent: bool
 ) -> None:
     look_up = socket.getaddrinfo
     is_failing = False
@@ -123,6 +142,8 @@ async def test_a_monitor_connects_again_while_the_name_server_fails(
         await connection.stub()
         await connection.close()
         is_failing = True
+        if is_silent:
+            monkeypatch.setattr(names, "_start_lookup", lambda _: unanswered())
 
         status = await (await connection.stub()).status()
         await connection.close()

@@ -5,7 +5,6 @@ difference between a process that is down, one that is paused, and one that refu
 """
 
 import asyncio
-import socket
 from contextlib import suppress
 from contextvars import Context
 from typing import Final
@@ -19,7 +18,8 @@ from liferaft.rpc.client.router import Router
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.deadline import deadline, time_left
 from liferaft.rpc.runtime.stub import core_of
-from liferaft.transport.address import parse_address
+from liferaft.transport.address import Address, parse_address
+from liferaft.transport.names import HostName, is_ip
 from liferaft.transport.system import check_kind
 from liferaft.transport.tcp import reason_of
 
@@ -43,7 +43,7 @@ class NodeConnection:
         self._connecting: asyncio.Task[None] | None = None
         self._checking: asyncio.Task[None] | None = None
         self._failure: LiferaftError | None = None
-        self._was_connected = False
+        self._name = HostName()
         self._paused = Unreachable(f"{address} {ProblemKind.PAUSED.value.text}")
 
     def status_after(self, error: LiferaftError) -> ConnectionStatus:
@@ -83,7 +83,8 @@ class NodeConnection:
     async def _connect(self) -> None:
         await self._drop()
         try:
-            await self._probe()
+            if not await probe(self.address, self._name):
+                raise self._paused
             self._stub = await self._creator.aconnect_in_background(self.address)
             with deadline(HANDSHAKE_TIMEOUT):
                 await _connection_of(self._stub).wait_bound()
@@ -94,19 +95,7 @@ class NodeConnection:
             await self._drop()
         else:
             self._failure = None
-            self._was_connected = True
             self._checking = asyncio.create_task(self._check_until_refused())
-
-    async def _probe(self) -> None:
-        """Raise `Unreachable` if the node is down or paused."""
-        try:
-            is_running = await probe(self.address)
-        except Unreachable as error:
-            if self._was_connected and isinstance(error.__cause__, socket.gaierror):
-                return  # The stub may still know the previous address of the name.
-            raise
-        if not is_running:
-            raise self._paused
 
     async def _check_until_refused(self) -> None:
         """Return when a new connection fails. `stub` then connects again, and finds the reason.
@@ -137,24 +126,25 @@ def _connection_of(stub: object) -> ClientConnection:
     return router.connections[0]
 
 
-async def probe(address: str) -> bool:
+async def probe(address: str, name: HostName | None = None) -> bool:
     """Return whether the process at `address` reacts to a connection; raises `Unreachable`.
 
     The kernel accepts connections for a process that is stuck or paused. A running node closes a
-    connection that ends without a handshake, with or without TLS.
+    connection that ends without a handshake, with or without TLS. `name` keeps the last answer of
+    the name server from one probe to the next.
     """
     at = parse_address(address)
     check_kind(at)
-    opening = (
-        asyncio.open_unix_connection(at.host)
-        if at.kind == "unix"
-        else asyncio.open_connection(at.host, at.port)
-    )
+    silent = "the name server"
     try:
         async with asyncio.timeout(HANDSHAKE_TIMEOUT):
-            reader, writer = await opening
+            hosts = [at.host]
+            if at.kind == "tcp" and not is_ip(at.host):
+                hosts, _ = await (name or HostName()).resolve(at)
+            silent = "the machine"
+            reader, writer = await _open(at, hosts)
     except (OSError, UnicodeError) as error:
-        reason = reason_of(error) or "the machine does not answer"
+        reason = reason_of(error) or f"{silent} does not answer"
         raise Unreachable(f"cannot connect to {address}: {reason}") from error
     try:
         writer.write_eof()
@@ -169,3 +159,13 @@ async def probe(address: str) -> bool:
         with suppress(OSError):
             await writer.wait_closed()
     return True
+
+
+async def _open(at: Address, hosts: list[str]) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Connect to the first of the hosts that accepts; raises the `OSError` of the last one."""
+    if at.kind == "unix":
+        return await asyncio.open_unix_connection(at.host)
+    for host in hosts[:-1]:
+        with suppress(OSError):  # A name often has an address, such as ::1, without a listener.
+            return await asyncio.open_connection(host, at.port)
+    return await asyncio.open_connection(hosts[-1], at.port)

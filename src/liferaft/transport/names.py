@@ -38,7 +38,7 @@ Connect = Callable[[str], Coroutine[Any, Any, Transport]]
 """A function that connects to one IP address, or raises `Unreachable`."""
 
 
-class _Name:
+class HostName:
     """The last answer for a host name, and the addresses that were tried, the most recent last."""
 
     def __init__(self) -> None:
@@ -74,6 +74,15 @@ def _is_name_gone(error: BaseException) -> bool:
     return isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME
 
 
+def lookup_reason(error: socket.gaierror) -> str:
+    """Return the cause of a failed lookup, for an error message."""
+    return (
+        "unknown host name"
+        if _is_name_gone(error)
+        else "unknown host name, or the name server failed"
+    )
+
+
 class NameConnector:
     """Connects to the first IP address of a name that accepts the connection.
 
@@ -82,19 +91,19 @@ class NameConnector:
     """
 
     def __init__(self) -> None:
-        self._names: dict[Address, _Name] = {}
+        self._names: dict[Address, HostName] = {}
 
     async def connect(self, address: Address, connect: Connect) -> Transport:
         """Return a connection; raises `Unreachable` with the reason for each IP address."""
         if is_ip(address.host):
             return await connect(address.host)
-        name = self._names[address] = self._names.pop(address, _Name())
+        name = self._names[address] = self._names.pop(address, HostName())
         if len(self._names) > NAMES_MAX:
             del self._names[next(iter(self._names))]
         try:
             ips, lookup_error = await name.resolve(address)
         except (OSError, UnicodeError) as error:
-            reason = "unknown host name" if isinstance(error, socket.gaierror) else error
+            reason = lookup_reason(error) if isinstance(error, socket.gaierror) else error
             raise Unreachable(f"cannot connect to {address}: {reason}") from error
         tried = name.tried = dict.fromkeys(ip for ip in name.tried if ip in ips)
 

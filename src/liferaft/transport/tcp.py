@@ -20,7 +20,7 @@ from liferaft.transport.accept_loop import AcceptLoop
 from liferaft.transport.address import Address
 from liferaft.transport.base import NothingListens, Transport
 from liferaft.transport.exposure import Exposure, check_exposure
-from liferaft.transport.names import is_ip, resolve
+from liferaft.transport.names import is_ip, lookup_reason, resolve
 from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport, advice_for_used
 from liferaft.transport.tls import Credentials
 from liferaft.transport.tls_session import TlsSession
@@ -238,7 +238,7 @@ def _describe_accepted(stream: asyncio.Transport) -> str:
 def reason_of(error: Exception) -> str:
     """Return the text of an error without the numbers and addresses that asyncio adds."""
     if isinstance(error, socket.gaierror):
-        return "unknown host name"
+        return lookup_reason(error)
     if isinstance(error, OSError) and error.errno is not None:
         words = error_text(error)
         return words[:1].lower() + words[1:]

@@ -158,8 +158,8 @@ MUTANTS = (
     ),
     Mutant(
         "serve_the_data_of_a_refused_etcd_client",
-        Edit("_Connection.data_received", "self.transport.is_closing()", "False"),
-        test="test_data_that_arrives_after_a_refusal_is_not_served",
+        Edit("_Connection.connection_made", "self._transport.abort()", "pass"),
+        test="test_a_connection_that_is_not_admitted_is_not_read",
     ),
     Mutant(
         "keep_an_etcd_process_that_misses_revocations",
