@@ -220,6 +220,29 @@ async def test_the_oldest_unfinished_handshake_gives_way_after_its_grace(
     assert ["closed", "open", "open"] == [each.state() for each in peers]
 
 
+async def test_a_silent_connection_has_a_shorter_grace(
+    site: Site, monkeypatch: pytest.MonkeyPatch, tls: Callable[[], ssl.SSLContext]
+) -> None:
+    monkeypatch.setattr(listener, "NEW_MAX", 2)
+    site.listen(tls=tls)
+    peers = [await site.connect() for _ in range(3)]
+    await site.advance(GRACE / 2)
+
+    assert ["closed", "open", "open"] == [each.state() for each in peers]
+
+
+async def test_a_huge_first_message_of_tls_is_not_kept(
+    site: Site, tls: Callable[[], ssl.SSLContext]
+) -> None:
+    site.listen(tls=tls)
+    header = b"\x16\x03\x01" + (16_000).to_bytes(2)
+    peer = await site.connect(header + b"\x01" + (100_000).to_bytes(3) + bytes(15_996))
+    await peer.send(header + bytes(16_000))
+    await peer.send(header + bytes(16_000))
+
+    assert "closed" == peer.state()
+
+
 async def test_many_clients_that_arrive_at_once_are_all_served(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

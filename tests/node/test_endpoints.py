@@ -102,6 +102,13 @@ async def test_a_request_may_arrive_in_pieces(address: str) -> None:
         assert connection.recv(100).startswith(b"HTTP/1.0 200")
 
 
+async def test_the_headers_are_not_parsed(address: str) -> None:
+    """The standard library raises `TypeError` for this one, and takes seconds for others."""
+    header = b"Content-Type: multipart/x; boundary*=a; boundary*0=b"
+    with connect(address, b"GET /livez HTTP/1.1\r\n" + header + b"\r\n\r\n") as connection:
+        assert connection.recv(100).startswith(b"HTTP/1.0 200")
+
+
 async def test_large_headers_are_not_read(address: str) -> None:
     header = b"Cookie: " + b"a" * endpoints_module.REQUEST_BYTES_MAX
     with connect(address, b"GET /livez HTTP/1.1\r\n" + header + b"\r\n\r\n") as connection:

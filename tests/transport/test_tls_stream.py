@@ -162,6 +162,22 @@ class TestHandshake:
                 await end_all(await acceptor.next_transport())
         await listener.close()
 
+    async def test_silent_connections_do_not_displace_a_handshake_that_has_begun(
+        self, files: Files, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(HANDSHAKE_TIMEOUT, 1000.0)
+        monkeypatch.setattr("liferaft.transport.tls_stream.HANDSHAKES_MAX", 2)
+        acceptor = Acceptor()
+        listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, acceptor)
+        distant = Peer(files, listener.address)
+        await distant.begin_handshake()
+        older, newer = Peer(files, listener.address), Peer(files, listener.address)
+        with distant.socket, older.socket, newer.socket:
+            assert b"" == await older.read()
+            distant.socket.sendall(distant.session.take_records())
+            await end_all(await acceptor.next_transport())
+        await listener.close()
+
     async def test_many_clients_may_shake_hands_at_once_while_descriptors_are_free(
         self, files: Files
     ) -> None:

@@ -153,6 +153,8 @@ class _Connections:
         else:
             group, grace = self.new, GRACE
         oldest = next(iter(group), None)
+        if oldest is not None and oldest.is_silent:
+            grace = GRACE_WITHOUT_FILES  # A real client sends its first bytes at once.
         # Activity does not renew the grace, or a byte each second would keep all room.
         if oldest is None or asyncio.get_running_loop().time() < oldest.accepted_at + grace:
             return False
@@ -182,6 +184,13 @@ class _Connection(asyncio.Protocol):
         self._task = asyncio.create_task(self._run(accepted))
         connections.open.add(self)
         connections.new[self] = None
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether no byte has arrived."""
+        if isinstance(self._socket, TlsStream):
+            return not self._socket.handshake_bytes
+        return self._chosen is None and not self._first
 
     def drop(self) -> None:
         """Close the connection at once."""

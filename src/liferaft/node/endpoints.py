@@ -51,10 +51,9 @@ MANY_FILES: Final = 16_384
 """With this limit of open files, the node's clients cannot need all of them."""
 
 ROUND_PAUSE: Final = 0.002
-REQUEST_PAUSE: Final = 0.01
-"""Seconds after each round of accepting and reading, and after each complete request. All threads
-share the GIL with the event loop, so a flood must not get much of it. The first pause is short,
-because a probe waits in the kernel behind all silent connections."""
+"""Seconds after each round of accepting and reading. All threads share the GIL with the event loop,
+so a flood must not get much of it. The pause is short, because a probe waits in the kernel behind
+all other connections."""
 POLL_INTERVAL: Final = 0.5
 
 _log: Final = logging.getLogger("liferaft.node")
@@ -180,7 +179,6 @@ class Endpoints:
                 with suppress(OSError):  # It has just been closed.
                     oldest.shutdown(socket.SHUT_RDWR)
             threading.Thread(target=self._answer, args=(connection, request), daemon=True).start()
-            time.sleep(REQUEST_PAUSE)
         elif not data or len(received) >= REQUEST_BYTES_MAX or len(request.pieces) >= PIECES_MAX:
             self._take(connection).close()
 
@@ -214,7 +212,9 @@ class _Handler(BaseHTTPRequestHandler):
     timeout = SOCKET_TIMEOUT
 
     def __init__(self, connection: socket.socket, request: _Request, endpoints: Endpoints) -> None:
-        self._received = b"".join(request.pieces)
+        # No header is used, and `email` takes quadratic time for some, or raises an exception.
+        first_line, _, _ = b"".join(request.pieces).partition(b"\n")
+        self._received = first_line + b"\n\r\n"
         self._endpoints = endpoints
         super().__init__(connection, request.client, cast("Any", None))
 

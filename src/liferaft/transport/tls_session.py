@@ -34,6 +34,7 @@ class TlsSession:
             server_side=server_name is None,
             server_hostname=server_name,
         )
+        self.is_server: Final = server_name is None
         self.received = b""
         """Decrypted bytes. The user removes them when it handles them."""
         self.has_ended = False

@@ -53,7 +53,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._handshake_timer: asyncio.TimerHandle | None = None
         self._handshake_ended = asyncio.Event()
         self._handshake_error: Exception | None = None
-        self._handshake_bytes = 0
+        self.handshake_bytes = 0
+        """The bytes that have arrived during the handshake."""
         self._is_established = False
         self._is_reading_paused = False
         self._is_lost = False
@@ -193,7 +194,9 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     # Internals.
 
     def _continue_handshake(self, records: bytes) -> None:
-        self._handshake_bytes += len(records)
+        self.handshake_bytes += len(records)
+        if self._handshakes is not None:
+            self._handshakes.note_data(self)
         has_succeeded = self.session.continue_handshake(records)
         self.write_records(self.session.take_records())
         if self.session.error is not None:
@@ -205,7 +208,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._inner.connection_made(self)
             if not self._socket.is_closing():
                 self.data_received(b"")  # Data may have arrived with the end of the handshake.
-        elif self._handshakes is not None and self._handshake_bytes > HANDSHAKE_BYTES_MAX:
+        elif self.session.is_server and self.handshake_bytes > HANDSHAKE_BYTES_MAX:
             self.abort()
 
     def _time_out(self) -> None:
@@ -243,28 +246,36 @@ class Handshakes:
 
     The server does not know these connections yet, so the listener must limit and close them. It
     drops the oldest first: a real client finishes in one round trip, and connects again if it is
-    dropped.
+    dropped. While most connections are silent, only these are dropped, so that they cannot displace
+    a distant client.
     """
 
     def __init__(self) -> None:
-        # The oldest first.
+        # Both have the oldest first. The second has those on which nothing has arrived.
         self._running: dict[TlsStream, None] = {}
+        self._silent: dict[TlsStream, None] = {}
         # These stay here until their sockets are closed.
         self._dropped: set[TlsStream] = set()
         self._is_closed = False
 
     def add(self, stream: TlsStream) -> None:
         """Register an accepted connection, or abort it if the listener has just closed."""
-        self._running[stream] = None
+        self._running[stream] = self._silent[stream] = None
         count = len(self._running)
         if self._is_closed:
             self._drop(stream)
         elif count > HANDSHAKES_MAX or (count > HANDSHAKES_MIN and descriptors.are_used_up()):
-            self._drop(next(iter(self._running)))
+            is_mostly_silent = 2 * len(self._silent) > count
+            self._drop(next(iter(self._silent if is_mostly_silent else self._running)))
+
+    def note_data(self, stream: TlsStream) -> None:
+        """Record that a client has sent something."""
+        self._silent.pop(stream, None)
 
     def discard(self, stream: TlsStream) -> None:
         """Forget a connection whose handshake has ended."""
         self._running.pop(stream, None)
+        self._silent.pop(stream, None)
         self._dropped.discard(stream)
 
     async def close(self) -> None:
@@ -276,6 +287,6 @@ class Handshakes:
             await next(iter(self._dropped)).wait_handshake()
 
     def _drop(self, stream: TlsStream) -> None:
-        del self._running[stream]
+        self.discard(stream)
         self._dropped.add(stream)
         stream.abort()

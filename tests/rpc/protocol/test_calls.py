@@ -187,6 +187,19 @@ def test_retransmission_of_a_large_call_is_delayed_by_size_until_receipt_is_conf
     assert [13.0, 4.0] == left
 
 
+@pytest.mark.parametrize(("last", "expected"), [(wire.STILL_RECEIVING, 16.0), (wire.Pong(), 4.0)])
+def test_a_server_that_still_receives_a_frame_may_be_silent_for_longer(
+    last: wire.Frame, expected: float
+) -> None:
+    client = ManualClient()
+    client.bind()
+    client.call()
+    client.now = 1.0
+    client.give(last)
+
+    assert expected == client.left_at(50.0)
+
+
 def test_the_timeout_of_a_large_stream_item_grows_with_its_size() -> None:
     client = ManualClient()
     client.bind()

@@ -198,7 +198,7 @@ def test_the_whole_window_is_repeated_only_after_the_reader_has_shown_a_gap() ->
     after_gap = list(sender.chunks(1, CHANNEL, 3.0))
 
     assert 5 == len(first)
-    assert first[:1] == after_silence
+    assert [Chunk(1, CHANNEL, -1, [], is_last=False)] == after_silence
     assert first == after_gap
 
 

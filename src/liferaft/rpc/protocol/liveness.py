@@ -35,6 +35,8 @@ class Liveness:
         self._asked_at = 0.0
         # When a large frame was last known to be on its way, in either direction.
         self._in_transit_at = -math.inf
+        # When the server last said that it still receives a frame.
+        self._still_receiving_at = -math.inf
         # Whether the transport has paused sending because its write buffer is full.
         self._is_sending_paused = False
 
@@ -55,6 +57,10 @@ class Liveness:
     def note_slow_frame(self, now: float) -> None:
         """Record that a frame is still on its way, in either direction."""
         self._in_transit_at = now
+
+    def note_still_receiving(self, now: float) -> None:
+        """Record that the server still receives a frame of this client."""
+        self._in_transit_at = self._still_receiving_at = now
 
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether the transport's write buffer is full, and restart the silence timer."""
@@ -90,7 +96,11 @@ class Liveness:
             # Do not count silence from before the request was sent: an idle server has no reason to
             # send anything.
             silent_since = max(quiet_since, self._asked_at, arrives_at)
-            return since + timing.ping_busy, silent_since + timing.silence_busy_max
+            # An upload can fill a queue of many seconds. TCP's acknowledgements wait in it too, and
+            # that holds up the server's further notices.
+            is_uploading = self._still_receiving_at >= quiet_since
+            silence_max = timing.silence_idle_max if is_uploading else timing.silence_busy_max
+            return since + timing.ping_busy, silent_since + silence_max
         # If the last ping is unanswered, it may have been lost, so ping again at the shorter
         # interval.
         pause = timing.ping_busy if self._pinged_at > quiet_since else timing.ping_idle

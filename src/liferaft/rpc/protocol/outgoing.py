@@ -672,7 +672,7 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _working(self, frame: wire.Working, now: float) -> None:
         if frame == wire.STILL_RECEIVING:
-            self.liveness.note_slow_frame(now)
+            self.liveness.note_still_receiving(now)
             return
         if frame.is_waiting and self.handshake.is_durable:
             self._start_waiting(frame.number, now)

@@ -13,6 +13,7 @@ as one more item, so it is acknowledged and resent like any item. `Credit` frame
 acknowledged, so they can be lost. A sender that waits for credit therefore sends, at the same
 intervals, an empty chunk with an old sequence number. The receiver answers every such duplicate
 with its current credit (as TCP probes a closed window, RFC 9293, section 3.8.6.1).
+A sender probes in the same way before it repeats more than a packet of data.
 
 Times are passed in as `now`, in seconds. There is no I/O here, and no clock.
 """
@@ -28,6 +29,7 @@ from liferaft.rpc.protocol.retransmission import (
     BACKOFF_MAX,
     BYTES_PER_SECOND_MIN,
     LARGE_BYTES_PER_SECOND,
+    PACKET_BYTES,
 )
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Chunk, Credit
@@ -155,12 +157,13 @@ class Sender:
                 # resent copies do not pile up on a slow connection.
                 self._rate = max(self._rate / 2, BYTES_PER_SECOND_MIN)
             self._resend_at = now + self._resend_after
-            probe = Chunk(number, channel, self._next_sequence - 1, [], is_last=False)
-            missing = [sent.chunk for sent in self._sent] or [probe]
-            # Silence alone may mean that the connection is slow, and a copy of the whole window
-            # would delay it further.
-            is_cheap = self._held_bytes <= CHUNK_BYTES
-            yield from missing if self._is_credit_repeated or is_cheap else missing[:1]
+            # Silence alone may mean that the connection is slow, and copies would delay it further.
+            if self._sent and (self._is_credit_repeated or self._held_bytes <= PACKET_BYTES):
+                self._is_credit_repeated = False
+                yield from [sent.chunk for sent in self._sent]
+            else:
+                acknowledged = self._sent[0].chunk.sequence if self._sent else self._next_sequence
+                yield Chunk(number, channel, acknowledged - 1, [], is_last=False)
         while self._offered or self._is_end_offered:
             chunk = self._next_chunk(number, channel)
             self._sent.append(_Sent(chunk, self._next_sequence, now))
