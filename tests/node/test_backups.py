@@ -20,7 +20,7 @@ from liferaft.cluster.status.report import BackupFigures, Problem
 from liferaft.cluster.status.tolerance import judge_members
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, DiskFull
-from liferaft.node.backups import BackupPolicy, Backups
+from liferaft.node.backups import SMALL_BYTES, BackupPolicy, Backups
 from liferaft.node.metrics import exposition
 from liferaft.recipe_warnings import backup_warnings
 from liferaft.recipes.todo import TodoList
@@ -215,6 +215,7 @@ async def volume(tmp_path: Path) -> AsyncIterator[Volume]:
 
         with (
             patch("liferaft.node.backups.SystemDisk", Disk),
+            patch("liferaft.node.backups.SMALL_BYTES", 0),
             patch.object(node, "needed_free_bytes", return_value=100_000_000),
         ):
             for second in (1, 2, 3, 4):
@@ -227,6 +228,40 @@ async def test_only_as_many_old_backups_are_deleted_as_a_new_one_needs(volume: V
     await volume.back_up(5)
 
     assert [2, 3, 4, 5] == volume.seconds()
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "seconds"),
+    [(150_000_000, [1, 2, 3, 4, 5]), (50_000_000, [1, 2, 3, 4, 5]), (2**20 + 100, [2, 3, 4, 5])],
+)
+async def test_small_backups_give_way_only_to_a_new_one(
+    volume: Volume, free_bytes: int, seconds: list[int]
+) -> None:
+    volume.leave_free(free_bytes)
+    with patch("liferaft.node.backups.SMALL_BYTES", SMALL_BYTES):
+        await volume.back_up(5)
+
+    assert seconds == volume.seconds()
+
+
+async def test_small_backups_make_room_for_a_large_one_beside_the_node(volume: Volume) -> None:
+    volume.leave_free(100_000_000 + 2**20 + 100)
+    with patch.multiple("liferaft.node.backups", SMALL_BYTES=SMALL_BYTES, SYNC_BYTES=100):
+        await volume.back_up(5)
+
+    assert [2, 3, 4, 5] == volume.seconds()
+
+
+async def test_a_volume_that_reports_no_size_counts_as_ample(tmp_path: Path) -> None:
+    async with node_with_values(tmp_path) as node:
+        volume = Volume(node, tmp_path / "b")
+        with patch("shutil.disk_usage", return_value=Mock(total=0, free=0)):
+            for second in (1, 2, 3, 4):
+                await volume.back_up(second)
+            node._note_free(SystemDisk().free_bytes(str(tmp_path)))
+
+        assert [1, 2, 3, 4] == volume.seconds()
+        assert node.status().disk_free_bytes is None
 
 
 async def test_deleted_backups_are_reported_until_the_node_has_all_again(

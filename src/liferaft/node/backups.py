@@ -48,6 +48,9 @@ SPACE_FACTOR: Final = 2
 """Old backups are deleted below this multiple of the free space that the node needs. So they are
 gone before the node reports a low disk, and before the cluster refuses the growth of actors."""
 
+SMALL_BYTES: Final = 16 * 1024 * 1024
+"""Old backups of this total size would not help the node, so they only give way to a new backup."""
+
 _MARGIN_BYTES: Final = 1024 * 1024
 """A file takes more space than its size: whole blocks, and the file system's own data."""
 
@@ -217,9 +220,15 @@ class Backups:
             self._directory.mkdir(parents=True, exist_ok=True)
             is_shared = data.exists() and data.stat().st_dev == self._directory.stat().st_dev
             reserved_bytes = needed_bytes if is_shared else 0
+            # A small backup takes less than one file of the log, and is worth more on a low disk.
+            is_large = written_bytes + more_bytes > SYNC_BYTES
+            required_bytes = (reserved_bytes if is_large else 0) + _MARGIN_BYTES
             with self._deleting:
                 left_bytes = SystemDisk().free_bytes(str(self._directory)) - more_bytes
                 wanted_bytes = SPACE_FACTOR * reserved_bytes + _MARGIN_BYTES
+                if left_bytes < wanted_bytes:
+                    useful_bytes = left_bytes + self._old_bytes(prefix) - SMALL_BYTES
+                    wanted_bytes = max(min(wanted_bytes, useful_bytes), required_bytes)
                 for path in self._expendable(prefix) if left_bytes < wanted_bytes else ():
                     # Add the sizes, because some file systems report freed space only later.
                     left_bytes += path.stat().st_size
@@ -227,8 +236,6 @@ class Backups:
                     loop.call_soon_threadsafe(self._note_deleted, path)
                     if left_bytes >= wanted_bytes:
                         break
-            # A small backup takes less than one file of the log, and is worth more on a low disk.
-            is_large = written_bytes + more_bytes > SYNC_BYTES
             if is_shared and is_large and left_bytes < reserved_bytes:
                 raise DiskFull(
                     f"the backup would leave less than {size_text(reserved_bytes)} free for the"
@@ -241,6 +248,12 @@ class Backups:
     def _note_deleted(self, path: Path) -> None:
         self._deleted_for_space += 1
         self._node.event_log.note(EventKind.BACKUP_DELETED, path=str(path))
+
+    def _old_bytes(self, prefix: str) -> int:
+        """Return the size of all but the newest backups. Unlike `_expendable`, it reads no file."""
+        past, future = self._existing(prefix)
+        old = [*future.values(), *past.values()][:-KEEP_MIN]
+        return sum(each.stat().st_size for each in old)
 
     def _expendable(self, prefix: str) -> list[Path]:
         """Return the backups that may be deleted for lack of space, in the order of deletion."""

@@ -55,6 +55,9 @@ Network connections can temporarily use up all file descriptors. An `open` that 
 reason has written nothing, so it can be retried.
 """
 
+UNKNOWN_FREE_BYTES: Final = 2**50
+"""The free space of a file system that reports no size, as ramfs and some FUSE mounts do."""
+
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 LOCK_RELEASE_TIMEOUT: Final = 5.0
@@ -464,7 +467,8 @@ class SystemDisk(Disk):
 
     @override
     def free_bytes(self, path: str) -> int:
-        return shutil.disk_usage(path).free
+        usage = shutil.disk_usage(path)
+        return usage.free if usage.total else UNKNOWN_FREE_BYTES
 
     @override
     def lock(self, path: str) -> Callable[[], None]:
