@@ -68,4 +68,5 @@ async def _check_files(
     # A halted node must not take a replacement snapshot, because its state may be incomplete.
     if driver.halt is None:
         await node.store.replace_deleted()
+        await node.store.drop_expired()
     return free_bytes

@@ -126,6 +126,19 @@ async def test_a_reader_keeps_the_values_of_its_snapshot() -> None:
             await node.blobs.read(index, [id_of(A1)], asks_members=True)
 
 
+async def test_the_values_of_a_reader_are_deleted_without_a_further_snapshot() -> None:
+    async with running() as cluster:
+        await cluster.store(A1)
+        node = cluster.nodes["n1"]
+        await node.blobs.positions(node.store.base.index, [])
+        await cluster.store(A2)
+        await cluster.store(A3)
+        await asyncio.sleep(20)
+        assert {A1, A2, A3} == cluster.stored("n1")
+        await asyncio.sleep(12)
+        assert {A2, A3} == cluster.stored("n1")
+
+
 async def test_many_new_values_are_written_at_once_and_not_deleted() -> None:
     async with running() as cluster:
         cluster.machines["n1"].blobs.limits = BlobLimits(unwritten_bytes=10)
@@ -319,6 +332,29 @@ async def test_a_fetch_first_deletes_the_values_of_abandoned_fetches() -> None:
         with pytest.raises(Refused):
             await cluster.nodes["n3"].blobs.repair.complete(Manifest.of([id_of(A2)]), "n1", 99)
         assert set() == cluster.stored("n3")
+
+
+async def test_a_fetch_that_does_not_fit_frees_its_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as cluster:
+        await cluster.store(B1)
+        await cluster.stop("n3")
+        for value in (A1, A2, A3):
+            await cluster.store(value)
+        await cluster.start("n3")
+        blobs = cluster.nodes["n3"].store.blobs
+        put = blobs.put
+
+        def put_and_fail(packed: Mapping[bytes, bytes]) -> None:
+            put(packed)
+            raise OSError(errno.ENOSPC, "no space is left")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(blobs, "put", put_and_fail)
+            await asyncio.sleep(5)
+        assert {B1} == cluster.stored("n3")
+        assert 1 == len(cluster.disk("n3").names("/data/snapshots"))
+        await asyncio.sleep(10)
+        assert {A3, B1} == cluster.stored("n3")
 
 
 async def test_a_value_that_only_an_outdated_state_names_is_not_called_lost() -> None:

@@ -204,6 +204,18 @@ def test_a_full_file_is_no_damage(
         assert (1, VALUES) == (store.generation(), read(store))
 
 
+def test_new_values_leave_the_space_for_a_deletion(
+    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SystemDisk, "free_bytes", lambda *_: 10 * 2**20 + 450_000)
+    with opened(tmp_path) as store:
+        with pytest.raises(OSError, match="no space") as raised:
+            store.put(pack(make_values(10, 50_000)))
+        assert errno.ENOSPC == raised.value.errno
+        store.put(pack(make_values(8, 50_000)))
+        store.put(pack(make_values(10, 50_000)))  # The write-ahead log has some of its space now.
+
+
 def test_a_failed_sync_is_reported_as_such() -> None:
     error = sqlite3.OperationalError("disk I/O error")
     error.sqlite_errorname = "SQLITE_IOERR_FSYNC"

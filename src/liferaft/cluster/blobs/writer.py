@@ -60,6 +60,7 @@ class BlobWriter:
         self.error: OSError | None = None
         """The error of the last write, if that has failed."""
         memory.on_resized = self._resized
+        snapshots.on_expired = self.must_sweep.set
 
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
         """Call a method of the store on a thread. A failed sync ends the node, as for the log."""

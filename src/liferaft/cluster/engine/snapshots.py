@@ -12,6 +12,7 @@ complete and on stable storage. At most one snapshot is taken and one fetched at
 
 import asyncio
 import contextlib
+import logging
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing
@@ -38,8 +39,10 @@ from liferaft.rpc.client.download import PIECE_BYTES, download
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.interface import role
 from liferaft.storage.blobs.values import Manifest
-from liferaft.storage.disk import Disk
+from liferaft.storage.disk import Disk, is_full
 from liferaft.storage.snapshots.store import SnapshotStore
+
+_log: Final = logging.getLogger("liferaft.cluster")
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
@@ -209,6 +212,9 @@ TAKE_AGAIN_AFTER = 30.0
 
 FETCH_AGAIN_AFTER = 0.5
 """Seconds to wait after a failed fetch before asking the leader to offer a snapshot again."""
+
+FETCH_AGAIN_WHEN_FULL_AFTER = 10.0
+"""Further seconds if the snapshot did not fit, because the next attempt copies everything again."""
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -404,6 +410,8 @@ class Snapshots:
             await self.store.keep_fetched(snapshot)
         except (LiferaftError, OSError) as error:
             self._event_log.fetch_failed(snapshot, effect.source, error)
+            if isinstance(error, OSError) and is_full(error):
+                await self._abandon_fetch()
             await asyncio.sleep(FETCH_AGAIN_AFTER)
             self._post(SnapshotLost(snapshot))
         else:
@@ -411,6 +419,15 @@ class Snapshots:
             self._fetched = (snapshot, prepared, manifest)
             self._post(SnapshotFetched(snapshot))
             self._is_fetch_reported = True
+
+    async def _abandon_fetch(self) -> None:
+        """Free the space of a fetch that does not fit, so that a smaller snapshot can follow."""
+        try:
+            await self.store.drop_fetched()
+        except OSError as error:
+            _log.warning("the parts of a fetched snapshot stay on the disk: %s", error)
+        self._blobs.writer.must_sweep.set()
+        await asyncio.sleep(FETCH_AGAIN_WHEN_FULL_AFTER)
 
     async def _fetch_file(self, effect: FetchSnapshot) -> Manifest:
         snapshot, store = effect.snapshot, self.store

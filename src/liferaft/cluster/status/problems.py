@@ -77,7 +77,13 @@ class ProblemKind(Enum):
     STOPPED_APPLYING = _Wording(
         "{reason}", "follow the advice in the log of {node}", "a-node-has-stopped-applying"
     )
-    DISK_FULL = _Wording("its disk is full", *_FREE_SPACE)
+    DISK_FULL = _Wording(
+        "its disk is full",
+        "on the machine of {node}, free space or enlarge the volume. Otherwise replace the node. Do"
+        " not delete files in the data directory, except for replaced-* after a restore",
+        "a-disk-is-full-or-slow",
+        "df -h {data:quoted}",
+    )
     DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
     CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
     VALUES_UNREADABLE = _Wording(

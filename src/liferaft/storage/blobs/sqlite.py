@@ -47,6 +47,8 @@ _STATEMENT_BLOBS: Final = 480
 
 _ROW_ID_MAX: Final = 2**62
 
+_PAGE_BYTES: Final = 4096
+
 _FREE_PAGES_MAX: Final = 32 * 1024
 """The file keeps these 128 MiB of free pages, or a quarter of its size if that is less. The next
 snapshot reuses them, whereas returning them moves other pages."""
@@ -54,11 +56,15 @@ snapshot reuses them, whereas returning them moves other pages."""
 _SCARCE_BYTES: Final = 1024 * 1024 * 1024
 """With less free space, the file keeps no free pages: only the volume's space lets actors grow."""
 
+_LEFT_BYTES: Final = 2 * 1024 * 1024
+"""New values leave this much free space. Without any, the snapshot that would free values can be
+neither taken nor fetched."""
+
 _VACUUM_PAGES: Final = 2048
 """The pages that one transaction returns. The write-ahead log needs room for as many."""
 
-_SETUP: Final = """
-    PRAGMA page_size = 4096;
+_SETUP: Final = f"""
+    PRAGMA page_size = {_PAGE_BYTES};
     PRAGMA auto_vacuum = INCREMENTAL;
     PRAGMA journal_mode = WAL;
     CREATE TABLE IF NOT EXISTS blobs (id BLOB NOT NULL UNIQUE, data BLOB NOT NULL);
@@ -202,6 +208,7 @@ class _Database:
 
     def put(self, packed: Mapping[BlobId, bytes]) -> None:
         with self._writer.use() as connection:
+            self._check_space(connection, sum(map(len, packed.values())))
             with connection:
                 connection.execute("BEGIN")
                 for rows in chunks(packed.items(), _STATEMENT_BLOBS):
@@ -209,6 +216,19 @@ class _Database:
                     connection.execute(statement, list(chain.from_iterable(rows)))
             _checkpoint(connection)
         self.check()
+
+    def _free_bytes(self) -> int:
+        return self._disk.free_bytes(str(Path(self.path).parent))
+
+    def _check_space(self, connection: sqlite3.Connection, size_bytes: int) -> None:
+        # The values go to the write-ahead log and then to the file. Both reuse their own space.
+        log_path = Path(f"{self.path}-wal")
+        in_log = log_path.stat().st_size if log_path.exists() else 0
+        in_file = _row(connection, "PRAGMA freelist_count")[0] * _PAGE_BYTES
+        log_bytes = max(size_bytes, _VACUUM_PAGES * _PAGE_BYTES)  # A later deletion must fit too.
+        added_bytes = max(log_bytes - in_log, 0) + max(size_bytes - in_file, 0)
+        if self._free_bytes() < added_bytes + _LEFT_BYTES:
+            raise OSError(errno.ENOSPC, f"no space is left for {self.path}")
 
     def repair(self, packed: Mapping[BlobId, bytes]) -> None:
         self.put(packed)
@@ -294,7 +314,7 @@ class _Database:
                     connection.execute(f"DELETE FROM blobs WHERE id IN ({_marks(page)})", page)
             (free,) = _row(connection, "PRAGMA freelist_count")
             (total,) = _row(connection, "PRAGMA page_count")
-            is_scarce = self._disk.free_bytes(str(Path(self.path).parent)) < _SCARCE_BYTES
+            is_scarce = self._free_bytes() < _SCARCE_BYTES
             surplus = free if is_scarce else free - min(_FREE_PAGES_MAX, (total - free) // 3)
             for left in range(surplus, 0, -_VACUUM_PAGES):
                 _checkpoint(connection)

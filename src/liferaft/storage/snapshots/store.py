@@ -104,8 +104,9 @@ async def open_snapshots(disk: Disk, directory: str, cluster_name: str) -> "Snap
 class SnapshotStore:
     """The snapshots in a data directory, for use from one event loop. See `open_snapshots`.
 
-    `on_damaged` is called when a snapshot turns out to be damaged after the start. `blobs` has
-    the values that the snapshots name, and must be closed after its use.
+    `on_damaged` is called when a snapshot turns out to be damaged after the start, and
+    `on_expired` when `drop_expired` has deleted one. `blobs` has the values that the snapshots
+    name, and must be closed after its use.
     """
 
     def __init__(self, disk: Disk, directory: str, cluster_name: str) -> None:
@@ -121,6 +122,7 @@ class SnapshotStore:
         # The highest entry that a damaged snapshot covered.
         self._damaged = EMPTY
         self.on_damaged: Callable[[], object] = lambda: None
+        self.on_expired: Callable[[], object] = lambda: None
 
     def load(self) -> None:
         """Verify all snapshots and remove partly written files; blocking. Call it once."""
@@ -302,6 +304,16 @@ class SnapshotStore:
             self._read_at[self.path(each)] = asyncio.get_running_loop().time()
         return bool(found)
 
+    async def drop_expired(self) -> None:
+        """Delete the snapshots that were kept only for a reader that is gone. Raises `OSError`.
+
+        This cannot wait for the next snapshot, which may need their space.
+        """
+        read = [each for each in self._kept[:-KEPT] if self.path(each) in self._read_at]
+        if expired := [each for each in read if not self._was_read_recently(each)]:
+            await self._drop(expired)
+            self.on_expired()
+
     async def _is_valid(self, snapshot: Snapshot) -> bool:
         """Verify a snapshot again; rename it if it is damaged."""
         path = self.path(snapshot)
@@ -352,6 +364,18 @@ class SnapshotStore:
         self._incoming = content
         return content.manifest
 
+    async def drop_fetched(self) -> None:
+        """Delete all fetched files that are not kept, and give up their blobs. Raises `OSError`."""
+
+        def remove() -> None:
+            names = self._disk.names(self._directory) if self._disk.exists(self._directory) else []
+            for name in names:
+                if name.endswith(_FETCHED_SUFFIX):
+                    self._disk.remove(f"{self._directory}/{name}")
+
+        self._incoming = None
+        await self._disk.run(remove)
+
     def fetched_state(self, snapshot: Snapshot) -> Iterator[bytes]:
         """Yield the state of a fetched and verified snapshot in pieces; blocking."""
         return read_state(self._disk, self._fetched_path(snapshot))
@@ -392,13 +416,14 @@ class SnapshotStore:
         await self._disk.run(partial(self._publish, path, snapshot))
         self._manifests[_key(snapshot)] = content.manifest  # A concurrent call may have removed it.
         others = [each for each in self._kept if self.path(each) != self.path(snapshot)]
-        kept = sorted([*others, snapshot], key=lambda each: (each.index, each.term))
-        old = [
-            each
-            for each in kept[:-KEPT]
-            if each is not snapshot and not self._was_read_recently(each)
-        ]
-        self._kept = [each for each in kept if each not in old]
+        self._kept = sorted([*others, snapshot], key=lambda each: (each.index, each.term))
+        older = [each for each in self._kept[:-KEPT] if each is not snapshot]
+        await self._drop([each for each in older if not self._was_read_recently(each)])
+        if self._incoming is not None and self._incoming.head.index < snapshot.index:
+            self._incoming = None  # `_publish` has removed its file.
+
+    async def _drop(self, old: list[Snapshot]) -> None:
+        self._kept = [each for each in self._kept if each not in old]
         for each in old:
             self._read_at.pop(self.path(each), None)
             await self._disk.run(partial(self._disk.remove, self.path(each)))
@@ -408,8 +433,6 @@ class SnapshotStore:
             for (index, checksum), manifest in self._manifests.items()
             if (index, checksum) in kept_keys or index > self.covered
         }
-        if self._incoming is not None and self._incoming.head.index < snapshot.index:
-            self._incoming = None  # `_publish` has removed its file.
 
     def _was_read_recently(self, snapshot: Snapshot) -> bool:
         read_at = self._read_at.get(self.path(snapshot))
