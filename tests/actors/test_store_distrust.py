@@ -237,6 +237,17 @@ def test_unread_replies_are_limited_and_fail_only_their_own_client(
     assert [] == bench.submit(mail())
 
 
+def test_fewer_replies_wait_without_room(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.actors.store.ledger.FULL_VOLUME_MAIL_BYTES", 7500)
+    monkeypatch.setattr("liferaft.actors.store.ledger.volume_room", lambda: 0)
+    large = Result(bytes(10_000))
+    worker = Hand(bench)
+    bench.submit(*map(mail, "abc"))
+    worker.commit(*(report(each, answer=large) for each in worker.turns()))
+
+    assert [large, large, "unknown"] == kinds(bench.answers())
+
+
 def test_a_client_that_leaves_is_forgotten_at_once(bench: Bench) -> None:
     bench.submit(wait())
     bench.store.remove_client(bench.client)

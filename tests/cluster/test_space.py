@@ -2,7 +2,8 @@
 
 import asyncio
 import itertools
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Awaitable, Iterator
 from random import Random
 
 import pytest
@@ -10,10 +11,12 @@ import pytest
 import liferaft
 from liferaft import History, LimitReached, QuotaExceeded, acall, asend
 from liferaft.actors.store import ActorStore, ledger
+from liferaft.actors.worker import room
 from liferaft.cluster import space
 from liferaft.recipe_warnings import actor_warnings
 from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import Manifest
+from liferaft.storage.snapshots.store import KEPT_AFTER_READ
 from liferaft.testing import SimulatedCluster
 
 UNIT = 16 * 1024
@@ -35,6 +38,13 @@ class Document:
     def put(self, data: bytes) -> None:
         self.data = data
 
+    def blank(self) -> None:
+        self.data = bytes(UNIT)
+
+    def move(self) -> None:
+        self.data = b""
+        self.record()
+
     def fill(self) -> None:
         self.data = noise()
 
@@ -48,6 +58,14 @@ class Document:
     @liferaft.query
     def size(self) -> int:
         return len(self.data)
+
+    @liferaft.query
+    def has(self, data: bytes) -> bool:
+        return data in self.data
+
+
+class Unserved(Document):
+    """No worker runs this class."""
 
 
 class Lab:
@@ -89,6 +107,15 @@ class Lab:
         """Add actors until one is refused, and return their number."""
         return next(count for count in range(200) if not self.can_grow())
 
+    def outcomes(self, calls: list[Awaitable[object]]) -> Counter[str]:
+        """Run calls at once, and count the types of their results and errors."""
+
+        async def run_all() -> list[object]:
+            with liferaft.deadline(1):
+                return await asyncio.gather(*calls, return_exceptions=True)
+
+        return Counter(type(each).__name__ for each in self.cluster.run(run_all))
+
     def warnings(self) -> list[str]:
         return [each.kind for each in actor_warnings(self.cluster.run(acall(self.store.status)))]
 
@@ -101,6 +128,7 @@ def _small_sizes(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("AMPLE_BYTES", "ROOM_BYTES_MIN", "RESUME_BYTES", "STEP_BYTES", "MEASURE_BYTES"):
         monkeypatch.setattr(space, name, getattr(space, name) // 64)
     monkeypatch.setattr(ledger, "FULL_VOLUME_MAIL_BYTES", 4 * UNIT)
+    monkeypatch.setattr(room, "REPLACED_BYTES", room.REPLACED_BYTES // 64)
 
 
 def lab_of(size: int) -> Iterator[Lab]:
@@ -206,6 +234,88 @@ def test_refused_commands_do_not_fill_the_volume_even_if_snapshots_are_slow(
         assert 48 * UNIT < one.free_bytes()
 
 
+def test_deep_in_the_reserve_only_the_commands_that_store_large_values_fail(one: Lab) -> None:
+    one.call("old", "blank")
+    one.limit(one.leader, room_bytes=-34 * UNIT)
+
+    with pytest.raises(LimitReached, match="low on disk space"):
+        one.call("old", "fill")
+    assert ["volume_full"] == one.warnings()
+    one.call("old", "blank")
+    assert UNIT == one.call("old", "size")
+    one.call("old", "put", b"less")
+    assert one.delete("old")
+
+
+def test_deep_in_the_reserve_a_page_cannot_take_the_place_of_a_state(one: Lab) -> None:
+    one.call("old", "put", noise() + noise() + noise())
+    one.limit(one.leader, room_bytes=-34 * UNIT)
+
+    with pytest.raises(LimitReached, match="low on disk space"):
+        one.call("old", "move")
+
+
+def test_concurrent_updates_share_the_reserve(one: Lab) -> None:
+    for key in range(20):
+        one.call(str(key), "blank")
+    one.limit(one.leader, room_bytes=-20 * UNIT)
+
+    outcomes = one.outcomes([acall(one.documents[str(key)].fill) for key in range(20)])
+
+    assert 0 < outcomes["NoneType"] < 13
+
+
+@pytest.mark.slow
+def test_updates_stop_while_a_reader_keeps_the_replaced_values(one: Lab) -> None:
+    def update_all() -> None:
+        for key in range(50):
+            one.call(str(key), "fill")
+
+    update_all()
+    one.limit(one.leader, room_bytes=50 * UNIT)
+    one.cluster.sleep(6)
+    update_all()
+    node = one.cluster.world.nodes[one.leader]
+
+    async def begin_backup() -> None:
+        node.store.keep_for_reader((await node.driver.take_snapshot()).index)
+
+    context = one.cluster.world.machines[one.leader].context
+    one.cluster.run(lambda: asyncio.create_task(begin_backup(), context=context))
+    with pytest.raises(LimitReached, match="low on disk space"):
+        update_all()
+
+    one.cluster.sleep(KEPT_AFTER_READ + 2)
+    one.call("49", "fill")
+
+
+@pytest.mark.parametrize("room_bytes", [0, 10 * UNIT])
+@pytest.mark.parametrize("method", ["put", "has"])
+def test_large_calls_that_wait_for_a_worker_are_limited(
+    one: Lab, method: str, room_bytes: int
+) -> None:
+    one.limit(one.leader, room_bytes=room_bytes)
+    unserved = getattr(liferaft.Actors(Unserved, cluster=one.cluster.client())["a"], method)
+
+    outcomes = one.outcomes([acall(unserved, noise()) for _ in range(20)])
+
+    assert 10 <= outcomes["QuotaExceeded"] <= 13
+
+
+def test_a_small_call_passes_the_mail_that_waits(one: Lab) -> None:
+    one.call("old", "fill")
+    unserved = liferaft.Actors(Unserved, cluster=one.cluster.client())
+    for _ in range(20):
+        one.cluster.run(asend(unserved["a"].put, noise()))
+    one.limit(one.leader, room_bytes=120 * UNIT)
+    one.cluster.sleep(6)
+    assert one.can_grow()
+
+    with pytest.raises(QuotaExceeded, match="too much mail waits"):
+        one.call("old", "put", noise())
+    one.call("old", "put", b"less")
+
+
 def test_a_pause_for_space_outlasts_one_for_blobs(one: Lab) -> None:
     driver = one.cluster.world.nodes[one.leader].driver
     driver.pause_applying(True, reason="space")
@@ -245,7 +355,9 @@ def test_a_restarted_node_knows_its_room_at_once(one: Lab) -> None:
     one.cluster.run(one.cluster.restart(one.leader))
     one.cluster.sleep(0.1)
 
-    assert 0 == one.cluster.world.nodes[one.leader].member_table.own.room_bytes
+    room_bytes = one.cluster.world.nodes[one.leader].member_table.own.room_bytes
+    assert room_bytes is not None
+    assert room_bytes <= 0
 
 
 @pytest.mark.slow

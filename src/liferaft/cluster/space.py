@@ -2,7 +2,8 @@
 
 A node with a full volume stores no entries, not even those that delete data. So each node keeps a
 *reserve*, and tells the others its *room*: the space beyond the reserve. The leader writes the room
-of the cluster into each entry with commands, and actors grow only within it.
+of the cluster into each entry with commands, and actors grow only within it. The room is negative
+while a part of the reserve is in use, and that limits the values that replace others.
 
 With the usual intervals between snapshots, the log and the replaced values would need a reserve of
 over 500 MiB. So a node with little room takes snapshots early, which also frees deleted values,
@@ -149,7 +150,7 @@ class SpaceKeeper:
             self._is_measured.clear()
             applied_bytes = self._driver.applying.applied_bytes
             began = loop.time()
-            if applied_bytes < due_bytes and (self._own_bytes != 0 or began < due_at):
+            if applied_bytes < due_bytes and (not self._is_at_reserve or began < due_at):
                 continue
             due_bytes = applied_bytes + STEP_BYTES
             try:
@@ -160,6 +161,10 @@ class SpaceKeeper:
             else:
                 # An idle node with a large state must not spend its time on snapshots.
                 due_at = began + max(RECLAIM_INTERVAL, 10 * (loop.time() - began))
+
+    @property
+    def _is_at_reserve(self) -> bool:
+        return self._own_bytes is not None and self._own_bytes <= 0
 
     async def _take_snapshot(self) -> None:
         self._snapshot_at_bytes = self._driver.applying.applied_bytes
@@ -184,11 +189,11 @@ class SpaceKeeper:
     def _update(self, free_bytes: int, stored_log_bytes: int) -> None:
         # The log uses its own part of the reserve. Otherwise each segment would move the room.
         needed_bytes = self._reserve_bytes() - min(stored_log_bytes, self._log_reserve_bytes)
-        least_bytes = RESUME_BYTES if self._own_bytes == 0 else ROOM_BYTES_MIN
+        least_bytes = RESUME_BYTES if self._is_at_reserve else ROOM_BYTES_MIN
         spare_bytes = free_bytes - needed_bytes
         room_bytes: int | None = None
         if spare_bytes < AMPLE_BYTES:
-            room_bytes = spare_bytes if spare_bytes >= least_bytes else 0
+            room_bytes = spare_bytes if spare_bytes >= least_bytes else min(spare_bytes, 0)
         self._own_bytes = room_bytes
         self._member_table.announce_room(room_bytes)
         self.note_room(self._member_table.node_id, room_bytes)

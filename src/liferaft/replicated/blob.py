@@ -35,7 +35,8 @@ def store_blob(data: bytes) -> bytes | Blob:
 def volume_room() -> int | None:
     """Return the bytes by which the state may grow, as the leader decided it for this command.
 
-    The result is None if the volumes have ample room, and without a node. See `cluster.space`.
+    The result is negative if the volumes lack a part of their reserve. Ample room, or the lack of
+    a node, gives None. See `cluster.space`.
     """
     context = running.context
     if not isinstance(context, CommandContext):

@@ -33,7 +33,7 @@ from liferaft.rpc.wire.frames import Call
 _HEADER: Final = struct.Struct(">B16sdQQ")
 HEADER_BYTES: Final = _HEADER.size
 NO_SESSION: Final = bytes(16)
-_ROOM: Final = struct.Struct(">?Q7x")
+_ROOM: Final = struct.Struct(">?q7x")
 
 SessionCall = tuple[bytes, Call]
 """A client session, and a command of that client."""

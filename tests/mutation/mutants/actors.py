@@ -430,7 +430,7 @@ MUTANTS = (
         31,
         "keep_all_replies",
         "Clients.respond",
-        "client.is_behind",
+        "self.is_behind(client)",
         "False",
         "test_unread_replies_are_limited_and_fail_only_their_own_client",
     ),

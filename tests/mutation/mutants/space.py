@@ -4,6 +4,9 @@ from tests.mutation.mutant import Edit, Mutant
 
 REFUSAL = "test_without_room_only_the_commands_that_grow_an_actor_fail"
 RETRIES = "test_refused_commands_do_not_fill_the_volume_even_if_snapshots_are_slow"
+DEEP = "test_deep_in_the_reserve_only_the_commands_that_store_large_values_fail"
+WAITING = "test_large_calls_that_wait_for_a_worker_are_limited"
+FETCH = "test_a_fetch_that_does_not_fit_frees_its_space"
 
 
 def guard(name: str, function: str, old: str, new: str, test: str) -> Mutant:
@@ -31,7 +34,7 @@ MUTANTS = (
     guard(
         "accept_all_messages",
         "MailAdmission._add_mail",
-        "self._ledger.has_volume_for_message(added_bytes)",
+        "self._ledger.has_volume_for_mail(mail, size_bytes + key_bytes)",
         "True",
         "test_messages_are_kept_or_refused_without_room",
     ),
@@ -119,5 +122,117 @@ MUTANTS = (
         "self._snapshot_at_bytes is not None",
         "False",
         RETRIES,
+    ),
+    guard(
+        "hide_the_used_reserve",
+        "SpaceKeeper._update",
+        "min(spare_bytes, 0)",
+        "0",
+        "test_updates_stop_while_a_reader_keeps_the_replaced_values",
+    ),
+    guard(
+        "ignore_replaced_states",
+        "RunningTurn._claim_room",
+        "state == self._state",
+        "True",
+        DEEP,
+    ),
+    guard(
+        "count_unchanged_states",
+        "RunningTurn._claim_room",
+        "state == self._state",
+        "False",
+        DEEP,
+    ),
+    guard(
+        "ignore_pages_that_replace",
+        "RunningTurn._claim_room",
+        "written_bytes += on_disk",
+        "pass",
+        "test_deep_in_the_reserve_a_page_cannot_take_the_place_of_a_state",
+    ),
+    guard(
+        "ignore_uncommitted_updates",
+        "Room.claim",
+        "self._written_bytes + written_bytes",
+        "written_bytes",
+        "test_concurrent_updates_share_the_reserve",
+    ),
+    guard(
+        "accept_all_calls",
+        "Ledger.has_volume_for_mail",
+        "len(mail.arguments) <= self.inline_bytes_max",
+        "True",
+        WAITING,
+    ),
+    guard(
+        "accept_all_queries",
+        "Ledger.has_volume_for_mail",
+        "self.quota.used_bytes + query_bytes",
+        "self.quota.used_bytes",
+        WAITING,
+    ),
+    guard(
+        "accept_all_mail_with_little_room",
+        "Ledger.has_volume_for_mail",
+        "self.waiting_bytes + size_bytes",
+        "size_bytes",
+        WAITING,
+    ),
+    guard(
+        "refuse_small_calls",
+        "Ledger.has_volume_for_mail",
+        "len(mail.arguments) <= self.inline_bytes_max",
+        "False",
+        "test_a_small_call_passes_the_mail_that_waits",
+    ),
+    guard(
+        "keep_the_usual_replies",
+        "Clients.is_behind",
+        "2 * self._ledger.mail_room_bytes()",
+        "UNREAD_BYTES_MAX",
+        "test_fewer_replies_wait_without_room",
+    ),
+    guard(
+        "keep_for_a_gone_reader",
+        "SnapshotStore.drop_expired",
+        "await self._drop(expired)",
+        "pass",
+        "test_the_values_of_a_reader_are_deleted_without_a_further_snapshot",
+    ),
+    guard(
+        "keep_an_unfit_fetch",
+        "Snapshots._abandon_fetch",
+        "await self.store.drop_fetched()",
+        "pass",
+        FETCH,
+    ),
+    guard(
+        "keep_the_values_of_an_unfit_fetch",
+        "Snapshots._abandon_fetch",
+        "self._blobs.writer.must_sweep.set()",
+        "pass",
+        FETCH,
+    ),
+    guard(
+        "let_values_fill_the_volume",
+        "_Database._check_space",
+        "added_bytes + _LEFT_BYTES",
+        "0",
+        "test_new_values_leave_the_space_for_a_deletion",
+    ),
+    guard(
+        "delete_small_backups",
+        "Backups._space_check",
+        "min(wanted_bytes, useful_bytes)",
+        "wanted_bytes",
+        "test_small_backups_give_way_only_to_a_new_one",
+    ),
+    guard(
+        "trust_a_size_of_0",
+        "SystemDisk.free_bytes",
+        "usage.total",
+        "True",
+        "test_a_volume_that_reports_no_size_counts_as_ample",
     ),
 )

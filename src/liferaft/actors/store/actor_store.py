@@ -78,7 +78,7 @@ class ActorStore:
         ledger = self._ledger = Ledger(self.INLINE_BYTES_MAX)
         sweep = self._sweep = Sweep()
         alarms = self._alarms = Alarms(sweep)
-        clients = self._clients = Clients(sweep)
+        clients = self._clients = Clients(ledger, sweep)
         rows = self._rows = Rows(ledger, alarms, clients)
         pages = self._pages = Pages(ledger, sweep)
         mailboxes = self._mailboxes = Mailboxes(ledger, alarms, rows)

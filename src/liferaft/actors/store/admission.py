@@ -64,7 +64,7 @@ class MailAdmission(StatePart):
         for request in requests:
             if not isinstance(request, MailRequest):
                 answer = self._wait_or_withdraw(client, request)
-            elif request.kind != "message" and client.is_behind:
+            elif request.kind != "message" and self._clients.is_behind(client):
                 answer = BEHIND
             else:
                 mail = self._mail_of(request, client, batch, arrival, arrival_wall)
@@ -83,7 +83,9 @@ class MailAdmission(StatePart):
             return None
         if self._rows.read(request.actor).revision != request.revision:
             return Revised()
-        return BEHIND if client.is_behind else self._clients.add_wait(client, request)
+        if self._clients.is_behind(client):
+            return BEHIND
+        return self._clients.add_wait(client, request)
 
     def _mail_of(
         self,
@@ -138,9 +140,9 @@ class MailAdmission(StatePart):
                 self._ledger.quota.check("ActorStore", added_bytes, "delete actors or dead letters")
             except QuotaExceeded as error:
                 return MailError("quota", str(error))
-            if mail.kind == "message" and not self._ledger.has_volume_for_message(added_bytes):
-                text = f"{VOLUME_IS_FULL}, and too much mail waits. Nothing was stored"
-                return MailError("quota", f"{text}. {VOLUME_ADVICE}")
+        if not self._ledger.has_volume_for_mail(mail, size_bytes + key_bytes):
+            text = f"{VOLUME_IS_FULL}, and too much mail waits. Nothing was stored or executed"
+            return MailError("quota", f"{text}. Start the missing workers. {VOLUME_ADVICE}")
         if is_full:
             cause = self._placement.cause_of_delay(mail.actor)
             return MailError("overloaded", f"the mailbox is full. Nothing was executed: {cause}")

@@ -17,6 +17,7 @@ from liferaft.actors.mail import (
     answer_bytes,
 )
 from liferaft.actors.store.leases import HolderLease, new_lease, public_name
+from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.sweep import SLICE, Sweep
 from liferaft.recipes.errors import Lost
 from liferaft.recipes.quota import MIB
@@ -59,11 +60,6 @@ class StoredClient(Struct, gc=False):
     unread_bytes: int = 0
     waits: dict[str, int] = {}
 
-    @property
-    def is_behind(self) -> bool:
-        """Whether the client has to read its responses before it gets more."""
-        return self.unread_bytes >= UNREAD_BYTES_MAX
-
     def call_id(self, batch: int, number: int) -> str:
         """Return the call id of a request. A client cannot repeat it, because its batches rise."""
         return f"{self.name}-{batch}-{number}"
@@ -75,7 +71,8 @@ class Clients(StatePart):
     Invariant: `_waiting` lists a client for an actor exactly if the client's `waits` has the actor.
     """
 
-    def __init__(self, sweep: Sweep) -> None:
+    def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
+        self._ledger = ledger
         self._sweep = sweep
         self.by_id: dict[int, StoredClient] = {}
         self._waiting: dict[str, dict[int, None]] = {}
@@ -106,6 +103,10 @@ class Clients(StatePart):
         del self.by_id[client_id]
         return True
 
+    def is_behind(self, client: StoredClient) -> bool:
+        """Return whether a client has to read its responses before it gets more."""
+        return client.unread_bytes >= min(UNREAD_BYTES_MAX, 2 * self._ledger.mail_room_bytes())
+
     def confirm(self, client: StoredClient, received: int) -> None:
         """Forget the first `received` responses of a client."""
         self._forget_responses(client, received - client.received)
@@ -119,7 +120,7 @@ class Clients(StatePart):
         """Answer a mail, if a client waits for it."""
         if mail.sender is None or (client := self.by_id.get(mail.sender.client)) is None:
             return
-        if client.is_behind and answer_bytes(answer) > _SMALL_BYTES:
+        if self.is_behind(client) and answer_bytes(answer) > _SMALL_BYTES:
             if mail.kind == "query":
                 answer = BEHIND
             else:

@@ -1,5 +1,6 @@
 """`Ledger`: the totals to which all parts of the store contribute."""
 
+import math
 from collections.abc import Collection
 from typing import Final
 
@@ -27,7 +28,7 @@ quota refuses new mail before stored mail fails."""
 
 FULL_VOLUME_MAIL_BYTES: Final = 4 * MIB
 """The messages that clients may add while the volumes have no room: snapshots contain all mail.
-Accepted mail may add as much again."""
+Calls, queries and accepted mail may add as much again."""
 
 
 class ClassFigures(Struct, gc=False):
@@ -75,21 +76,44 @@ class Ledger(StatePart):
         self.classes: dict[str, ClassFigures] = {}
         self.last_id: int = 0
         self.volume_bytes: int | None = None
-        # While the volumes have no room, the use of the memory quota at which messages are refused.
+        # While the volumes have no room, the use of the memory quota at which mail is refused.
         self.mail_limit_bytes: int | None = None
+        self.waiting_bytes: int = 0  # the mail in all mailboxes
+
+    @property
+    def is_volume_full(self) -> bool:
+        """Whether the volumes have at most their reserve left."""
+        return self.volume_bytes is not None and self.volume_bytes <= 0
 
     def note_volume_room(self) -> None:
         """Keep the room that the leader has written into the running command, for queries too."""
         self.volume_bytes = volume_room()
-        if self.volume_bytes != 0:
+        if not self.is_volume_full:
             self.mail_limit_bytes = None
         elif self.mail_limit_bytes is None:
             self.mail_limit_bytes = self.quota.used_bytes + FULL_VOLUME_MAIL_BYTES
 
-    def has_volume_for_message(self, size_bytes: int) -> bool:
-        """Return whether the volumes can take a further message of a client."""
-        limit_bytes = self.mail_limit_bytes
-        return limit_bytes is None or self.quota.used_bytes + size_bytes <= limit_bytes
+    def count_waiting(self, added_bytes: int) -> None:
+        """Change `waiting_bytes`, which lacks the mail that an earlier version has stored."""
+        self.waiting_bytes = max(self.waiting_bytes + added_bytes, 0)
+
+    def mail_room_bytes(self) -> float:
+        """Return how much mail may wait. The room shows it only later, in three snapshots."""
+        if self.volume_bytes is None:
+            return math.inf
+        return FULL_VOLUME_MAIL_BYTES + max(self.volume_bytes, 0) // 4
+
+    def has_volume_for_mail(self, mail: Mail, size_bytes: int) -> bool:
+        """Return whether the volumes can take a further mail of a client."""
+        if mail.kind != "message":
+            if len(mail.arguments) <= self.inline_bytes_max:
+                return True  # It may shrink an actor, and its caller waits before it sends more.
+            size_bytes -= FULL_VOLUME_MAIL_BYTES  # Waiting messages must not keep calls out.
+        if self.mail_limit_bytes is None:
+            return self.waiting_bytes + size_bytes <= self.mail_room_bytes()
+        # Messages now become dead letters, which leave the mailboxes, but not the quota.
+        query_bytes = sum(each.query_bytes for each in self.classes.values())
+        return self.quota.used_bytes + query_bytes + size_bytes <= self.mail_limit_bytes
 
     def next_id(self) -> int:
         """Return a new id or revision. A restored state must not reuse those after its backup."""

@@ -108,7 +108,7 @@ class Overview(StatePart):
             if class_name in (None, class_of(actor))
         ]
         # Without the commits of a worker, the room may be outdated.
-        is_volume_full = self._ledger.volume_bytes == 0 and bool(workers)
+        is_volume_full = self._ledger.is_volume_full and bool(workers)
         return ActorsStatus(
             classes, workers, running[:RUNNING_MAX], failing, large[:LARGE_MAX], is_volume_full
         )

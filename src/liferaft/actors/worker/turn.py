@@ -443,10 +443,11 @@ class RunningTurn:
         return state if is_changed else None, effects
 
     def _claim_room(self, mail: TurnMail, state: bytes, effects: MailEffects | None) -> None:
-        """Let a command fail if it adds more bytes than it frees, and the store has no room."""
+        """Let a command fail if the store has no room for the bytes that it adds or replaces."""
         inline_bytes_max = self._room.free.inline_bytes_max
         old_memory_bytes, old_disk_bytes = space_of(len(self._state or b""), inline_bytes_max)
         memory_bytes, disk_bytes = space_of(len(state), inline_bytes_max)
+        written_bytes = 0 if state == self._state else disk_bytes
         memory_bytes -= old_memory_bytes + _stored_bytes(mail)
         disk_bytes -= old_disk_bytes
         # Small states are on the volume too, in the snapshots.
@@ -460,14 +461,15 @@ class RunningTurn:
                 in_memory, on_disk = space_of(len(page.body), inline_bytes_max)
                 memory_bytes += in_memory + page_row_bytes(self.actor)
                 disk_bytes += on_disk
+                written_bytes += on_disk
                 volume_bytes += len(page.body)
             # Only the store knows the size of dropped pages. A full quota must not prevent a drop.
             dropped_bytes = _INDEXES_BYTES * len(effects.drops)
             disk_bytes -= dropped_bytes
             volume_bytes -= dropped_bytes
-        if memory_bytes <= 0 and disk_bytes <= 0 and volume_bytes <= 0:
+        if max(memory_bytes, disk_bytes, volume_bytes, written_bytes) <= 0:
             return
-        full = self._room.claim(mail.call_id, memory_bytes, disk_bytes, volume_bytes)
+        full = self._room.claim(mail.call_id, memory_bytes, disk_bytes, volume_bytes, written_bytes)
         if full == "volume":
             text = f"{VOLUME_IS_FULL}, and this command would add data. {_UNDONE}. {VOLUME_ADVICE}"
             raise _Rejected(Failed, "limit", text)

@@ -57,6 +57,8 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     yield from _page_comparisons(state)
 
     mailboxes = state["_mailboxes.by_key"]
+    waiting_bytes = sum(each.size_bytes for each in mailboxes.values())
+    yield "the waiting bytes", state["_ledger.waiting_bytes"], waiting_bytes
     turns = state["_placement.assignments"].values()
     workers = state["_placement.workers"].values()
     places = [(key, line, None) for line, keys in state["_mailboxes.lines"].items() for key in keys]
