@@ -53,8 +53,9 @@ class _Wording(msgspec.Struct, frozen=True):
 
 _FREE_SPACE: Final = (
     (
-        "on the machine of {node}, free space or stop other users of the disk. Do not delete files"
-        " in the data directory, except for replaced-* after a restore"
+        "on the machine of {node}, free space, enlarge the volume, or stop other users of the disk."
+        " If the node stays behind, replace it. Do not delete files in the data directory, except"
+        " for replaced-* after a restore"
     ),
     "a-disk-is-full-or-slow",
     "df -h {data:quoted}",
@@ -77,13 +78,7 @@ class ProblemKind(Enum):
     STOPPED_APPLYING = _Wording(
         "{reason}", "follow the advice in the log of {node}", "a-node-has-stopped-applying"
     )
-    DISK_FULL = _Wording(
-        "its disk is full",
-        "on the machine of {node}, free space or enlarge the volume. Otherwise replace the node. Do"
-        " not delete files in the data directory, except for replaced-* after a restore",
-        "a-disk-is-full-or-slow",
-        "df -h {data:quoted}",
-    )
+    DISK_FULL = _Wording("its disk is full", *_FREE_SPACE)
     DISK_SLOW = _Wording("its disk is slow", *_FREE_SPACE)
     CERTIFICATE_ENDED = _Wording("its certificate or that of the authority ended on {day}", *_RENEW)
     VALUES_UNREADABLE = _Wording(
