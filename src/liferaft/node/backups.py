@@ -239,8 +239,8 @@ class Backups:
             if is_shared and is_large and left_bytes < reserved_bytes:
                 raise DiskFull(
                     f"the backup would leave less than {size_text(reserved_bytes)} free for the"
-                    f" node's data. Enlarge the volume, delete other files in {self._directory}, or"
-                    " put --backup-directory on another volume"
+                    " node's data. The node keeps two backups while it writes a third. Enlarge the"
+                    " volume, or put --backup-directory on another one"
                 )
 
         return check

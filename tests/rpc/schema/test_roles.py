@@ -112,6 +112,10 @@ class WithHelper:
         return "written"
 
 
+class WrappedWithHelper:
+    write = functools.wraps(Open.write)(calling(OnMethod.write)(Open.write))
+
+
 class Assigning:
     def __init__(self) -> None:
         self.write = self.write_fast
@@ -158,6 +162,12 @@ async def stub_of(served: object, interface: Any, held: str) -> AsyncIterator[An
         pytest.param(combined(Readers, OnClass)(), Vault, id="mixin with another role"),
         pytest.param(combined(Everybody, Marker)(), Vault, id="mixin without methods"),
         pytest.param(role("reader", "writer")(combined(OnClass))(), Vault, id="wider subclass"),
+        pytest.param(
+            role("reader", "writer")(combined(combined(Marker, Open)))(),
+            Vault,
+            id="wider subclass of a mixin",
+        ),
+        pytest.param(WrappedWithHelper(), Vault, id="decorator that calls a protected method"),
         pytest.param(WithHelper(), Vault, id="decorator that calls a wider method"),
         pytest.param(Assigning(), Vault, id="method that the instance assigns"),
         pytest.param(OnlyStatic, Vault, id="class as the object"),
@@ -218,7 +228,15 @@ def test_each_form_of_a_member_keeps_its_role() -> None:
         @role("writer")
         def convert(self, value: str) -> str: ...
 
-    class Served:
+    class Base:
+        @property
+        def size(self) -> int:
+            return 0
+
+        @size.setter
+        def size(self, size: int) -> None: ...
+
+    class Served(Base):
         @functools.cached_property
         @role("writer")
         def cached(self) -> int:

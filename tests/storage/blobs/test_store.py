@@ -216,6 +216,17 @@ def test_new_values_leave_the_space_for_a_deletion(
         store.put(pack(make_values(10, 50_000)))  # The write-ahead log has some of its space now.
 
 
+def test_a_few_values_do_not_hold_up_the_snapshot_that_frees_space(
+    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SystemDisk, "free_bytes", lambda *_: 5 * 2**20)
+    values = make_values(2, 2_000)
+    with opened(tmp_path) as store:
+        store.put(pack(values))
+
+        assert values.keys() == store.get(list(values)).keys()
+
+
 def test_a_failed_sync_is_reported_as_such() -> None:
     error = sqlite3.OperationalError("disk I/O error")
     error.sqlite_errorname = "SQLITE_IOERR_FSYNC"

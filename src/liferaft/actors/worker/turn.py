@@ -471,7 +471,8 @@ class RunningTurn:
             return
         full = self._room.claim(mail.call_id, memory_bytes, disk_bytes, volume_bytes, written_bytes)
         if full == "volume":
-            text = f"{VOLUME_IS_FULL}, and this command would add data. {_UNDONE}. {VOLUME_ADVICE}"
+            text = f"{VOLUME_IS_FULL}, and this command would write new data to them"
+            text += f". {_UNDONE}. {VOLUME_ADVICE}"
             raise _Rejected(Failed, "limit", text)
         if full is not None:
             text = (

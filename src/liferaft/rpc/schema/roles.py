@@ -39,15 +39,17 @@ def roles_in(cls: type, name: str) -> frozenset[str]:
     related = [e for e in marked if not (set(e.__mro__).isdisjoint(defining) and has_methods(e))]
     classes = related if related or on_methods else marked
     found = [mark for each, mark in on_methods.items() if not _has_subclass(each, on_methods)]
-    for each in classes:
-        if each in on_methods or _has_subclass(each, on_methods):
-            continue
-        # The role of a subclass is for the methods that it adds. It cannot open those of its base.
-        if not set(each.__mro__).isdisjoint(defining) or not _has_subclass(each, classes):
-            found.append(vars(each)[ROLES])
-    for each in defining:
-        if each not in on_methods and not _has_subclass(each, on_methods):
-            found += _hidden_marks(_member_in(each, name))
+    found += [
+        vars(each)[ROLES]
+        for each in classes
+        if each not in on_methods and not _has_subclass(each, [*classes, *on_methods])
+    ]
+    # The role of a subclass cannot open a method of its base.
+    bases = [base for base in cls.__bases__ if not set(base.__mro__).isdisjoint(defining)]
+    inherited = [roles_in(base, name) for base in bases if not _has_subclass(base, bases)]
+    found += [roles for roles in inherited if roles]
+    if cls in defining:
+        found += _hidden_marks(_member_in(cls, name))
     if not found and name != attribute:
         return roles_in(cls, attribute)  # A client that may not read a property may not set it.
     return common_roles(f"{cls.__name__}.{attribute}", found)
@@ -74,7 +76,7 @@ def class_of(implementation: object) -> type:
 
 def common_roles(where: str, required: Iterable[frozenset[str]]) -> frozenset[str]:
     """Return the roles that meet all requirements; raises `InterfaceError` if no role does."""
-    limits = [each for each in required if each]
+    limits = [each for each in dict.fromkeys(required) if each]
     common = frozenset.intersection(*limits) if limits else frozenset()
     if limits and not common:
         named = ", and also ".join(" or ".join(sorted(each)) for each in limits)
@@ -128,12 +130,13 @@ def _mark_of(member: object) -> frozenset[str] | None:
 
 
 def _hidden_marks(member: object) -> list[frozenset[str]]:
-    """Return the roles behind decorators that do not use `functools.wraps`.
+    """Return the roles of the functions that the decorators of a function hold.
 
-    Such a function may also be a helper of the decorator. So its roles never replace others.
+    That is the function itself if they do not use `functools.wraps`, but it may also be a helper.
+    So its roles never replace others.
     """
     marks: list[frozenset[str]] = []
-    layers = layers_of(member)[-1:]
+    layers = layers_of(member)
     for layer in layers:  # The list grows meanwhile.
         attributes: dict[str, Any] = getattr(layer, "__dict__", {})
         if ROLES in attributes:

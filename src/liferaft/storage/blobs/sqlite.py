@@ -60,6 +60,8 @@ _LEFT_BYTES: Final = 2 * 1024 * 1024
 """New values leave this much free space. Without any, the snapshot that would free values can be
 neither taken nor fetched."""
 
+_FEW_BYTES: Final = 256 * 1024
+
 _VACUUM_PAGES: Final = 2048
 """The pages that one transaction returns. The write-ahead log needs room for as many."""
 
@@ -225,7 +227,10 @@ class _Database:
         log_path = Path(f"{self.path}-wal")
         in_log = log_path.stat().st_size if log_path.exists() else 0
         in_file = _row(connection, "PRAGMA freelist_count")[0] * _PAGE_BYTES
-        log_bytes = max(size_bytes, _VACUUM_PAGES * _PAGE_BYTES)  # A later deletion must fit too.
+        log_bytes = size_bytes
+        # A later deletion must fit too, unless a few values hold up the snapshot that precedes it.
+        if size_bytes > _FEW_BYTES:
+            log_bytes = max(size_bytes, _VACUUM_PAGES * _PAGE_BYTES)
         added_bytes = max(log_bytes - in_log, 0) + max(size_bytes - in_file, 0)
         if self._free_bytes() < added_bytes + _LEFT_BYTES:
             raise OSError(errno.ENOSPC, f"no space is left for {self.path}")
