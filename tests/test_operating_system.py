@@ -50,7 +50,7 @@ numbers = dict((name, n) for name, n in signal.Signals.__members__.items() if ha
 signal.Signals = enum.IntEnum("Signals", dict(numbers, CTRL_C_EVENT=0))
 imitate("win32")
 """
-WINDOWS_WITH_FILES = f"""import fcntl, subprocess
+WINDOWS_WITH_FILES = f"""import fcntl, shutil, subprocess
 {WINDOWS}
 def lock(handle, flags, *_):
     mode = fcntl.LOCK_EX if flags & 2 else fcntl.LOCK_SH if flags else fcntl.LOCK_UN
@@ -70,6 +70,7 @@ liferaft.operating_system._kernel32 = lambda: types.SimpleNamespace(
     K32GetProcessMemoryInfo=lambda *_: True,
 )
 os.O_NOINHERIT = 0
+shutil.disk_usage = lambda _: types.SimpleNamespace(total=2**40, free=2**40)  # without statvfs
 subprocess.Popen.kill = lambda process: process.send_signal(9)
 """
 

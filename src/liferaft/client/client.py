@@ -10,7 +10,11 @@ from typing import Any, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft.client.process import Process
-from liferaft.rpc.client.stub_creator import CallerStubCreator, is_hosted_by_nodes
+from liferaft.rpc.client.stub_creator import (
+    CallerStubCreator,
+    accept_only_nodes,
+    is_hosted_by_nodes,
+)
 from liferaft.rpc.context import replica
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.bridge import BackgroundLoop
@@ -45,6 +49,8 @@ class Client:
         settings: the connection options of the commands, such as `timeout` or `tls_authority`.
     """
 
+    _is_cluster = False  # The clients of tests do not read a configuration.
+
     def __init__(
         self, address: str = "", *, config: ConfigPath = None, token: str = "", **settings: object
     ) -> None:
@@ -67,20 +73,29 @@ class Client:
 
     def connect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
         """Return a blocking stub, as `liferaft.connect` does."""
-        return self.stub_creator(interface, name).connect(self.address)
+        return self._own_creator(interface, name).connect(self.address)
 
     async def aconnect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
         """Return a stub for the running event loop, as `liferaft.aconnect` does."""
-        return await self.stub_creator(interface, name).aconnect(self.address)
+        return await self._own_creator(interface, name).aconnect(self.address)
 
     def stub_creator(
         self, interface: TypeForm[InterfaceT], name: str = "", *, reads: Reads = "linearizable"
     ) -> CallerStubCreator[InterfaceT]:
         """Return a creator of stubs with these credentials, for any address and kind of reads."""
-        is_cluster = self._is_cluster or is_hosted_by_nodes(Interface.of(interface).cls)
+        is_cluster = is_hosted_by_nodes(Interface.of(interface).cls)
         return CallerStubCreator(
             interface, name=name, is_cluster=is_cluster, reads=reads, **self._options
         )
+
+    def _own_creator(
+        self, interface: TypeForm[InterfaceT], name: str
+    ) -> CallerStubCreator[InterfaceT]:
+        """Return a creator for `address`. Other addresses may be those of served objects."""
+        creator = self.stub_creator(interface, name)
+        if self._is_cluster:
+            accept_only_nodes(creator)
+        return creator
 
     def describe(self, name: str = "") -> Description:
         """Return the description of an object, as `liferaft.describe` does."""
@@ -89,7 +104,7 @@ class Client:
 
     async def adescribe(self, name: str = "") -> Description:
         """Return the description of an object, as `liferaft.adescribe` does."""
-        directory = await self.stub_creator(ObjectDirectory, DIRECTORY_OBJECT).aconnect(
+        directory = await self._own_creator(ObjectDirectory, DIRECTORY_OBJECT).aconnect(
             self.address
         )
         try:

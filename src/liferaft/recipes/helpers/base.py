@@ -21,7 +21,6 @@ from liferaft.recipes.errors import Lost, NotGranted, check_seconds
 from liferaft.recipes.helpers.grant import Renewal
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline, time_left
-from liferaft.rpc.wire.exceptions import make_printable
 
 ObjectT = TypeVar("ObjectT")
 ResultT = TypeVar("ResultT")
@@ -30,7 +29,6 @@ Cluster: TypeAlias = str | Client
 """The addresses of the nodes, "" for the configured ones, or a `liferaft.Client`."""
 
 log: Final = logging.getLogger("liferaft.recipes")
-log.addFilter(make_printable)
 
 # A helper also continues with a restored cluster, where it finds out that its grants are lost.
 TEMPORARY: Final[tuple[type[Exception], ...]] = (

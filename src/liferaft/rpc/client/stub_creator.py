@@ -225,6 +225,11 @@ class CallerStubCreator(Generic[InterfaceT]):
                     logger.warning("the %s stub keeps its servers: %s", self._interface.name, error)
 
 
+def accept_only_nodes(creator: CallerStubCreator[InterfaceT]) -> None:
+    """Let a creator behave as if it had been made with `is_cluster`."""
+    creator._is_cluster = True  # noqa: SLF001 - not a public attribute
+
+
 def is_hosted_by_nodes(cls: type) -> bool:
     """Return whether an interface is that of a recipe, of the actors, or of a node itself."""
     return cls.__module__.startswith(
