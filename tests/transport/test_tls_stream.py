@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import select
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -191,6 +192,25 @@ class TestHandshake:
                 peer.socket.sendall(peer.session.take_records())
                 await end_all(await acceptor.next_transport())
         await listener.close()
+
+    async def test_a_burst_of_handshakes_is_spread_over_several_iterations(
+        self, files: Files
+    ) -> None:
+        listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, Acceptor())
+        peers = [Peer(files, listener.address) for _ in range(60)]
+        await pass_turns(50)
+        for peer in peers:
+            peer.session.continue_handshake(b"")
+            peer.socket.sendall(peer.session.take_records())
+        await peers[0].read()
+        answered, _, _ = select.select([peer.socket for peer in peers[1:]], [], [], 0)
+        for peer in peers[1:]:
+            assert await peer.read()
+        for peer in peers:
+            peer.socket.close()
+        await listener.close()
+
+        assert len(answered) < 50
 
     async def test_a_client_that_sends_a_huge_first_message_is_disconnected(
         self, files: Files, monkeypatch: pytest.MonkeyPatch

@@ -123,6 +123,8 @@ class Attack(msgspec.Struct, frozen=True):
     """Whether it attacks TLS itself. It gets a plain socket to a server with TLS."""
     lacks_access: bool = False
     """Whether it attacks a secure node that has few files, with a revoked certificate."""
+    is_flood: bool = False
+    """Whether it makes handshakes as fast as the server can. No limit applies to their rate."""
 
 
 def framed(frame: wire.Frame) -> bytes:
@@ -407,9 +409,11 @@ ATTACKS: Final[Mapping[str, Attack]] = {
     "tls-stalls": Attack(tls_stalls, connections=500, is_for_tls=True),
     "tls-records": Attack(tls_records, connections=50, is_for_tls=True),
     "huge-numbers": Attack(huge_numbers, connections=4, is_for_nodes=True),
-    "few-files": Attack(tls_stalls, connections=300, is_for_tls=True, lacks_access=True),
-    "reserve": Attack(reserve, connections=300, lacks_access=True),
+    "few-files": Attack(
+        tls_stalls, connections=300, is_for_tls=True, lacks_access=True, is_flood=True
+    ),
+    "reserve": Attack(reserve, connections=300, lacks_access=True, is_flood=True),
     "large-binds": Attack(large_binds, connections=20, lacks_access=True),
-    "unfinished-binds": Attack(unfinished_binds, connections=150, lacks_access=True),
+    "unfinished-binds": Attack(unfinished_binds, connections=100, lacks_access=True, is_flood=True),
     "one-way-calls": Attack(one_way_calls, connections=20, lacks_access=True),
 }

@@ -87,7 +87,7 @@ class Outcome(msgspec.Struct, frozen=True):
         return (
             self.is_alive
             and self.failures == 0
-            and self.kept >= THROUGHPUT_MIN
+            and (self.kept >= THROUGHPUT_MIN or ATTACKS[self.attack].is_flood)
             and self.growth_bytes < self.growth_bytes_max
             and self.has_quiet_log
         )

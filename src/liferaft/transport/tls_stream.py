@@ -26,11 +26,15 @@ HANDSHAKE_BYTES_MAX: Final = 32 * 1024
 """Bytes that a client may send during the handshake. A certificate takes about 1 KiB."""
 
 HANDSHAKES_MAX: Final = 1024
-"""Maximum number of unfinished handshakes of one listener. A process finishes about 1,000 in a
+"""Maximum number of unfinished handshakes of one listener. A process finishes a few hundred in a
 second, so honest clients stay below it even if each needs a round trip of that length."""
 
 HANDSHAKES_MIN: Final = 8
 """Unfinished handshakes that a listener allows even if connections use all their descriptors."""
+
+STEPS_AT_ONCE_MAX: Final = 8
+"""Messages of handshakes that a listener processes in one iteration of the event loop. A thousand
+at once blocked a node for four seconds, which is enough for an election."""
 
 
 class TlsStream(asyncio.Protocol, asyncio.Transport):
@@ -151,7 +155,18 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
                 self._inner.data_received(b"")
             else:
                 self._deliver()
+        elif self._handshakes is None or self._handshakes.take_turn(self):
+            self._continue_handshake(data)
+        elif self.handshake_bytes + len(data) > HANDSHAKE_BYTES_MAX:
+            self.abort()
         else:
+            self._socket.pause_reading()
+            self._handshakes.wait(self, data)
+
+    def resume_handshake(self, data: bytes) -> None:
+        """Process the bytes that have waited for their turn."""
+        if not self._socket.is_closing():
+            self._socket.resume_reading()
             self._continue_handshake(data)
 
     def eof_received(self) -> None:
@@ -195,8 +210,6 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def _continue_handshake(self, records: bytes) -> None:
         self.handshake_bytes += len(records)
-        if self._handshakes is not None:
-            self._handshakes.note_data(self)
         has_succeeded = self.session.continue_handshake(records)
         self.write_records(self.session.take_records())
         if self.session.error is not None:
@@ -254,6 +267,9 @@ class Handshakes:
         # Both have the oldest first. The second has those on which nothing has arrived.
         self._running: dict[TlsStream, None] = {}
         self._silent: dict[TlsStream, None] = {}
+        # Received bytes that wait for their turn. While there are any, `_steps` is above zero.
+        self._waiting: dict[TlsStream, bytes] = {}
+        self._steps = 0
         # These stay here until their sockets are closed.
         self._dropped: set[TlsStream] = set()
         self._is_closed = False
@@ -268,14 +284,32 @@ class Handshakes:
             is_mostly_silent = 2 * len(self._silent) > count
             self._drop(next(iter(self._silent if is_mostly_silent else self._running)))
 
-    def note_data(self, stream: TlsStream) -> None:
-        """Record that a client has sent something."""
+    def take_turn(self, stream: TlsStream) -> bool:
+        """Record that a client has sent something, and return whether to process it now."""
         self._silent.pop(stream, None)
+        return not self._waiting and self._take_step()
+
+    def wait(self, stream: TlsStream, data: bytes) -> None:
+        """Pass the bytes to `resume_handshake` in a later iteration, in order of arrival."""
+        self._waiting[stream] = self._waiting.get(stream, b"") + data
+
+    def _take_step(self) -> bool:
+        if not self._steps:
+            asyncio.get_running_loop().call_soon(self._begin_iteration)
+        self._steps += 1
+        return self._steps <= STEPS_AT_ONCE_MAX
+
+    def _begin_iteration(self) -> None:
+        self._steps = 0
+        while self._waiting and self._take_step():
+            stream = next(iter(self._waiting))
+            stream.resume_handshake(self._waiting.pop(stream))
 
     def discard(self, stream: TlsStream) -> None:
         """Forget a connection whose handshake has ended."""
         self._running.pop(stream, None)
         self._silent.pop(stream, None)
+        self._waiting.pop(stream, None)
         self._dropped.discard(stream)
 
     async def close(self) -> None:
