@@ -617,9 +617,21 @@ export async function connect(addresses, { object = "", ...options } = {}) {
 /** An object whose methods are those of a description; `close()` ends its connection. */
 function stubOf(connection, description) {
   const stub = { close: () => connection.close() };
+  for (const [name, kind] of Object.entries(description.left_out ?? {})) {
+    if (name in stub || name === "then") continue; // `await` would call `then`
+    stub[name] = () => {
+      throw new NoSuchObject(`${name} is not served (${kind}): add an instance method for it`);
+    };
+  }
   for (const method of description.methods) {
     const isStream = method.result.type === "stream";
     stub[method.name] = (...given) => {
+      if (given.length > method.parameters.length) {
+        throw new TypeError(
+          `too many arguments for ${method.signature}: pass *args as one array, and **kwargs as ` +
+            "one object",
+        );
+      }
       const args = Object.fromEntries(method.parameters.map((parameter, place) => {
         if (given[place] !== undefined || "default" in parameter) {
           return [parameter.name, given[place]];

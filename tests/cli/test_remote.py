@@ -19,6 +19,8 @@ from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
 from liferaft.cli.shell import Interpreter, completions
+from tests.rpc.modules import module_of
+from tests.rpc.schema.test_plain_classes import PUMP
 
 
 @dataclasses.dataclass
@@ -140,6 +142,29 @@ def test_call_prints_the_result_as_json(
 ) -> None:
     assert 0 == say("call", address, *arguments)
     assert f"{shown}\n" == capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "shown"),
+    [
+        ("call prime 2", 0, "[true,[2],true]"),
+        ("call configure a 3 b [4] --checked 5 --rate 6", 0, '["a",3,["b",[4]],5,{"rate":6}]'),
+        ("call configure a --rate high", 2, "configure(rate)"),
+        ("call state", 0, '{"mode":2}'),
+        ("call checksum 1", 2, "Pump.checksum is not served, because it is a static method"),
+        ("describe", 0, "def prime(self, seconds: Any, speed: Any = ..., log: Any = ..."),
+        ("describe", 0, "*valves: Any, checked: int = 0, **options: int) -> Any"),
+        ("describe", 0, "    # Not served: checksum (static method)."),
+    ],
+)
+def test_the_commands_use_a_class_without_annotations(
+    arguments: str, status: int, shown: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    command, *rest = arguments.split()
+    with liferaft.serve(module_of(PUMP).Pump(), "127.0.0.1:0") as server:
+        assert status == say(command, server.address, *rest)
+
+    assert shown in "".join(capsys.readouterr())
 
 
 def test_call_reads_a_stream_from_standard_input(

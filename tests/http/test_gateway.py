@@ -21,7 +21,9 @@ import liferaft
 from liferaft.errors import ConfigurationError, InterfaceError, Overloaded
 from liferaft.http.gateway import Gateway
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from tests.rpc.modules import module_of
 from tests.rpc.schema.test_compatibility import with_type
+from tests.rpc.schema.test_plain_classes import PUMP
 from tools.memory_network import MemoryNetwork
 
 
@@ -155,6 +157,31 @@ async def test_arguments_and_results_are_json(gateway: Gateway) -> None:
     assert (200, milk) == (added.status_code, added.json())
     assert 1 == again.json()["priority"]
     assert [milk, again.json()] == items.json()
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_a_class_without_annotations_is_hosted(gateway: Gateway, is_remote: bool) -> None:
+    cls, network = module_of(PUMP).Pump, MemoryNetwork()
+    arguments = {"first": 1, "valves": [4, 5], "options": {"rate": 6}}
+    async with (
+        await liferaft.aserve(cls(), "memory:a", network=network),
+        await liferaft.aconnect(cls, "memory:a", network=network) as stub,
+        client_of(gateway) as client,
+    ):
+        gateway.host(stub if is_remote else cls(), cls)
+        primed = await client.post("/Pump/prime", json={"seconds": 2})
+        configured = await client.post("/Pump/configure", json=arguments)
+        state = await client.post("/Pump/state")
+        readings = await client.post("/Pump/readings")
+        checksum = await client.post("/Pump/checksum")
+
+    assert [True, [2], True] == primed.json()
+    assert [1, 2, [4, 5], 0, {"rate": 6}] == configured.json()
+    assert {"mode": 2} == state.json()
+    assert "1.5\n[2,3]\n" == readings.text
+    assert 404 == checksum.status_code
+    assert "because it is a static method" in checksum.json()["detail"]
+    validate(gateway.openapi())
 
 
 async def test_streams_are_lines_of_json(gateway: Gateway) -> None:

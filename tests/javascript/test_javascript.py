@@ -26,6 +26,8 @@ from liferaft.testing.local import LocalClusterFactory
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
 from tests.replicated.board import Board
+from tests.rpc.modules import module_of
+from tests.rpc.schema.test_plain_classes import PUMP
 
 ROOT = Path(__file__).parents[2]
 CLIENT = ROOT / "clients" / "javascript"
@@ -404,6 +406,13 @@ async def test_the_client_sends_its_arguments_by_name(package: Path) -> None:
         await asyncio.gather(
             run(package, "changed.test.mjs", LIFERAFT_ADDRESSES=addresses), drain()
         )
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_client_calls_a_class_without_annotations(package: Path) -> None:
+    async with await liferaft.aserve(module_of(PUMP).Pump(), "127.0.0.1:0") as server:
+        await run(package, "plain.test.mjs", LIFERAFT_ADDRESSES=server.address)
 
 
 @pytest.mark.slow

@@ -87,17 +87,21 @@ def name_of(cls: type, name: str = "") -> str:
     return found
 
 
-@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
-def interface_of(declared: Interface) -> Interface:
+def interface_of(cls: object) -> Interface:
     """Return the methods that clients may call; raises `InterfaceError`."""
+    return _stored(Interface.of(cls, _check_method))
+
+
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def _stored(declared: Interface) -> Interface:
     # A client that could call `restore` could replace the whole state.
     methods = {n: each for n, each in declared.methods.items() if n not in CUSTOM_STATE_METHODS}
-    for method in methods.values():
-        _check_method(declared.name, method)
     return Interface(declared.name, declared.cls, {n: each.stored() for n, each in methods.items()})
 
 
-def _check_method(class_name: str, method: MethodSignature) -> None:
+def _check_method(cls: type, method: MethodSignature) -> None:
+    if method.name in CUSTOM_STATE_METHODS:
+        return
     if method.has_streams or method.has_references:
         problem = "has a stream or a reference: pass values, and follow changes with liferaft.watch"
     elif method.is_oneway:
@@ -106,7 +110,9 @@ def _check_method(class_name: str, method: MethodSignature) -> None:
         problem = "needs a role, but a worker does not know the caller: check it before the call"
     else:
         return
-    raise InterfaceError(f"{class_name}.{method.name} cannot run in an actor, because it {problem}")
+    raise InterfaceError(
+        f"{cls.__name__}.{method.name} cannot run in an actor, because it {problem}"
+    )
 
 
 def encode_arguments(method: MethodSignature, values: tuple[Any, ...], given: int = 0) -> bytes:
@@ -198,7 +204,7 @@ class ActorClass:
         self.cls: Final = cls
         self.name: Final = name_of(cls)
         self.version: Final = declared_version(instance)
-        self._interface = interface_of(Interface.of(cls))
+        self._interface = interface_of(cls)
         description = encode(describe(self.name, self._interface))
         try:
             self._state = state_of(instance, is_actor=True)
@@ -252,7 +258,7 @@ class ActorClass:
         name = self._method_names.get(id(getattr(method, "__func__", None))) if is_own else None
         if name is not None and name not in self._timer_methods:
             # This raises the reason, such as a missing annotation.
-            _check_method(self.name, MethodSignature(self.cls, name, method_of(self.cls, name)))
+            _check_method(self.cls, MethodSignature(self.cls, name, method_of(self.cls, name)))
         if name is None or name not in self._timer_methods:
             raise InterfaceError(
                 f"{getattr(method, '__qualname__', method)!r:.80} is not a method of this actor:"
@@ -334,6 +340,6 @@ def _private_methods(cls: type) -> dict[str, MethodSignature]:
         if name.startswith("_") and not name.endswith("__"):
             with suppress(InterfaceError):
                 method = MethodSignature(cls, name, method_of(cls, name))
-                _check_method(cls.__name__, method)
+                _check_method(cls, method)
                 found[name] = method.stored()
     return found

@@ -152,7 +152,7 @@ class Actors(Generic[ActorT]):
     def __init__(
         self, cls: TypeForm[ActorT], *, cluster: str | Client = "", name: str = ""
     ) -> None:
-        self._interface = classes.interface_of(_NO_METHODS if cls is object else Interface.of(cls))
+        self._interface = _NO_METHODS if cls is object else classes.interface_of(cls)
         self.name: Final = classes.name_of(self._interface.cls, name)
         self._runner = _Runner(cluster)
 

@@ -10,6 +10,7 @@ import dataclasses
 import difflib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
+from inspect import Parameter
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
@@ -31,6 +32,7 @@ from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.rpc.schema.description import Description, StreamType
 from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, MethodSignature, describe
+from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 from liferaft.transport.address import NAME_PREFIX
 
@@ -59,6 +61,8 @@ class RemoteObject:
 
     def method(self, name: str) -> MethodSignature:
         """Return a method; raises `ConfigurationError` with the names of the existing ones."""
+        if name in self.interface.left_out:
+            raise ConfigurationError(self.interface.absence_of(name))
         if name not in self.methods:
             known = ", ".join(self.methods)
             guess = difflib.get_close_matches(name, self.methods, n=1)
@@ -242,15 +246,21 @@ def annotation_of(method: MethodSignature, position: int | str) -> Any:
 
     Raises `InvalidArgument` if there is no such parameter.
     """
-    parameters = method.signature.parameters
-    names = [p.name for p in parameters.values() if p.kind is not p.KEYWORD_ONLY]
+    declared = method.python_signature.parameters.values()
+    rest = {each.kind: each.annotation for each in declared if each.kind in VARIABLE_KINDS}
+    parameters = {each.name: each for each in declared if each.kind not in VARIABLE_KINDS}
     if isinstance(position, int):
-        if position >= len(names):
-            raise InvalidArgument(
-                f"{method.name} takes {len(names)} positional arguments: {method.text}"
-            )
-        return parameters[names[position]].annotation
+        positional = [each for each in parameters.values() if each.kind is not each.KEYWORD_ONLY]
+        if position < len(positional):
+            return positional[position].annotation
+        if Parameter.VAR_POSITIONAL in rest:
+            return rest[Parameter.VAR_POSITIONAL]
+        raise InvalidArgument(
+            f"{method.name} takes {len(positional)} positional arguments: {method.text}"
+        )
     if position not in parameters:
+        if Parameter.VAR_KEYWORD in rest:
+            return rest[Parameter.VAR_KEYWORD]
         # `liferaft call` passes each option that it does not know to the method.
         options = [field.name for field in dataclasses.fields(ConnectionOptions)]
         nearest = difflib.get_close_matches(position, [*parameters, *options, "reads"], n=1)

@@ -117,6 +117,9 @@ class Gateway:
         name = name or reflected.name
         for method in self._offered(name, reflected):
             self._add(Route(name, method, implementation, threads=self._threads))
+        for member, left_out in reflected.left_out.items():
+            answer = response_of(problem(404, left_out.text), None)
+            self._starlette.routes.append(routing.Route(f"/{name}/{member}", answer))
 
     def host_actors(self, actors: Actors[Any], *, name: str | None = None) -> None:
         """Serve a `liferaft.Actors` at `/NAME/KEY/METHOD`; by default NAME is that of its class.

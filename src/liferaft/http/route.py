@@ -50,7 +50,7 @@ class Route:
         if is_stub(implementation):
             # `acall` needs no thread while it waits. If each call used a thread, a few waiting
             # queries would occupy the whole pool and block the commands that they wait for.
-            self._function = functools.partial(acall, method_of_stub(implementation, method.name))
+            self._function = _awaiting(implementation, method)
         else:
             self._function = method.implementation_in(implementation)
         self._is_blocking = not runs_on_loop(self._function, is_declared_async=method.is_async)
@@ -99,8 +99,7 @@ class Route:
         if self.is_streaming or self.takes_lines or self.method.is_oneway:
             raise InvalidArgument(f"{KEY_HEADER} does not work for streams and one-way methods")
         async with stub_for_key(self._implementation, key, self.path, body) as stub:
-            function = functools.partial(acall, method_of_stub(stub, self.method.name))
-            return await self.method.prepare(function, arguments)()
+            return await self.method.prepare(_awaiting(stub, self.method), arguments)()
 
     def _items(self, body: bytes) -> Any:
         """Return the items of a body that has one item on each line."""
@@ -111,6 +110,12 @@ class Route:
         except Exception as error:  # constructors of the user's classes may raise anything
             raise InvalidArgument(f"{self.method.name}({parameter.name}): {error}") from error
         return iter(items) if self._is_blocking else _async_items(items)
+
+
+def _awaiting(stub: object, method: MethodSignature) -> Callable[..., Any]:
+    """Return `acall` for a method. It has the stub's signature, whose own defaults are `...`."""
+    function = method_of_stub(stub, method.name)
+    return functools.update_wrapper(functools.partial(acall, function), function)
 
 
 async def _async_items(items: list[Any]) -> AsyncIterator[Any]:

@@ -41,6 +41,7 @@ from liferaft.node.shared_core import SharedCore
 from liferaft.node.tls_log import watch_handshakes
 from liferaft.node.watchdog import Watchdog, guarding
 from liferaft.operating_system import dump_stacks_at, existing_signals, new_event_loop
+from liferaft.replicated.hosted_object import replicated_interface
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.replicated.state_tree import STATE_OBJECT, StateSource, StateTree
@@ -289,7 +290,8 @@ def _check_roles(config: NodeConfig, objects: dict[str, object]) -> None:
     if config.is_authenticating or parse_address(config.address).is_loopback:
         return
     for name, each in objects.items():
-        if Interface.of(type(each)).needs_own_roles(each):
+        cls: type = type(each)
+        if replicated_interface(cls).needs_own_roles(each):
             raise ConfigurationError(
                 f"{name} needs roles, but other machines could call {config.address} without any:"
                 " give the node --tokens or --tls-authority, as `liferaft init` does"

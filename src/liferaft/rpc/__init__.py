@@ -1,6 +1,6 @@
 """Remote objects: a client calls the methods of an object that lives in a server process.
 
-A user passes a class with annotated methods to `liferaft.serve` and `liferaft.connect`. The client
+A user passes a class with public methods to `liferaft.serve` and `liferaft.connect`. The client
 gets a stub: an object with the same methods. Both ends of a connection make and serve calls,
 because a client can pass objects and functions by reference, which the server then calls.
 

@@ -5,7 +5,6 @@ import dataclasses
 import datetime as dt
 import decimal
 import enum
-import functools
 import inspect
 import uuid
 from collections.abc import AsyncIterator, Iterator
@@ -143,42 +142,9 @@ def test_every_msgspec_type_is_accepted(annotation: Any, value: Any, text: str) 
     assert f"carry(value: {head}) -> {text}" == method.text, tail
 
 
-class Unannotated:
-    def add(self, text) -> None: ...  # type: ignore[no-untyped-def] # noqa: ANN001
-
-
-class NoReturn:
-    def add(self, text: str): ...  # type: ignore[no-untyped-def] # noqa: ANN201
-
-
-class OpenArguments:
-    def add(self, *texts: str) -> None: ...
-
-
-class OpenKeywords:
-    def add(self, **texts: str) -> None: ...
-
-
-class WithProperty:
-    @property
-    def size(self):  # type: ignore[no-untyped-def] # noqa: ANN201
-        raise NotImplementedError
-
-
-class WithCachedProperty:
-    @functools.cached_property
-    def size(self) -> int:
-        raise NotImplementedError
-
-
 class WithStatic:
     @staticmethod
     def add(text: str) -> None: ...
-
-
-class WithClassMethod:
-    @classmethod
-    def add(cls, text: str) -> None: ...
 
 
 class Unresolvable:
@@ -238,7 +204,7 @@ class LoudOneway:
 
 
 class DefaultOfNothing:
-    def add(self, item: Any = object()) -> None: ...  # noqa: B008 - on purpose
+    def add(self, item: int = object()) -> None: ...  # type: ignore[assignment]
 
 
 class RaisesNoException:
@@ -251,15 +217,8 @@ class NoSelf:
 
 
 FAULTS = [
-    (Unannotated, r"Unannotated\.add\(text\): the parameter is not annotated"),
-    (NoReturn, r"NoReturn\.add: the return type is not annotated"),
-    (OpenArguments, r"OpenArguments\.add\(\*texts\)"),
-    (OpenKeywords, r"OpenKeywords\.add\(\*\*texts\)"),
-    (WithProperty, r"WithProperty\.size is a property"),
-    (WithCachedProperty, r"WithCachedProperty\.size is a cached_property"),
-    (WithStatic, r"WithStatic\.add is a staticmethod"),
-    (WithClassMethod, r"WithClassMethod\.add is a classmethod"),
-    (Unresolvable, r"Unresolvable\.add: an annotation cannot be resolved: name 'Missing'"),
+    (WithStatic, r"no public methods.*\nWithStatic\.add is not served, because it is a static"),
+    (Unresolvable, r"Unresolvable\.add\(item\): an annotation cannot be resolved: name 'Missing'"),
     (UnknownType, r"UnknownType\.add\(item\): the type Plain cannot be sent"),
     (UnknownInside, r"UnknownInside\.items -> return: the type Plain cannot be sent"),
     (StreamOfPlain, r"StreamOfPlain\.items -> return: the type Plain cannot be sent"),

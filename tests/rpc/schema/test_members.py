@@ -1,4 +1,4 @@
-"""Each public member of an interface class is served, or refused with its name and the reason."""
+"""Each public member of an interface class is served, left out, or refused with the reason."""
 
 import contextlib
 import functools
@@ -136,18 +136,11 @@ def manager(self: object) -> contextlib.AbstractContextManager[None]:
 @pytest.mark.parametrize(
     ("name", "member", "reason"),
     [
-        ("__add__", add, "operator"),
-        ("__ior__", add, "operator"),
-        ("__int__", add, "operator"),
         ("__enter__", add, "context manager"),
         ("__aexit__", add_later, "context manager"),
-        ("__next__", add, "returns an iterator"),
         ("block", logged(contextlib.contextmanager(block)), "context manager"),
         ("block", contextlib.asynccontextmanager(async_block), "context manager"),
         ("block", manager, "context manager"),
-        ("other", functools.singledispatchmethod(add), "singledispatchmethod"),
-        ("other", types.DynamicClassAttribute(block), "DynamicClassAttribute"),
-        ("other", dict.update, "no signature"),
     ],
 )
 def test_other_members_are_refused_with_the_reason(name: str, member: object, reason: str) -> None:
@@ -155,6 +148,27 @@ def test_other_members_are_refused_with_the_reason(name: str, member: object, re
 
     with pytest.raises(InterfaceError, match=rf"Derived\.{name} .*{reason}"):
         Interface.of(derived)
+
+
+@pytest.mark.parametrize(
+    ("name", "member", "kind"),
+    [
+        ("__ior__", add, "operator"),
+        ("__next__", add, "operator"),
+        ("other", functools.singledispatchmethod(add), "descriptor"),
+        ("other", types.DynamicClassAttribute(block), "descriptor"),
+        ("other", property(fset=print), "descriptor"),
+        ("other", vars(dict)["fromkeys"], "class method"),
+        ("other", functools.partial(print), "static method"),
+    ],
+)
+def test_members_that_are_no_instance_methods_are_left_out(
+    name: str, member: object, kind: str
+) -> None:
+    described = describe("store", Interface.of(class_with(add=add, **{name: member})))
+
+    assert ["add"] == [each.name for each in described.methods]
+    assert {name: kind} == described.left_out
 
 
 def test_a_context_manager_cannot_implement_a_stream() -> None:
@@ -176,9 +190,7 @@ def test_an_attribute_of_a_protocol_is_refused() -> None:
 
 def test_an_unsupported_class_with_methods_is_reported_for_the_parameter() -> None:
     class Table:
-        size = property(len)
-
-        def clear(self) -> None: ...
+        def clear(self, rows: object) -> None: ...
 
     class Reports:
         def save(self, tables: list[Table]) -> None: ...

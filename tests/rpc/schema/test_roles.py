@@ -17,6 +17,7 @@ from liferaft.node.runner import NodeOptions, serve_node
 from liferaft.recipes.counter import Counter
 from liferaft.rpc.schema.interface import Interface
 from liferaft.transport.system import SystemNetwork
+from tests.rpc.modules import module_of
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -325,6 +326,39 @@ def test_a_wrong_use_of_the_decorator_is_refused() -> None:
         decorator("a")(decorator("b")(lambda: None))
 
 
+@pytest.mark.parametrize(
+    "decorator",
+    [
+        "lambda f: lambda *args, **kwargs: f(*args, **kwargs)",
+        "lambda f: lambda self, *args, _f=f: _f(self, *args)",
+        "lambda f: (lambda held: lambda *args: held[0](*args))([functools.partial(f)])",
+    ],
+)
+def test_a_wrapper_without_a_signature_keeps_the_role_that_it_hides(decorator: str) -> None:
+    own = module_of(f"""
+        import functools
+        hiding = {decorator}
+        class Vault:
+            @hiding
+            @hiding
+            @liferaft.role("admin")
+            def wipe(self): ...
+            @hiding
+            @liferaft.role("admin")
+            @functools.cache
+            def keys(self): ...
+            @hiding
+            def read(self): ...
+        class Overriding(Vault):
+            def wipe(self): ...
+    """)
+
+    assert {"admin"} == Interface.of(own.Vault).methods["wipe"].roles
+    assert {"admin"} == Interface.of(own.Overriding).methods["wipe"].roles
+    assert {"admin"} == Interface.of(own.Vault).methods["keys"].roles
+    assert set() == Interface.of(own.Vault).methods["read"].roles
+
+
 def test_a_server_on_the_network_must_check_the_roles_that_it_needs() -> None:
     tokens = liferaft.Tokens({})
     mutual = SystemNetwork(tls=liferaft.Tls("a.crt", "a.key", "authority.crt"))
@@ -337,11 +371,16 @@ def test_a_server_on_the_network_must_check_the_roles_that_it_needs() -> None:
         liferaft.CalleeStub(OnMethod(), Vault, "0.0.0.0:0")
 
 
+class OnCommand:
+    @role("writer")
+    def write(self) -> None: ...
+
+
 @pytest.mark.parametrize(
     ("hosted", "refusal"),
     [
-        (OnMethod(), "X needs roles"),
-        (combined(Counter, OnMethod)(), "X needs roles"),
+        (OnCommand(), "X needs roles"),
+        (combined(Counter, OnCommand)(), "X needs roles"),
         (combined(Counter)(), "not among the peers"),
     ],
 )

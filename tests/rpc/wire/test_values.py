@@ -304,7 +304,7 @@ def test_a_cyclic_value_is_refused() -> None:
         (Order, {"item": "tea", "count": -1}, "greater than or equal to 0"),
         (Money, "five", "got `str`"),
         (Positive, False, ">= 1"),
-        (Any, [Ext(2, b"os.system"), "true"], "no codec for `os.system`"),
+        (Any, [Ext(2, b"os.system"), "true"], "does not know the type `os.system`"),
         (dt.datetime, Ext(3, b"2026-01-02T00:00:00Z[../x]"), "does not know the time zone"),
         (Any, msgspec.Raw(b"\x91" * 200 + encode(np.arange(1))), "nested more than 128"),
     ],

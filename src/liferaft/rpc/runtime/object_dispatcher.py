@@ -514,7 +514,7 @@ class ObjectDispatcher:
         ):
             return Overloaded("the server executes too many calls", RETRY_AFTER)
         if signature is None:
-            return NoSuchObject(f"{self.interface.name} has no method {call.method!r}")
+            return NoSuchObject(self.interface.absence_of(call.method))
         if signature.has_streams and (
             self._stream_count >= memory.streams_max
             or self.workers.additional_count >= memory.streams_max + BLOCKED_THREADS_MAX

@@ -326,6 +326,7 @@ def _make_class(interface: Interface, is_async: bool | None) -> type:
         "__exit__": _exit,
         "__aenter__": _aenter,
         "__aexit__": _aexit,
+        **interface.left_out,
     }
     if is_async:
         namespace["__bool__"] = lambda _: True  # `if stub:` cannot await `__len__`
@@ -350,9 +351,10 @@ def _make_class(interface: Interface, is_async: bool | None) -> type:
 
 def _signature_with_self(method: MethodSignature) -> inspect.Signature:
     """Return the signature with `self` and with evaluated annotations, for frameworks to read."""
-    name = "_self" if "self" in method.signature.parameters else "self"
+    signature = method.python_signature
+    name = "_self" if "self" in signature.parameters else "self"
     own = inspect.Parameter(name, inspect.Parameter.POSITIONAL_ONLY)
-    return method.signature.replace(parameters=[own, *method.signature.parameters.values()])
+    return signature.replace(parameters=[own, *signature.parameters.values()])
 
 
 def _blocking_method(method: MethodSignature, is_async: bool | None) -> Callable[..., Any]:

@@ -13,18 +13,25 @@ import inspect
 import typing
 from collections import abc
 from collections.abc import Callable, Mapping, Sequence
+from types import GenericAlias
 from typing import Any, Final
 
 import msgspec
 from msgspec import inspect as types
 
 from liferaft.errors import InterfaceError
+from liferaft.rpc.schema.members import (
+    VARIABLE_KINDS,
+    has_annotated_result,
+    has_methods,
+    left_out_of,
+)
 from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replace_references
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
 from liferaft.rpc.wire.constraints import CONSTRAINTS
 from liferaft.rpc.wire.converters import STAND_IN, UnsupportedType, unsupported_text
 from liferaft.rpc.wire.generics import class_name
-from liferaft.rpc.wire.records import Field, layout_of
+from liferaft.rpc.wire.records import Field, is_record_or_enum, layout_of
 from liferaft.rpc.wire.values import ENCODING_ERRORS, PublicTypes, public_value
 
 
@@ -144,13 +151,18 @@ class EnumDescription(msgspec.Struct, frozen=True, tag="enum"):
     members: dict[str, int | str]
 
 
-class ParameterDescription(msgspec.Struct, frozen=True):
-    """A parameter. `kind` is "positional", "any" or "keyword"; `default` may be unset."""
+class ParameterDescription(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A parameter. `kind` is a key of `PARAMETER_KINDS`; `default` may be unset.
+
+    The type of `*args` is a tuple, and that of `**kwargs` a dictionary. With `has_own_default`,
+    only the server knows the default, and `default` is None.
+    """
 
     name: str
     kind: str
     type: Type
     default: Any = msgspec.UNSET
+    has_own_default: bool = False
 
 
 class ExceptionDescription(msgspec.Struct, frozen=True):
@@ -180,22 +192,24 @@ class MethodDescription(msgspec.Struct, frozen=True):
     is_property: bool = False
 
 
-class InterfaceDescription(msgspec.Struct, frozen=True, tag="interface"):
+class InterfaceDescription(msgspec.Struct, frozen=True, omit_defaults=True, tag="interface"):
     """The interface of objects that are passed by reference."""
 
     name: str
     doc: str
     methods: list[MethodDescription]
+    left_out: dict[str, str] = {}
 
 
 ClassDescription = FieldsDescription | EnumDescription | InterfaceDescription
 
 
-class Description(msgspec.Struct, frozen=True):
+class Description(msgspec.Struct, frozen=True, omit_defaults=True):
     """An object of a server: its name and its interface.
 
     Pass it to `interface_class` or `python_source`. The types in `methods` and `classes` are
-    private. `classes` has every class in the signatures, under a unique key.
+    private. `classes` has every class in the signatures, under a unique key. `left_out` has the
+    kind of each public member that is not served, such as "static method".
     """
 
     object: str
@@ -203,16 +217,25 @@ class Description(msgspec.Struct, frozen=True):
     doc: str
     methods: list[MethodDescription]
     classes: dict[str, ClassDescription]
+    left_out: dict[str, str] = {}
 
 
 PARAMETER_KINDS: Final[Mapping[str, Any]] = {
     "positional": inspect.Parameter.POSITIONAL_ONLY,
     "any": inspect.Parameter.POSITIONAL_OR_KEYWORD,
     "keyword": inspect.Parameter.KEYWORD_ONLY,
+    "*": inspect.Parameter.VAR_POSITIONAL,
+    "**": inspect.Parameter.VAR_KEYWORD,
 }
+NESTED_REFUSALS_MAX: Final = 20
+"""The refusals of a reference's class that an error lists. `DataFrame` would have hundreds."""
+
 UNCHECKED: Final = "liferaft_pattern"
 """The key in `msgspec.Meta.extra` of a pattern that is described, but not checked."""
 
+_NO_REFERENCE: Final = (
+    ". A class is passed by reference only if one of its methods annotates its result"
+)
 _KIND_NAMES: Final = {kind: name for name, kind in PARAMETER_KINDS.items()}
 _STREAMS: Mapping[Any, bool] = {
     abc.Iterator: False,
@@ -272,6 +295,20 @@ class StreamType(typing.NamedTuple):
         return StreamType(arguments[0] if arguments else Any, _STREAMS[origin])
 
 
+def as_sent(parameter: inspect.Parameter) -> inspect.Parameter:
+    """Return `*args` as a parameter that takes a tuple, and `**kwargs` as one for a dictionary."""
+    name, item = parameter.name, parameter.annotation
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        kind: Any = parameter.POSITIONAL_OR_KEYWORD
+        return inspect.Parameter(
+            name, kind, default=(), annotation=GenericAlias(tuple, (item, ...))
+        )
+    if parameter.kind is parameter.VAR_KEYWORD:
+        kind = parameter.KEYWORD_ONLY
+        return inspect.Parameter(name, kind, default={}, annotation=GenericAlias(dict, (str, item)))
+    return parameter
+
+
 class TypeDescriber:
     """Describes types, and collects the classes in them.
 
@@ -304,18 +341,26 @@ class TypeDescriber:
             msgspec.msgpack.Decoder(public)
             return self.known(info) if stream is None else Stream(self.known(info), stream.is_async)
         except (UnsupportedType, TypeError, ValueError, NameError, RecursionError) as error:
-            raise InterfaceError(f"{where}: {error}") from error
+            is_object = isinstance(hint, type) and not is_record_or_enum(hint) and has_methods(hint)
+            advice = _NO_REFERENCE if is_object and not has_annotated_result(hint) else ""
+            raise InterfaceError(f"{where}: {error}{advice}") from error
 
     def parameter(self, method: str, parameter: inspect.Parameter) -> ParameterDescription:
         """Describe a parameter whose annotation is resolved; raises `InterfaceError`."""
-        where, hint, default = f"{method}({parameter.name})", parameter.annotation, msgspec.UNSET
+        kind, sent = _KIND_NAMES[parameter.kind], as_sent(parameter)
+        where, hint, default = f"{method}({sent.name})", sent.annotation, msgspec.UNSET
         described = self.annotation(where, hint)
-        if parameter.default is not parameter.empty:
+        if sent.default is ... and hint is Any:
+            return ParameterDescription(sent.name, kind, described, None, has_own_default=True)
+        if sent.default is not sent.empty:
             try:
-                default = _plain(parameter.default, hint)
+                default = _plain(sent.default, hint)
             except ENCODING_ERRORS as error:
-                raise InterfaceError(f"{where}: the default cannot be sent: {error}") from error
-        return ParameterDescription(parameter.name, _KIND_NAMES[parameter.kind], described, default)
+                raise InterfaceError(
+                    f"{where}: the default cannot be sent: {error}. Use None as the default, or"
+                    " remove the annotation"
+                ) from error
+        return ParameterDescription(sent.name, kind, described, default)
 
     def definitions(self) -> str:
         """Return a signature's ` where ...` clause, which defines the classes; "" if none."""
@@ -323,6 +368,8 @@ class TypeDescriber:
         return f" where {', '.join(parts)}" if parts else ""
 
     def _reference(self, target: ReferenceTarget) -> Type:
+        if target.choices:
+            return Union([self._reference(each) for each in target.choices])
         if target.is_function:
             (call,) = self._methods_of(self, target)
             parameter_types = [parameter.type for parameter in call.parameters]
@@ -330,14 +377,16 @@ class TypeDescriber:
         try:
             return Reference(self._key(target.interface_class, self._interface, target))
         except InterfaceError as error:
-            text, reason = unsupported_text(target.interface_class), str(error).partition("\n")[0]
-            raise UnsupportedType(
-                f"{text}. It cannot be passed by reference either: {reason}"
-            ) from error
+            reasons = str(error).splitlines()
+            if len(reasons) > NESTED_REFUSALS_MAX:
+                reasons[NESTED_REFUSALS_MAX:] = [f"and {len(reasons) - NESTED_REFUSALS_MAX} more"]
+            text = f"{unsupported_text(target.interface_class)}. It cannot be passed by reference"
+            raise UnsupportedType("\n  ".join([f"{text} either:", *reasons])) from error
 
     def _interface(self, name: str, target: Any) -> InterfaceDescription:
+        cls = target.interface_class
         return InterfaceDescription(
-            name, doc_of(target.interface_class), self._methods_of(self, target)
+            name, doc_of(cls), self._methods_of(self, target), kinds_left_out(cls)
         )
 
     def known(self, info: types.Type) -> Type:
@@ -356,7 +405,7 @@ class TypeDescriber:
             case types.EnumType():
                 return Named(self._key(info.cls, self._enum, info))
             case types.UnionType():
-                return Union([self.known(member) for member in info.types])
+                return Union([part for each in info.types for part in members_of(self.known(each))])
             case types.LiteralType():
                 return Literal(list(info.values))
             case types.TupleType():
@@ -426,6 +475,16 @@ class TypeDescriber:
         )
 
 
+def members_of(kind: Type) -> list[Type]:
+    """Return the members of a union. Any other type is its own only member."""
+    return kind.members if isinstance(kind, Union) else [kind]
+
+
+def kinds_left_out(cls: type) -> dict[str, str]:
+    """Return `Description.left_out` for a class."""
+    return {name: member.kind for name, member in left_out_of(cls).items()}
+
+
 def _field_default(field: Field | None) -> Any:
     """Return the default of a field, or `UNSET` if it has no constant default that can be sent.
 
@@ -478,17 +537,34 @@ def parameter_list(
     write_default: Callable[[ParameterDescription], str],
 ) -> list[str]:
     """Return the parameters as Python declares them, with the separators "/" and "*"."""
-    texts = [
-        f"{each.name}: {write_type(each.type)}"
-        + ("" if each.default is msgspec.UNSET else f" = {write_default(each)}")
-        for each in parameters
-    ]
+    texts = []
+    for each in parameters:
+        if is_variable(each):
+            texts.append(f"{each.kind}{each.name}: {write_type(declared_type(each))}")
+        elif each.default is msgspec.UNSET:
+            texts.append(f"{each.name}: {write_type(each.type)}")
+        else:
+            default = "..." if each.has_own_default else write_default(each)
+            texts.append(f"{each.name}: {write_type(each.type)} = {default}")
     kinds = [each.kind for each in parameters]
-    if "keyword" in kinds:
+    if "keyword" in kinds and "*" not in kinds:
         texts.insert(kinds.index("keyword"), "*")
     if "positional" in kinds:
         texts.insert(kinds.count("positional"), "/")
     return texts
+
+
+def is_variable(parameter: ParameterDescription) -> bool:
+    """Return whether a parameter is `*args` or `**kwargs`."""
+    return PARAMETER_KINDS.get(parameter.kind) in VARIABLE_KINDS
+
+
+def declared_type(parameter: ParameterDescription) -> Type:
+    """Return the type in a parameter's annotation: for `*args` and `**kwargs`, that of an item."""
+    match parameter.kind, parameter.type:
+        case ("*", Items(item=item)) | ("**", Mapped(value=item)):
+            return item
+    return parameter.type
 
 
 def type_text(kind: Type) -> str:

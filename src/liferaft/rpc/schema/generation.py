@@ -31,7 +31,7 @@ from uuid import UUID
 
 import msgspec
 
-from liferaft.errors import ProtocolError
+from liferaft.errors import InterfaceError, ProtocolError, UsageError
 from liferaft.rpc.schema.description import (
     PARAMETER_KINDS,
     UNCHECKED,
@@ -55,13 +55,28 @@ from liferaft.rpc.schema.description import (
     Stream,
     Type,
     Union,
+    declared_type,
+    is_variable,
     parameter_list,
 )
 from liferaft.rpc.schema.interface import QUERY, Interface, describe, idempotent, oneway, raises
-from liferaft.rpc.schema.members import SETTER_MARK, SPECIAL_METHODS, declared_method, methods_of
+from liferaft.rpc.schema.members import (
+    LEFT_OUT_REASONS,
+    OPERATORS,
+    SETTER_MARK,
+    SPECIAL_METHODS,
+    LeftOut,
+    Refusals,
+    declared_method,
+    methods_of,
+)
 from liferaft.rpc.wire.array_types import MORE, ArrayType
 from liferaft.rpc.wire.arrays import array_type
 from liferaft.rpc.wire.constraints import CONSTRAINTS
+from liferaft.rpc.wire.converters import UnsupportedType
+from liferaft.rpc.wire.generics import class_name
+from liferaft.rpc.wire.records import attributes_of, is_record_or_enum, layout_of
+from liferaft.rpc.wire.values import ValueCodec
 
 MODULE: Final = "liferaft.described"
 """`__module__` of the generated classes; there is no such module."""
@@ -84,22 +99,61 @@ _PLAIN: Final = {
 }
 _ITEMS: Final = _by_name(list, set, frozenset, abc.Collection)
 _ENUMS: Final = _by_name(enum.Enum, enum.IntEnum, enum.StrEnum)
+_BUILT_IN_EXCEPTIONS: Final = _by_name(
+    *(
+        each
+        for each in vars(builtins).values()
+        if isinstance(each, type) and issubclass(each, Exception)
+    )
+)
 
 
-def interface_class(description: Description) -> type:
+def interface_class(description: Description, *, types: Iterable[Any] = ()) -> type:
     """Return a class that declares the described interface, for `connect` or `aconnect`.
 
-    Raises `ProtocolError` for an invalid description.
+    Args:
+        description: a result of `describe`.
+        types: the program's own enums, records and exceptions. Each replaces the described class
+            of its name, and so do the classes of its fields. Other items are ignored.
+
+    Returns:
+        The interface. It has a copy of each described class that is not in `types`. A value of a
+        copy raises `UsageError` when `==` compares it with one of another class of that name.
+
+    Raises:
+        InterfaceError: if a class in `types` cannot be sent, or two have the same name.
+        ProtocolError: for an invalid description.
     """
+    own = _own_classes(types, description)
     with _reading_description():
-        classes = Classes(description.classes)
+        classes = Classes(description.classes, own)
         classes.make_all()
         made = _empty_interface(description.interface, description.doc)
-        _fill_interface(made, classes, description.methods)
+        _fill_interface(made, classes, description)
         # Reflect the class and its references now, or `connect` would blame the user's code.
         describe("", Interface.of(made))
         classes.defaults_left = math.inf  # The application may use each default many times.
         return made
+
+
+def _own_classes(given: Iterable[Any], description: Description) -> dict[str, Any]:
+    """Return the program's classes by name; raises `InterfaceError`."""
+    names = Counter(each.name for each in description.classes.values())
+    found = []
+    for each in given:
+        cls = typing.get_origin(each) or each
+        if isinstance(cls, type) and issubclass(cls, Exception):
+            found.append(cls)
+        elif isinstance(cls, type) and is_record_or_enum(cls) and class_name(each) in names:
+            try:
+                found += [each, *filter(is_record_or_enum, ValueCodec(each).classes)]
+            except UnsupportedType as error:
+                raise InterfaceError(f"{class_name(each)} in `types`: {error}") from error
+    own = {class_name(each): each for each in found}
+    for each in found:
+        if own[name := class_name(each)] != each or names[name] > 1:
+            raise InterfaceError(f"two classes are named {name}, so `types` cannot replace one")
+    return own
 
 
 @contextlib.contextmanager
@@ -123,16 +177,28 @@ def _empty_interface(name: str, doc: str) -> type:
     return type(_class_name(name), (), {"__module__": MODULE, "__doc__": doc or None})
 
 
-def _fill_interface(made: type, classes: "Classes", methods: Sequence[MethodDescription]) -> type:
+def _fill_interface(
+    made: type, classes: "Classes", described: Description | InterfaceDescription
+) -> None:
     """Add the methods to a class. The class is created first, as methods may refer to it."""
-    for method in methods:
+    for name, kind in _left_out(described).items():
+        setattr(made, name, LeftOut(kind, f"{made.__name__}.{name}"))
+    for method in described.methods:
         name, function = _member_name(method), _method(classes, made.__name__, method)
         if name != method.name:
             setattr(made, name, property(getattr(vars(made).get(name), "fget", None), function))
         else:
             setattr(made, name, property(function) if method.is_property else function)
-    _check_members((each.name for each in methods), methods_of(made))
-    return made
+    _check_members((each.name for each in described.methods), methods_of(made, (), Refusals()))
+
+
+def _left_out(described: Description | InterfaceDescription) -> dict[str, str]:
+    """Check and return the members that are left out, without kinds that only the server knows."""
+    return {
+        name if name in OPERATORS or name in SPECIAL_METHODS else _identifier(name): kind
+        for name, kind in described.left_out.items()
+        if kind in LEFT_OUT_REASONS
+    }
 
 
 def _member_name(method: MethodDescription) -> str:
@@ -142,11 +208,22 @@ def _member_name(method: MethodDescription) -> str:
 
 
 class Classes:
-    """The classes of a description, each created at its first use."""
+    """The classes of a description, each created at its first use unless `own` has its name."""
 
-    def __init__(self, described: Mapping[str, ClassDescription]) -> None:
+    def __init__(
+        self, described: Mapping[str, ClassDescription], own: Mapping[str, Any] | None = None
+    ) -> None:
         self._described = described
-        self._made: dict[str, Any] = {}
+        self.own: Final = own or {}
+        self._made: dict[str, Any] = {
+            key: self.own[each.name]
+            for key, each in described.items()
+            if not isinstance(each, InterfaceDescription)
+            and _is_value_class(self.own.get(each.name))
+        }
+        # A default has the server's encoding, in which an enum may have other values than the
+        # program's. So it is read with copies of the server's classes.
+        self._copies = Classes(described) if self._made else self
         self.defaults_left: float = DEFAULTS_BYTES_MAX
 
     def make_all(self) -> None:
@@ -155,10 +232,10 @@ class Classes:
             self._named(key)
         for each in self._described.values():
             for field in _fields_of(each):
-                self.default(field.default, self.type_of(field.type))
+                self.default(field.default, field.type)
 
-    def default(self, value: Any, hint: Any) -> Any:
-        """Return a copy of a default value, converted to its annotation if possible.
+    def default(self, value: Any, kind: Type) -> Any:
+        """Return a copy of a default value, converted to its type if possible.
 
         A default that does not match is returned unchanged, because None is a common default for
         any type.
@@ -170,9 +247,28 @@ class Classes:
             raise ProtocolError("the defaults of the description are too large")
         value = copy.deepcopy(value)
         try:
-            return msgspec.convert(value, type=hint)
-        except (msgspec.ValidationError, TypeError):
+            converted = msgspec.convert(value, type=self._copies.type_of(kind))
+            return converted if self._copies is self else self._as_own(converted)
+        except (msgspec.ValidationError, TypeError, KeyError):
             return value
+
+    def _as_own(self, value: Any) -> Any:
+        """Return a value of the classes in `_copies` as one of these classes, by name."""
+        cls = type(value)
+        if cls in (list, tuple, set, frozenset):
+            return cls(map(self._as_own, value))
+        if cls is dict:
+            return dict(map(self._as_own, value.items()))
+        key = next((k for k, each in self._copies._made.items() if each is cls), None)  # noqa: SLF001
+        if key is None:
+            return value
+        if isinstance(value, enum.Enum):
+            return self._named(key)[value.name]
+        fields = value._asdict() if hasattr(value, "_asdict") else attributes_of(value)
+        layout = layout_of(self._named(key), is_exact=False)
+        assert layout is not None
+        given = {n: each for n, each in fields.items() if each is not msgspec.UNSET}
+        return layout.create(self._as_own(given))
 
     def type_of(self, described: Type) -> Any:
         """Return the annotation for a described type."""
@@ -218,16 +314,18 @@ class Classes:
             if described is None:
                 raise ProtocolError(f"the description names {key!r}, which it does not describe")
             if isinstance(described, EnumDescription):
-                self._made[key] = _make_enum(described)
+                self._made[key] = _guarded(_make_enum(described))
             elif isinstance(described, InterfaceDescription):
                 interface = self._made[key] = _empty_interface(described.name, described.doc)
-                _fill_interface(interface, self, described.methods)
+                _fill_interface(interface, self, described)
             else:
-                hints: dict[str, Any] = {}
-                made = self._made[key] = _make_fields(described, partial(self._factory, hints))
+                kinds: dict[str, Type] = {}
+                made = _guarded(_make_fields(described, partial(self._factory, kinds)))
+                self._made[key] = made
                 # Resolve the fields only after storing the class, because it may contain itself.
-                hints.update((f.name, self._field(described, f)) for f in described.fields)
+                hints = {each.name: self._field(described, each) for each in described.fields}
                 made.__annotations__.update(hints)
+                kinds.update((each.name, each.type) for each in described.fields)
         return self._made[key]
 
     def _field(self, described: FieldsDescription, field: FieldDescription) -> Any:
@@ -236,7 +334,7 @@ class Classes:
             return typing.NotRequired[made]
         return made
 
-    def _factory(self, hints: Mapping[str, Any], field: FieldDescription) -> Callable[[], Any]:
+    def _factory(self, kinds: Mapping[str, Type], field: FieldDescription) -> Callable[[], Any]:
         """Return a function that creates the default value.
 
         If the description has no default, the value is `UNSET`, so the field is not sent and the
@@ -244,10 +342,34 @@ class Classes:
         """
 
         def make() -> Any:
-            return self.default(field.default, hints.get(field.name, Any))
+            return self.default(field.default, kinds.get(field.name, Plain("Any")))
 
         vars(make)["described"] = field.default
         return make
+
+
+def _is_value_class(hint: Any) -> bool:
+    return hint is not None and is_record_or_enum(typing.get_origin(hint) or hint)
+
+
+def _guarded(made: Any) -> Any:
+    """Make `==` raise where a copy of a class would silently differ from the program's own."""
+    if issubclass(made, int | str | tuple | dict):
+        return made  # These compare by value.
+    name, equals = made.__name__.partition("[")[0], made.__eq__
+
+    def compare(self: object, other: object) -> Any:
+        if type(other) is not made and type(other).__name__ == name:
+            raise UsageError(
+                f"{self!r:.80} belongs to a copy of {name} that was made from a description, so it"
+                f" equals no value of the other {name}: use"
+                f" liferaft.interface_class(description, types=[{name}])"
+            )
+        return equals(self, other)
+
+    made.__eq__ = compare
+    made.__ne__ = object.__ne__  # A Struct has its own, which does not call `__eq__`.
+    return made
 
 
 def _fields_of(described: object) -> list[FieldDescription]:
@@ -258,10 +380,12 @@ def _method(classes: Classes, interface: str, method: MethodDescription) -> Call
     parameters = []
     for described in method.parameters:
         kind = _look_up(PARAMETER_KINDS, described.kind)
-        hint = classes.type_of(described.type)
-        default = inspect.Parameter.empty
-        if described.default is not msgspec.UNSET:
-            default = classes.default(described.default, hint)
+        hint = classes.type_of(declared_type(described))
+        default: Any = inspect.Parameter.empty
+        if described.has_own_default:
+            default = ...
+        elif described.default is not msgspec.UNSET and not is_variable(described):
+            default = classes.default(described.default, described.type)
         name = _identifier(described.name)
         parameters.append(inspect.Parameter(name, kind, default=default, annotation=hint))
     result = classes.type_of(method.result)
@@ -280,6 +404,11 @@ def _method(classes: Classes, interface: str, method: MethodDescription) -> Call
 
 
 def _exception(classes: Classes, described: ExceptionDescription) -> type[Exception]:
+    own = classes.own.get(described.name)
+    if isinstance(own, type) and issubclass(own, Exception):
+        return own
+    if _is_built_in(described):
+        return typing.cast("type[Exception]", _BUILT_IN_EXCEPTIONS[described.name])
     annotations = {_identifier(n): classes.type_of(t) for n, t in described.fields.items()}
     namespace = {
         "__module__": MODULE,
@@ -287,6 +416,10 @@ def _exception(classes: Classes, described: ExceptionDescription) -> type[Except
         "__annotations__": annotations,
     }
     return type(_class_name(described.name), (Exception,), namespace)
+
+
+def _is_built_in(described: ExceptionDescription) -> bool:
+    return described.name in _BUILT_IN_EXCEPTIONS and not described.fields
 
 
 def _make_enum(described: EnumDescription) -> type[enum.Enum]:
@@ -488,12 +621,15 @@ def _renamed(described: Any, name: str) -> Any:
 def _interfaces_and_exceptions(description: Description) -> list[_Definition]:
     """Return the exceptions, then the interfaces of the references, and last that of the object."""
     own = InterfaceDescription(
-        _python_name(description.interface), description.doc, description.methods
+        _python_name(description.interface),
+        description.doc,
+        description.methods,
+        description.left_out,
     )
     classes = [*_classes_of(description).values(), own]
     interfaces = [each for each in classes if isinstance(each, InterfaceDescription)]
     raised = [error for each in interfaces for method in each.methods for error in method.raises]
-    return [*(_renamed(each, each.name) for each in raised), *interfaces]
+    return [*(_renamed(each, each.name) for each in raised if not _is_built_in(each)), *interfaces]
 
 
 class _Names:
@@ -617,7 +753,7 @@ class _Writer:
             lines = [f"{member} = {value!r}" for member, value in described.members.items()]
             return self._body(f"class {name}({self._use(described.kind)}):", described.doc, lines)
         if isinstance(described, InterfaceDescription):
-            return self._protocol(name, described.doc, described.methods)
+            return self._protocol(described)
         head = self._head(name, described)
         lines = [self._field(described, field) for field in described.fields]
         return self._body(head, described.doc, lines)
@@ -653,7 +789,7 @@ class _Writer:
         return f"{field.name}: {hint} = {self._field_default(described, field)}"
 
     def _field_default(self, described: FieldsDescription, field: FieldDescription) -> str:
-        value = self._classes.default(field.default, self._classes.type_of(field.type))
+        value = self._classes.default(field.default, field.type)
         text = self._value(value)
         is_mutable = not isinstance(value, (type(None), int, float, str, bytes, tuple, enum.Enum))
         if not is_mutable or described.kind == "named_tuple":
@@ -667,11 +803,15 @@ class _Writer:
 
     # Interfaces.
 
-    def _protocol(self, name: str, doc_text: str, described: list[MethodDescription]) -> str:
-        methods = [self._method(method) for method in described]
-        head = f"class {name}({self._use('Protocol')}):"
-        doc = [_docstring(doc_text)] if doc_text else []
-        return "\n".join([head, textwrap.indent("\n\n".join([*doc, *methods]), "    ")])
+    def _protocol(self, described: InterfaceDescription) -> str:
+        parts = [_docstring(described.doc)] if described.doc else []
+        parts += [self._method(method) for method in described.methods]
+        if left_out := _left_out(described):
+            names = ", ".join(f"{name} ({kind})" for name, kind in left_out.items())
+            lines = textwrap.wrap(f"Not served: {names}.", break_long_words=False, width=94)
+            parts.append("\n".join(f"# {line}" for line in lines))
+        head = f"class {described.name}({self._use('Protocol')}):"
+        return "\n".join([head, textwrap.indent("\n\n".join(parts), "    ")])
 
     def _method(self, method: MethodDescription) -> str:
         marks = [f"@{mark}" for mark in self._marks(method)]
@@ -684,15 +824,14 @@ class _Writer:
         return "\n".join([*marks, f"{head} ..."])
 
     def _parameter_default(self, parameter: ParameterDescription) -> str:
-        hint = self._classes.type_of(parameter.type)
-        return self._value(self._classes.default(parameter.default, hint))
+        return self._value(self._classes.default(parameter.default, parameter.type))
 
     def _marks(self, method: MethodDescription) -> Iterable[str]:
         if method.name.endswith(SETTER_MARK):
             yield f"{_member_name(method)}.setter"
         elif method.is_property:
             yield self._use("property")
-        raised = ", ".join(self._names.of(_renamed(each, each.name)) for each in method.raises)
+        raised = ", ".join(map(self._exception_name, method.raises))
         for mark, applies in {
             "query": method.is_query and not method.is_property,
             "oneway": method.is_oneway,
@@ -701,6 +840,11 @@ class _Writer:
         }.items():
             if applies:
                 yield f"{self._use('liferaft')}.{mark}"
+
+    def _exception_name(self, described: ExceptionDescription) -> str:
+        if _is_built_in(described):
+            return self._use(described.name)
+        return self._names.of(_renamed(described, described.name))
 
     # Types and values.
 

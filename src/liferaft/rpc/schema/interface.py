@@ -1,9 +1,9 @@
 """Interfaces: the methods of a class, their parameters and types, and the decorators for them.
 
-An interface is any class with annotated public methods: a `Protocol`, an ABC or a plain class.
-`Interface.of` inspects the class once, when a stub or a server is made, and refuses methods that
-cannot be called remotely, with `Class.method(parameter)` in the message. Client and server compare
-the signatures (see `description`) during the handshake.
+An interface is any class with public methods: a `Protocol`, an ABC or a plain class. `Interface.of`
+inspects the class once, when a stub or a server is made. One error refuses all methods that cannot
+be called remotely, with `Class.method(parameter)` for each. Client and server compare the
+signatures (see `description`) during the handshake.
 """
 
 import contextlib
@@ -12,8 +12,8 @@ import functools
 import inspect
 import operator
 import typing
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -24,17 +24,27 @@ from liferaft.rpc.schema.description import (
     MethodDescription,
     StreamType,
     TypeDescriber,
+    as_sent,
     doc_of,
+    kinds_left_out,
     method_text,
     type_text,
 )
 from liferaft.rpc.schema.members import (
+    ONEWAY,
     SETTER_MARK,
+    VARIABLE_KINDS,
+    LeftOut,
     Method,
+    Refusals,
+    has_own_default,
     is_public,
     layers_of,
+    left_out_of,
     methods_of,
+    parameters_of,
     refusal_of,
+    refusals_to_store,
 )
 from liferaft.rpc.schema.reference_types import (
     CACHED_CLASSES_MAX,
@@ -47,6 +57,7 @@ from liferaft.rpc.schema.roles import (
     ROLES,
     class_of,
     common_roles,
+    mark_roles,
     refuse_private_roles,
     roles_in,
     roles_on,
@@ -57,15 +68,20 @@ from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, mark_as
 from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.exceptions import ExceptionCodec
 from liferaft.rpc.wire.generics import annotations_of, hints_of, signature_of, without_aliases
+from liferaft.rpc.wire.records import is_record_or_enum
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
 DecoratedT = TypeVar("DecoratedT", bound=Callable[..., Any] | type)
 MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
-ONEWAY = "__liferaft_oneway__"
 RAISES = "__liferaft_raises__"
 IDEMPOTENT = "__liferaft_idempotent__"
 QUERY = "__liferaft_query__"
+
+_WHY_ANNOTATED: Final = (
+    "A replicated class or an actor stores its arguments, and later versions of the class must read"
+    " them. So it needs all annotations, although a served class needs none."
+)
 
 
 def oneway(method: MethodT) -> MethodT:
@@ -100,7 +116,7 @@ def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
             raise InterfaceError("@overload would lose the role: put @liferaft.role below it")
         if ROLES in vars(decorated) and not hasattr(decorated, "__wrapped__"):
             raise InterfaceError(f"{decorated!r} has roles already: name all in one decorator")
-        setattr(decorated, ROLES, frozenset(names))
+        mark_roles(decorated, frozenset(names))
         return decorated
 
     return mark
@@ -134,12 +150,15 @@ def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], Decorated
 class ItemCodec:
     """The codec for the items of a stream parameter, or of the result if `parameter` is None."""
 
-    def __init__(self, method: str, parameter: str | None, stream: StreamType) -> None:
+    def __init__(
+        self, method: str, parameter: str | None, stream: StreamType, known: Iterable[type] = ()
+    ) -> None:
         self.where = f"{method} -> return" if parameter is None else f"{method}({parameter})"
         self.is_async = stream.is_async
         self._method = method
         self._is_result = parameter is None
-        self._codec = ValueCodec(stream.item)
+        self._codec = ValueCodec(stream.item, known, may_drop=self._is_result)
+        self.classes = self._codec.classes
         self.decode = self._codec.decode
 
     def encode(self, item: Any) -> msgspec.Raw:
@@ -171,13 +190,14 @@ class MethodSignature:
 
     `result_items` is set if the result is a stream. `argument_items` has the parameters that are
     streams, by position from 1. `result_walk` and `argument_walks` likewise identify the result and
-    the parameters that contain references. Raises `InterfaceError`.
+    the parameters that contain references. Instances of the `known` classes may be sent under
+    `Any`. Raises `InterfaceError`.
     """
 
-    def __init__(self, cls: type, name: str, found: Method) -> None:
+    def __init__(self, cls: type, name: str, found: Method, known: Iterable[type] = ()) -> None:
         where = f"{cls.__name__}.{name}"
         function = found.function
-        result = found.hints.get("return")
+        result = found.hints["return"]
         self.name = name
         self.function = function
         self._where, self._found = where, found
@@ -189,8 +209,18 @@ class MethodSignature:
         self.text = self.short_text + describer.definitions()
         self.key = f"{cls.__name__} {self.text}"
         """Identifies the method among those of all interfaces of a connection."""
-        parameters = _parameters(where, found)
+        declared = _parameters(where, found)
+        self.python_signature = inspect.Signature(declared, return_annotation=result)
+        """The parameters as a caller writes them. A default that stays in the server is `...`."""
+        parameters = [as_sent(each) for each in declared]
         self.signature = inspect.Signature(parameters, return_annotation=result)
+        """The parameters as they are sent: `*args` is one tuple, and `**kwargs` one dictionary."""
+        self._is_variable = any(each.kind in VARIABLE_KINDS for each in declared)
+        self._own_defaults = {
+            place: each
+            for place, each in enumerate(parameters_of(where, function))
+            if has_own_default(found, each)
+        }
         self.positional_count = sum(1 for p in parameters if p.kind is not p.KEYWORD_ONLY)
         self.keyword_only = tuple(p.name for p in parameters if p.kind is p.KEYWORD_ONLY)
         # The defaults that complete a number of positional arguments. `Signature.bind` would take a
@@ -198,13 +228,13 @@ class MethodSignature:
         self._defaults_after = {
             count: tuple(p.default for p in parameters[count:])
             for count in range(self.positional_count + 1)
-            if all(p.default is not p.empty for p in parameters[count:])
+            if all(p.default is not p.empty for p in parameters[count:]) and not self._is_variable
         }
 
         stream = StreamType.of(result)
-        self.result_items = stream and ItemCodec(where, None, stream)
+        self.result_items = stream and ItemCodec(where, None, stream, known)
         self.argument_items = {
-            place: ItemCodec(where, each.name, stream)
+            place: ItemCodec(where, each.name, stream, known)
             for place, each in enumerate(parameters, 1)
             if (stream := StreamType.of(each.annotation)) is not None
         }
@@ -229,25 +259,29 @@ class MethodSignature:
         self.is_query = is_marked or (self.is_property and not self.is_setter)
         self.is_oneway = hasattr(function, ONEWAY)
         self.is_idempotent = hasattr(function, IDEMPOTENT)
-        self.roles = roles_in(cls, name) if is_public(name) else frozenset[str]()
-        self._check(where)
+        refusals = Refusals()
+        refusals.lines += self._conflicts(where)
+        with refusals.collecting():
+            self.roles = roles_in(cls, name) if is_public(name) else frozenset[str]()
 
         sent = [
             type(None)
             if place in self.argument_items
-            else replace_references(each.annotation, _as_number)
+            else replace_references(each.annotation, _as_sent)
             for place, each in enumerate(parameters, 1)
         ]
         defaults = {
             each.name: each.default for each in parameters if each.default is not each.empty
         }
-        self.arguments = ArgumentsCodec(where, [each.name for each in parameters], sent, defaults)
+        names = [each.name for each in parameters]
+        self.arguments = ArgumentsCodec(where, names, sent, defaults, known=known)
         self.result = ResultCodec(
-            where, None if self.result_items else replace_references(result, _as_number)
+            where, None if self.result_items else replace_references(result, _as_sent), known
         )
-        self.declared = _declared(
-            cls, name, function, [*self.arguments.classes, *self.result.classes]
-        )
+        with refusals.collecting():
+            classes = [*self.arguments.classes, *self.result.classes]
+            self.declared = _declared(cls, name, function, classes)
+        refusals.raise_if_any()
         # Whether an argument, or the result, may be a large buffer that is sent without a copy; see
         # `wire.buffers`.
         self.has_buffers = any(map(may_be_large, sent))
@@ -272,25 +306,47 @@ class MethodSignature:
         access: Any = setattr if self.is_setter else getattr
         return functools.partial(access, instance, self.name.removesuffix(SETTER_MARK))
 
-    def _check(self, where: str) -> None:
-        """Raise `InterfaceError` if the method combines features that exclude each other."""
+    def _conflicts(self, where: str) -> Iterator[str]:
+        """Yield a refusal for each pair of features that the method cannot combine."""
         function, result = self.function, self.signature.return_annotation
         is_generator = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
         if is_generator and self.result_items is None:
-            raise InterfaceError(f"{where} is a generator: annotate its result as an iterator")
+            yield f"{where} is a generator: annotate its result as an iterator"
         for items in filter(None, (*self.argument_items.values(), self.result_items)):
             if items.is_async != self.is_async:
                 how, wanted = (
                     ("is awaited", "AsyncIterator") if self.is_async else ("blocks", "Iterator")
                 )
-                raise InterfaceError(f"{items.where}: this method {how}: annotate it {wanted}[...]")
+                yield f"{items.where}: this method {how}: annotate it {wanted}[...]"
         if self.has_streams and self.has_references:
-            raise InterfaceError(f"{where} has both a stream and a reference: use two methods")
+            yield f"{where} has both a stream and a reference: use two methods"
         if self.is_oneway and (self.has_streams or self.has_references or result is not type(None)):
-            raise InterfaceError(
+            yield (
                 f"{where} is one-way: it must return None, not {annotation_text(where, result)},"
                 " and take no stream or reference"
             )
+
+    def named_classes(self) -> Iterator[type]:
+        """Yield the classes of the values in the method's annotations, and in their fields."""
+        yield from self.arguments.classes
+        yield from self.result.classes
+        for items in filter(None, (self.result_items, *self.argument_items.values())):
+            yield from items.classes
+        for exception in self.declared:
+            for attribute in exception.annotated.values():
+                yield from attribute.classes
+
+    def targets(self) -> list[ReferenceTarget]:
+        """Return the declared types of the references in the arguments and in the result."""
+        found: list[ReferenceTarget] = []
+
+        def note(target: ReferenceTarget) -> type:
+            found.extend(target.choices or [target])
+            return int
+
+        for hint in self._found.hints.values() if self.has_references else ():
+            replace_references(hint, note)
+        return found
 
     def describe(self, describer: TypeDescriber) -> MethodDescription:
         """Return the description of the method, and add its classes to `describer`."""
@@ -320,7 +376,7 @@ class MethodSignature:
         if not kwargs and (defaults := self._defaults_after.get(len(args))) is not None:
             return args + defaults
         try:
-            bound = self.signature.bind(*args, **kwargs)
+            bound = self.python_signature.bind(*args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{self.name}() {error}") from None
         bound.apply_defaults()
@@ -339,11 +395,54 @@ class MethodSignature:
 
     def prepare(self, method: Callable[..., Any], arguments: tuple[Any, ...]) -> Callable[[], Any]:
         """Return a function without parameters that calls `method` with these arguments."""
+        if self._own_defaults:
+            arguments = self._with_own_defaults(method, arguments)
+        if self._is_variable:
+            return functools.partial(self._call_variable, method, arguments)
         if not self.keyword_only:
             return functools.partial(method, *arguments)
         names = self.keyword_only
         keywords = dict(zip(names, arguments[self.positional_count :], strict=True))
         return functools.partial(method, *arguments[: self.positional_count], **keywords)
+
+    def _with_own_defaults(
+        self, method: Callable[..., Any], arguments: tuple[Any, ...]
+    ) -> tuple[Any, ...]:
+        """Return the arguments with each `...` replaced by the default that it stands for."""
+        values = list(arguments)
+        is_declaring = getattr(method, "__func__", None) is self.function
+        for place, parameter in self._own_defaults.items():
+            if values[place] is ...:
+                values[place] = parameter.default if is_declaring else _default(method, parameter)
+        return tuple(values)
+
+    def _call_variable(self, method: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+        positional: list[Any] = []
+        keywords: dict[str, Any] = {}
+        parameters = self.python_signature.parameters
+        for each, value in zip(parameters.values(), arguments, strict=True):
+            if each.kind is each.VAR_POSITIONAL:
+                positional += value
+            elif each.kind is each.KEYWORD_ONLY:
+                keywords[each.name] = value
+            elif each.kind is not each.VAR_KEYWORD:
+                positional.append(value)
+            else:
+                # A key must not replace an argument whose type was checked.
+                for name in value.keys() & parameters.keys():
+                    if parameters[name].kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
+                        raise InvalidArgument(f"{self._where}({name}) is also in **{each.name}")
+                keywords |= value
+        return method(*positional, **keywords)
+
+
+def _default(implementation: Callable[..., Any], declared: inspect.Parameter) -> Any:
+    """Return the default that an implementation gives a parameter, or else the declared one."""
+    with contextlib.suppress(KeyError, ValueError):
+        own = signature_of(implementation).parameters[declared.name]
+        if own.default is not own.empty:
+            return own.default
+    return declared.default
 
 
 class Interface:
@@ -359,18 +458,19 @@ class Interface:
         self.signatures = {method.name: method.text for method in self.methods.values()}
 
     @staticmethod
-    def of(declaring: Any) -> "Interface":
+    def of(declaring: Any, check_stored: "CheckStored | None" = None) -> "Interface":
         """Return the interface that a class declares; generic classes need their arguments.
 
-        Raises `InterfaceError` with the location of the error.
+        `check_stored` is given for a class whose calls are stored, which needs all annotations.
+        Raises `InterfaceError` with a line for each place that must change.
         """
         declaring = without_aliases(declaring)
         origin = typing.get_origin(declaring)
         if isinstance(origin, type):
-            return _reflect(origin, typing.get_args(declaring))
+            return _reflect(origin, typing.get_args(declaring), check_stored)
         if not isinstance(declaring, type):
             raise InterfaceError(f"{declaring!r} is not a class: pass a class as the interface")
-        return _reflect(declaring, ())
+        return _reflect(declaring, (), check_stored)
 
     @staticmethod
     def of_target(target: ReferenceTarget) -> "Interface":
@@ -382,33 +482,46 @@ class Interface:
     def __repr__(self) -> str:
         return f"<Interface {self.name}: {', '.join(self.methods)}>"
 
+    @functools.cached_property
+    def left_out(self) -> Mapping[str, LeftOut]:
+        """The public members of the class that are not served."""
+        return left_out_of(self.cls)
+
+    def absence_of(self, name: str) -> str:
+        """Return the message for a client that calls a method which the interface lacks."""
+        member = self.left_out.get(name)
+        return f"{self.name} has no method {name!r}" if member is None else member.text
+
     def check_implementation(self, implementation: object) -> None:
         """Raise `InterfaceError` unless `implementation` has all methods, with these parameters."""
+        refusals = Refusals()
         for method in self.methods.values():
-            where = f"{type(implementation).__name__}.{method.name}"
-            if method.is_property:
-                # Do not evaluate the property.
-                if method.name.removesuffix(SETTER_MARK) not in dir(implementation):
-                    raise InterfaceError(f"{where} is missing: {self.name} has such a property")
-                continue
-            found = getattr(implementation, method.name, None)
-            if not callable(found):
-                raise InterfaceError(f"{where} is missing: {self.name} declares {method.text}")
-            if (reason := refusal_of(found)) is not None:
-                raise InterfaceError(f"{where} {reason}")
-            function = found.__func__ if inspect.ismethod(found) else None
-            if function is not None and function is self._checked.get(method.name):
-                continue
-            try:
-                signature = signature_of(found)
-            except ValueError:
-                continue  # A compiled method may have no signature.
-            placeholders = (None,) * len(method.signature.parameters)
-            try:
-                method.prepare(signature.bind, placeholders)()
-            except TypeError as error:
-                raise InterfaceError(f"{where}: {error}; {self.name} has {method.text}") from error
-            self._checked[method.name] = function
+            if problem := self._problem_in(implementation, method):
+                refusals.lines.append(f"{type(implementation).__name__}.{method.name}{problem}")
+        refusals.raise_if_any()
+
+    def _problem_in(self, implementation: object, method: MethodSignature) -> str | None:
+        if method.is_property:
+            # Do not evaluate the property.
+            is_present = method.name.removesuffix(SETTER_MARK) in dir(implementation)
+            return None if is_present else f" is missing: {self.name} has such a property"
+        found = getattr(implementation, method.name, None)
+        if not callable(found):
+            return f" is missing: {self.name} declares {method.text}"
+        if (reason := refusal_of(found)) is not None:
+            return f" {reason}"
+        function = found.__func__ if inspect.ismethod(found) else None
+        if function is not None and function is self._checked.get(method.name):
+            return None
+        try:
+            # An empty dictionary can stand for any argument, also for `*args` and `**kwargs`.
+            method.prepare(signature_of(found).bind, ({},) * len(method.signature.parameters))()
+        except ValueError:
+            return None  # A compiled method may have no signature.
+        except TypeError as error:
+            return f": {error}; {self.name} has {method.text}"
+        self._checked[method.name] = function
+        return None
 
     def needs_roles(self, implementation: object) -> bool:
         """Return whether any of `methods_on` has a role."""
@@ -442,21 +555,65 @@ class Interface:
         return methods
 
 
+CheckStored = Callable[[type, MethodSignature], None]
+"""Raises `InterfaceError` for a method that a replicated class, or an actor, cannot have."""
+
+
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
-def _reflect(cls: type, arguments: tuple[Any, ...]) -> Interface:
-    methods = {
-        name: MethodSignature(cls, name, found)
-        for name, found in methods_of(cls, arguments).items()
-    }
-    refuse_private_roles(cls)
+def _reflect(cls: type, arguments: tuple[Any, ...], check_stored: CheckStored | None) -> Interface:
+    methods: dict[str, MethodSignature] = {}
+    # Stored calls get no known classes: the removal of one method would make the stored calls of
+    # another unreadable.
+    known = _NamedClasses(methods) if check_stored is None else ()
+    refusals = Refusals()
+    lacks_types = False
+    for name, found in methods_of(cls, arguments, refusals).items():
+        if check_stored and (lines := refusals_to_store(f"{cls.__name__}.{name}", found)):
+            refusals.lines += lines
+            lacks_types = True
+        with refusals.collecting():
+            methods[name] = MethodSignature(cls, name, found, known)
+            if check_stored:
+                check_stored(cls, methods[name])
+    with refusals.collecting():
+        refuse_private_roles(cls)
+    if lacks_types:
+        refusals.lines.append(_WHY_ANNOTATED)
+    refusals.raise_if_any()
     if not methods:
-        raise InterfaceError(f"{cls.__name__} has no public methods: an interface needs one")
+        reasons = [each.text for each in left_out_of(cls).values()]
+        text = f"{cls.__name__} has no public methods: an interface needs one"
+        raise InterfaceError("\n".join([text, *reasons]))
     return Interface(cls.__name__, cls, methods)
 
 
-def _as_number(_: ReferenceTarget) -> Any:
+class _NamedClasses:
+    """The records and enums that an interface and the interfaces of its references name.
+
+    They are found when a value under `Any` first needs them. During reflection that is not
+    possible, because interfaces can refer to each other.
+    """
+
+    def __init__(self, methods: Mapping[str, MethodSignature]) -> None:
+        self._methods = methods
+
+    def __iter__(self) -> Iterator[type]:
+        methods = list(self._methods.values())
+        seen: set[ReferenceTarget] = set()
+        for method in methods:  # The list grows meanwhile.
+            yield from filter(is_record_or_enum, method.named_classes())
+            for target in method.targets():
+                if target not in seen:
+                    seen.add(target)
+                    methods += Interface.of_target(target).methods.values()
+
+
+def _as_sent(target: ReferenceTarget) -> Any:
     """Return the type of a reference on the wire."""
-    return int
+    if not target.choices:
+        return int
+    names: Any = typing.Literal[tuple(each.name for each in target.choices)]
+    return tuple[names, int]
 
 
 def describe(name: str, interface: Interface) -> Description:
@@ -469,7 +626,8 @@ def describe(name: str, interface: Interface) -> Description:
 
     describer = TypeDescriber(describe_target)
     methods = [each.describe(describer) for each in interface.methods.values()]
-    return Description(name, interface.name, doc_of(interface.cls), methods, describer.classes)
+    doc, left_out = doc_of(interface.cls), kinds_left_out(interface.cls)
+    return Description(name, interface.name, doc, methods, describer.classes, left_out)
 
 
 def annotation_text(where: str, hint: Any) -> str:
@@ -480,40 +638,39 @@ def annotation_text(where: str, hint: Any) -> str:
 
 def _outlines(describer: TypeDescriber, target: ReferenceTarget) -> list[MethodDescription]:
     # Do not reflect the target's interface here: it may be the one that is being reflected.
-    methods = methods_of(target.interface_class).items()
-    return [_outline(describer, f"{target.name}.{name}", name, found) for name, found in methods]
+    refusals = Refusals()
+    outlines = []
+    for name, found in methods_of(target.interface_class, (), refusals).items():
+        with refusals.collecting():
+            outlines.append(_outline(describer, f"{target.name}.{name}", name, found))
+    refusals.raise_if_any()
+    return outlines
 
 
 def _outline(describer: TypeDescriber, where: str, name: str, found: Method) -> MethodDescription:
     """Describe the parts of a method that are in its signature; raises `InterfaceError`."""
-    parameters = [describer.parameter(where, each) for each in _parameters(where, found)]
-    if "return" not in found.hints:
-        raise InterfaceError(f"{where}: the return type is not annotated")
-    result = describer.annotation(f"{where} -> return", found.hints["return"])
+    refusals = Refusals()
+    refusals.lines += found.unresolved
+    parameters = []
+    for each in _parameters(where, found):
+        with refusals.collecting():
+            parameters.append(describer.parameter(where, each))
+    with refusals.collecting():
+        result = describer.annotation(f"{where} -> return", found.hints["return"])
+    refusals.raise_if_any()
     doc, is_oneway = doc_of(found.function), hasattr(found.function, ONEWAY)
     return MethodDescription(name, doc, "", parameters, result, [], found.is_async, is_oneway)
 
 
 def _parameters(where: str, method: Method) -> list[inspect.Parameter]:
-    """Return the parameters without `self`, each with its resolved annotation."""
-    found, hints = list(signature_of(method.function).parameters.values()), method.hints
-    if not found or found[0].kind in (found[0].VAR_KEYWORD, found[0].KEYWORD_ONLY):
-        raise InterfaceError(f"{where} has no self parameter")
-    if found[0].kind is found[0].VAR_POSITIONAL:
-        raise InterfaceError(
-            f"{where}(*{found[0].name}): declare each parameter by name; if a decorator hides"
-            " them, it must use functools.wraps"
+    """Return the parameters of `MethodSignature.python_signature`."""
+    return [
+        each.replace(
+            annotation=method.hints[each.name],
+            default=... if has_own_default(method, each) else each.default,
         )
-    for parameter in found[1:]:
-        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-            stars = "*" if parameter.kind is parameter.VAR_POSITIONAL else "**"
-            raise InterfaceError(
-                f"{where}({stars}{parameter.name}): variable arguments are not supported: use a"
-                " list or a dictionary"
-            )
-        if parameter.name not in hints:
-            raise InterfaceError(f"{where}({parameter.name}): the parameter is not annotated")
-    return [parameter.replace(annotation=hints[parameter.name]) for parameter in found[1:]]
+        for each in parameters_of(where, method.function)
+    ]
 
 
 def _declared(

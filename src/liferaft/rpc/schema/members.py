@@ -1,17 +1,19 @@
-"""Finds the methods of an interface class, and refuses public members that cannot be served.
+"""Finds the methods of an interface class, and the public members that are left out.
 
 A method need not be a plain function. A method may be decorated, cached, compiled, or made by
 `functools.partial`. `methods_of` returns the same kind of `Method` for all of them. A property is
-one method, or two if it has a setter.
+one method, or two if it has a setter. A missing annotation is that of the overridden method, or
+else `Any` (PEP 484).
 """
 
 import contextlib
+import dataclasses
 import functools
 import inspect
 import types
 import typing
 from collections import abc
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from liferaft.errors import InterfaceError
@@ -51,32 +53,39 @@ METRICS_METHOD: Final = "liferaft_metrics"
 SETTER_MARK: Final = "="
 """The setter of the property `size` is the method "size=" on the wire."""
 
+ONEWAY: Final = "__liferaft_oneway__"
+
 SELF: Final = inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY)
 AWAITABLES: Final = (abc.Awaitable, abc.Coroutine)
+VARIABLE_KINDS: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
-_LEAVE_OUT: Final = "or use a Protocol without it as the interface"
-_NO_BLOCKS: Final = (
-    "the server could not end the block of a client that has crashed. Do the work of the block in"
-    f" one method, {_LEAVE_OUT}"
-)
 _BINARY: Final = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and or xor"
-_UNARY: Final = "neg pos abs invert int float complex index round trunc floor ceil bytes reversed"
-_REFUSED_NAMES: Final = {
-    **dict.fromkeys(
-        [f"__{prefix}{name}__" for name in _BINARY.split() for prefix in ("", "r", "i")]
-        + [f"__{name}__" for name in _UNARY.split()],
-        f"is an operator, which cannot be served: write a method with a name, {_LEAVE_OUT}",
-    ),
-    **dict.fromkeys(
-        ("__enter__", "__exit__", "__aenter__", "__aexit__"),
-        f"makes the class a context manager, which cannot be served: {_NO_BLOCKS}",
-    ),
-    **dict.fromkeys(
-        ("__next__", "__anext__"),
-        f"cannot be served: write a method that returns an iterator, {_LEAVE_OUT}",
-    ),
-    "__await__": f"cannot be served: write an `async def` method, {_LEAVE_OUT}",
+_OTHER_OPERATORS: Final = (
+    "lt le gt ge neg pos abs invert int float complex index round trunc floor ceil bytes reversed"
+    " next anext await"
+)
+OPERATORS: Final = frozenset(
+    [f"__{prefix}{name}__" for name in _BINARY.split() for prefix in ("", "r", "i")]
+    + [f"__{name}__" for name in _OTHER_OPERATORS.split()]
+)
+"""The special methods that are left out of an interface."""
+
+LEFT_OUT_REASONS: Final[Mapping[str, str]] = {
+    "static method": "a static method: call it on the class, or add an instance method for it",
+    "class method": "a class method: call it on the class, or add an instance method for it",
+    "operator": "an operator: add a method with a name for it",
+    "descriptor": "neither a method nor a readable property: add a plain method for it",
 }
+"""For each kind of public member that is left out, what it is and the way out."""
+
+_BLOCK_METHODS: Final = ("__enter__", "__exit__", "__aenter__", "__aexit__")
+"""These cannot be left out: `with stub` closes the stub, so `with lock` would silently not lock."""
+_NO_BLOCKS: Final = (
+    "which cannot be served: the server could not end the block of a client that has crashed. Do"
+    " the work of the block in one method, or use a Protocol without it as the interface"
+)
+_ANY_ARGUMENTS: Final = inspect.signature(lambda *args, **kwargs: (args, kwargs))
+_NONE: Final = type(None)
 _NOT_INTERFACES: Final = (object, typing.Protocol, typing.Generic)
 _OWNER: Final = "__liferaft_owner__"
 _PARTIALS: Final = (functools.partial, functools.partialmethod)
@@ -92,6 +101,50 @@ class Method(NamedTuple):
     """The resolved annotations. For an awaitable result, "return" is the awaited type."""
     is_async: bool
     is_property: bool = False
+    untyped: tuple[str, ...] = ()
+    """The names in `hints` that have no annotation, also not in a base class."""
+    unresolved: tuple[str, ...] = ()
+    """A refusal for each annotation that cannot be evaluated. `hints` has `Any` in its place."""
+
+
+@dataclasses.dataclass(frozen=True)
+class LeftOut:
+    """Stands for a member that is left out, in a stub and in a class made from a description."""
+
+    kind: str
+    """A key of `LEFT_OUT_REASONS`."""
+    where: str
+
+    @property
+    def text(self) -> str:
+        """The message for a client that calls the member."""
+        return f"{self.where} is not served, because it is {LEFT_OUT_REASONS[self.kind]}"
+
+    def __get__(self, instance: object, owner: type | None = None) -> "LeftOut":
+        if instance is None:
+            return self
+        # Python's own error for a missing operator is a `TypeError`, and so is `InterfaceError`.
+        raise (InterfaceError if self.kind == "operator" else AttributeError)(self.text)
+
+
+class Refusals:
+    """Collects the reasons why a class cannot be used, so that one error lists all of them."""
+
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+
+    @contextlib.contextmanager
+    def collecting(self) -> Iterator[None]:
+        """Note an `InterfaceError` of the block, and continue after the block."""
+        try:
+            yield
+        except InterfaceError as error:
+            self.lines.append(str(error))
+
+    def raise_if_any(self) -> None:
+        """Raise an `InterfaceError` with a line for each reason."""
+        if self.lines:
+            raise InterfaceError("\n".join(dict.fromkeys(self.lines)))
 
 
 def _public_members(cls: type) -> dict[str, type]:
@@ -101,7 +154,7 @@ def _public_members(cls: type) -> dict[str, type]:
         for owner in reversed(cls.__mro__)
         if owner not in _NOT_INTERFACES
         for name in vars(owner)
-        if not name.startswith("_") or name in SPECIAL_METHODS or name in _REFUSED_NAMES
+        if not name.startswith("_") or name in SPECIAL_METHODS or name in OPERATORS
     }
 
 
@@ -112,48 +165,93 @@ def is_public(name: str) -> bool:
 
 
 def has_methods(cls: type) -> bool:
-    """Return whether a class has a public method with an annotated result."""
-    members = (vars(owner)[name] for name, owner in _public_members(cls).items())
+    """Return whether a class has a method that can be served."""
+    return any(_is_served(name, vars(owner)[name]) for name, owner in _public_members(cls).items())
+
+
+def has_annotated_result(cls: type) -> bool:
+    """Return whether a public method of a class, or one that it overrides, annotates its result."""
     return any(
-        _has_result(member.fget if isinstance(member, property) else member)
-        for member in members
-        if not isinstance(member, staticmethod | classmethod)
+        "return" in annotations_of(layers_of(getattr(member, "fget", member))[-1])
+        for name in _public_members(cls)
+        for owner in cls.__mro__
+        if _is_served(name, member := vars(owner).get(name))
     )
 
 
-def _has_result(function: object) -> bool:
-    return "return" in annotations_of(layers_of(function)[-1])
+def left_out_of(cls: type) -> dict[str, LeftOut]:
+    """Return the public members that a client might call, but that are not served."""
+    return {
+        name: LeftOut(kind, f"{cls.__name__}.{name}")
+        for name, owner in _public_members(cls).items()
+        if (kind := _kind_of(name, vars(owner)[name])) in LEFT_OUT_REASONS
+    }
 
 
-def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
-    """Return the public methods of `cls[arguments]`; raises `InterfaceError`."""
-    _refuse_protocol_attributes(cls)
+def methods_of(cls: type, arguments: tuple[Any, ...], refusals: Refusals) -> dict[str, Method]:
+    """Return the public methods of `cls[arguments]`. The members that fail go to `refusals`."""
+    refusals.lines += _refusals_of_class(cls)
     bindings = bindings_by_class(cls, arguments)
     methods: dict[str, Method] = {}
-    refusals: list[str] = []
     for name, owner in _public_members(cls).items():
-        where, member = f"{cls.__name__}.{name}", vars(owner)[name]
-        if _is_data(member) or name in (UPGRADE_METHOD, METRICS_METHOD):
-            continue
-        if isinstance(member, property):
-            methods |= _read_property(where, name, member, owner, bindings.get(owner, {}))
-        elif (reason := _REFUSED_NAMES.get(name) or refusal_of(member)) is not None:
-            refusals.append(f"{where} {reason}")
-        elif not refusals:
-            member = first_overload(owner, name, member)
-            methods[name] = _read_method(where, member, owner, bindings.get(owner, {}))
-    if refusals:
-        raise InterfaceError("\n".join(refusals))
+        if _is_served(name, vars(owner)[name]):
+            with refusals.collecting():
+                methods |= _read_member(cls, name, owner, bindings)
     return methods
 
 
 def method_of(cls: type, name: str) -> Method:
-    """Return one method of `cls`, which may be private; raises `InterfaceError`."""
+    """Return a method of `cls` for a timer, which may be private; raises `InterfaceError`."""
     where = f"{cls.__name__}.{name}"
     owner = next((each for each in cls.__mro__ if name in vars(each)), None)
     if owner is None or not callable(vars(owner)[name]):
         raise InterfaceError(f"there is no method {where}")
-    return _read_method(where, vars(owner)[name], owner, bindings_by_class(cls, ()).get(owner, {}))
+    method = _read_member(cls, name, owner, bindings_by_class(cls, ()))[name]
+    if refusals := refusals_to_store(where, method):
+        raise InterfaceError("\n".join(refusals))
+    return method
+
+
+def refusals_to_store(where: str, method: Method) -> list[str]:
+    """Return why the calls of a method cannot be stored, which requires that all have a type."""
+    found = []
+    for each in parameters_of(where, method.function):
+        if each.kind in VARIABLE_KINDS:
+            stars = "*" if each.kind is each.VAR_POSITIONAL else "**"
+            found.append(
+                f"{where}({stars}{each.name}): variable arguments cannot be stored: use a list or a"
+                " dictionary. If a decorator adds them, it must use functools.wraps"
+            )
+        elif each.name in method.untyped:
+            found.append(f"{where}({each.name}): the parameter is not annotated")
+        elif has_own_default(method, each):
+            found.append(f"{where}({each.name}): the default cannot be stored: use None")
+    if "return" in method.untyped:
+        found.append(f"{where}: the return type is not annotated")
+    return found
+
+
+def parameters_of(where: str, function: Callable[..., Any]) -> list[inspect.Parameter]:
+    """Return the parameters of a method without `self`; raises `InterfaceError`."""
+    found = list(signature_of(function).parameters.values())
+    if not found or found[0].kind in (found[0].VAR_KEYWORD, found[0].KEYWORD_ONLY):
+        raise InterfaceError(f"{where} has no self parameter")
+    return found if found[0].kind is found[0].VAR_POSITIONAL else found[1:]
+
+
+def has_own_default(method: Method, parameter: inspect.Parameter) -> bool:
+    """Return whether the default of a parameter stays in the server, and a client sends `...`.
+
+    Without an annotation, a default may be a sentinel, a function or a list that the method fills.
+    """
+    default = parameter.default
+    if default is parameter.empty or method.hints[parameter.name] is not Any:
+        return False
+    if parameter.name not in method.untyped:
+        return type(default) in (object, types.EllipsisType)
+    if type(default) is int:
+        return default.bit_length() > 63
+    return type(default) not in (_NONE, bool, float, str, bytes)
 
 
 def declared_method(
@@ -180,6 +278,30 @@ def declared_method(
     return function
 
 
+def _is_served(name: str, member: object) -> bool:
+    return is_public(name) and _kind_of(name, member) == "method"
+
+
+def _kind_of(name: str, member: object) -> str:
+    """Return "method", "data", or the key of `LEFT_OUT_REASONS` for a member of a class."""
+    if isinstance(member, LeftOut):
+        return member.kind
+    if _is_data(member):
+        return "data"
+    if name in OPERATORS:
+        return "operator"
+    if isinstance(member, classmethod | types.ClassMethodDescriptorType):
+        return "class method"
+    if not callable(member):
+        is_readable = isinstance(member, property) and member.fget is not None
+        is_method = is_readable or isinstance(member, functools.partialmethod)
+        return "method" if is_method else "descriptor"
+    # An attribute such as `load = pickle.loads` is a static method in all but name. Only
+    # annotations show that such a callable is meant for clients.
+    is_static = not _takes_self(member) and not any(map(_has_annotations, _callables_in(member)))
+    return "static method" if is_static or isinstance(member, staticmethod) else "method"
+
+
 def _is_data(member: object) -> bool:
     """Return whether a member is a constant, a nested class, a type alias or a slot."""
     if isinstance(member, type | types.MemberDescriptorType | typing.NewType):
@@ -188,35 +310,40 @@ def _is_data(member: object) -> bool:
     return is_type or not (callable(member) or hasattr(type(member), "__get__"))
 
 
-def _refuse_protocol_attributes(cls: type) -> None:
+def _takes_self(member: object) -> bool:
+    """Return whether Python passes the instance to a callable that is a member of its class."""
+    is_bound = isinstance(member, functools.partial | types.MethodType)
+    return hasattr(type(member), "__get__") and not is_bound
+
+
+def _refusals_of_class(cls: type) -> list[str]:
+    found = [
+        f"{cls.__name__}.{name} makes the class a context manager, {_NO_BLOCKS}"
+        for name in _BLOCK_METHODS
+        if any(vars(owner).get(name) for owner in cls.__mro__)
+    ][:1]
     # The attributes of an ordinary class are its internal state and can be ignored. A Protocol
     # promises its attributes to clients, and a stub cannot provide them.
-    if typing.Protocol not in typing.cast("tuple[object, ...]", cls.__bases__):
-        return
-    for owner in cls.__mro__:
-        for name in annotations_of(owner):
-            if not name.startswith("_"):
-                raise InterfaceError(
-                    f"{cls.__name__}.{name} is an attribute, which a stub cannot have: declare it"
-                    " as a property"
-                )
+    if typing.Protocol in typing.cast("tuple[object, ...]", cls.__bases__):
+        found += [
+            f"{cls.__name__}.{name} is an attribute, which a stub cannot have: declare it as a"
+            " property"
+            for owner in cls.__mro__
+            for name in annotations_of(owner)
+            if not name.startswith("_")
+        ]
+    return found
 
 
 def refusal_of(member: object) -> str | None:
-    """Return why a member of a class cannot be served, or None if it can."""
-    is_callable = callable(member) or isinstance(member, functools.partialmethod)
-    if not is_callable or isinstance(member, staticmethod):
-        return (
-            f"is a {type(member).__name__}, and a stub has only instance methods and"
-            f" properties: write a plain method, {_LEAVE_OUT}"
-        )
+    """Return why a method cannot be served, or None if it can."""
     for layer in layers_of(member):
         # Detect `@contextmanager` and `@asynccontextmanager`. They keep the generator's `Iterator`
         # annotation, so the method would be mistaken for a stream.
         code = getattr(layer, "__code__", None)
         is_of_contextlib = getattr(layer, "__globals__", None) is vars(contextlib)
         if is_of_contextlib and code is not None and "contextmanager." in code.co_qualname:
-            return f"is a context manager, which cannot be served: {_NO_BLOCKS}"
+            return f"is a context manager, {_NO_BLOCKS}"
     return None
 
 
@@ -259,39 +386,110 @@ def _file_of(function: object) -> str:
     return getattr(getattr(layers_of(function)[-1], "__code__", None), "co_filename", "")
 
 
-def _read_property(
-    where: str, name: str, member: property, owner: type, bindings: Bindings
+def _read_member(
+    cls: type, name: str, owner: type, bindings: Mapping[type, Bindings]
 ) -> dict[str, Method]:
-    if not _has_result(member.fget):
-        raise InterfaceError(
-            f"{where} is a property without a result type: annotate it, {_LEAVE_OUT}"
-        )
-    getter = _read_method(where, member.fget, owner, bindings)._replace(is_property=True)
-    if member.fset is None:
-        return {name: getter}
-    setter = _read_method(where, member.fset, owner, bindings)
+    """Return a method, or the methods of a property, as `owner` defines it for `cls`."""
+    where, member = f"{cls.__name__}.{name}", vars(owner)[name]
+    if (reason := refusal_of(member)) is not None:
+        raise InterfaceError(f"{where} {reason}")
+    is_property = isinstance(member, property)
+    function = member.fget if is_property else first_overload(owner, name, member)
+    method = _read_method(where, function, owner, bindings.get(owner, {}))
+    method = method._replace(is_property=is_property)
+    bases = cls.__mro__[cls.__mro__.index(owner) + 1 :]
+    base = next((each for each in bases if name in vars(each)), None)
+    if method.untyped and base is not None and _kind_of(name, vars(base)[name]) == "method":
+        # The override replaces the method of the base, and with it the reasons to refuse that one.
+        with contextlib.suppress(InterfaceError):
+            method = _inheriting(where, method, _read_member(cls, name, base, bindings)[name])
+    if not is_property or member.fset is None:
+        return {name: method}
+    setter = _read_method(where, member.fset, owner, bindings.get(owner, {}))
     # A setter needs no annotations, because it takes what the getter returns.
-    hints = dict.fromkeys(signature_of(setter.function).parameters, getter.hints["return"])
-    hints |= setter.hints | {"return": type(None)}
-    return {name: getter, name + SETTER_MARK: setter._replace(hints=hints, is_property=True)}
+    hints = setter.hints | dict.fromkeys(setter.untyped, method.hints["return"]) | {"return": _NONE}
+    setter = setter._replace(hints=hints, is_property=True, untyped=())
+    return {name: method, name + SETTER_MARK: setter}
+
+
+def _inheriting(where: str, method: Method, base: Method) -> Method:
+    """Return an override with the annotations of its base in place of those that it lacks."""
+    if method.is_property != base.is_property or base.unresolved:
+        return method
+    typed = {name: hint for name, hint in base.hints.items() if name not in base.untyped}
+    theirs = {each.name: each for each in parameters_of(where, base.function)}
+    inherited = {}
+    for own in parameters_of(where, method.function):
+        if own.name not in method.untyped or own.name not in typed.keys() & theirs.keys():
+            continue
+        other, hint = theirs[own.name], typed[own.name]
+        is_comparable = own.kind is other.kind or {own.kind, other.kind}.isdisjoint(VARIABLE_KINDS)
+        # The override may add a default that the annotation of the base does not allow.
+        if is_comparable and type(own.default) is not object:
+            is_optional = own.default is None and other.default is not None
+            inherited[own.name] = typing.Optional[hint] if is_optional else hint  # noqa: UP045 - any hint
+    # Do not inherit `-> None`. Overrides return values that their callers ignore, and such a call
+    # would fail after it was executed.
+    if "return" in method.untyped and typed.get("return", _NONE) is not _NONE:
+        inherited["return"] = typed["return"]
+    untyped = tuple(name for name in method.untyped if name not in inherited)
+    return method._replace(hints=method.hints | inherited, untyped=untyped)
 
 
 def _read_method(where: str, member: Any, owner: type, bindings: Bindings) -> Method:
-    layers = layers_of(member)
-    if not hasattr(layers[-1], "__name__"):
-        layers += layers_of(type(layers[-1]).__call__)
+    layers = _callables_in(member)
     annotated = next((e for e in layers if _has_annotations(e)), layers[-1])
-    try:
-        hints = hints_of(annotated, owner=owner)
-    except (NameError, TypeError) as error:
-        raise InterfaceError(f"{where}: an annotation cannot be resolved: {error}") from error
+    hints, unresolved = _resolved(where, annotated, owner)
     hints = {name: substitute(hint, bindings) for name, hint in hints.items()}
     is_async = any(map(inspect.iscoroutinefunction, layers))
     if typing.get_origin(hints.get("return")) in AWAITABLES:
         result = typing.get_args(hints["return"])[-1]
-        is_async, hints["return"] = True, type(None) if result is None else result
+        is_async, hints["return"] = True, _NONE if result is None else result
     function = member if inspect.isfunction(member) else _as_function(where, layers, annotated)
-    return Method(function, hints, is_async)
+    implied: dict[str, Any] = {each.name: Any for each in parameters_of(where, function)}
+    implied["return"] = _implied_result(where, function, layers[-1])
+    untyped = tuple(name for name in implied if name not in hints and name not in unresolved)
+    return Method(function, implied | hints, is_async, False, untyped, tuple(unresolved.values()))
+
+
+def _callables_in(member: Any) -> list[Any]:
+    """Return `layers_of` a member, and then those of `__call__` if the last is an instance."""
+    layers = layers_of(member)
+    if hasattr(layers[-1], "__name__"):
+        return layers
+    return layers + layers_of(type(layers[-1]).__call__)
+
+
+def _resolved(where: str, function: Any, owner: type) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the evaluated annotations, and a refusal for each that cannot be evaluated."""
+    if not _has_annotations(function):
+        return {}, {}
+    with contextlib.suppress(NameError, TypeError):
+        return hints_of(function, owner=owner), {}
+    # Evaluate the annotations one by one, to name each that fails.
+    hints: dict[str, Any] = {}
+    unresolved = {}
+    for name, hint in annotations_of(function).items():
+        single = types.SimpleNamespace(
+            __annotations__={name: hint},
+            __wrapped__=function,
+            __type_params__=getattr(function, "__type_params__", ()),
+        )
+        try:
+            hints |= hints_of(single, owner=owner)
+        except (NameError, TypeError) as error:
+            place = f"{where} -> return" if name == "return" else f"{where}({name})"
+            unresolved[name] = f"{place}: an annotation cannot be resolved: {error}"
+    return hints, unresolved
+
+
+def _implied_result(where: str, function: object, innermost: object) -> Any:
+    """Return the type of a result without an annotation."""
+    if inspect.isasyncgenfunction(innermost) or where.endswith(".__aiter__"):
+        return abc.AsyncIterator[Any]
+    if inspect.isgeneratorfunction(innermost) or where.endswith(".__iter__"):
+        return abc.Iterator[Any]
+    return _NONE if hasattr(function, ONEWAY) else Any
 
 
 def _has_annotations(layer: object) -> bool:
@@ -307,17 +505,12 @@ def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[
     bound = member
     if isinstance(member, functools.partialmethod):
         bound = functools.partial(member.func, None, *member.args, **member.keywords)
-    elif hasattr(type(member), "__get__") and not isinstance(
-        member, functools.partial | types.MethodType
-    ):
+    elif _takes_self(member):
         bound = functools.partial(member, None)
     try:
         signature = signature_of(bound)
-    except (TypeError, ValueError) as error:
-        raise InterfaceError(
-            f"{where} has no signature that Python can read: declare the method in a Protocol, and"
-            " use that as the interface"
-        ) from error
+    except (TypeError, ValueError):
+        signature = _ANY_ARGUMENTS  # A compiled method may have no signature.
 
     def function(self: object, /, *args: Any, **kwargs: Any) -> Any:
         return getattr(self, where.rpartition(".")[2])(*args, **kwargs)
@@ -330,4 +523,5 @@ def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[
     parameters = [SELF, *signature.parameters.values()]
     vars(function)["__signature__"] = signature.replace(parameters=parameters)
     function.__doc__ = annotated.__doc__
+    function.__qualname__ = where
     return function

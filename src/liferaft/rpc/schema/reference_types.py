@@ -1,8 +1,8 @@
 """Annotations of values that are passed by reference: interfaces, and functions as `Callable`.
 
 A reference can be a parameter or a result, or be inside lists, tuples and dictionaries. On the
-wire, a reference is an integer. `walk_of` returns a function that finds and replaces the references
-in a value.
+wire, a reference is an integer; in a union of interfaces, it is a pair of the interface's name and
+the integer. `walk_of` returns a function that finds and replaces the references in a value.
 """
 
 import enum
@@ -13,7 +13,16 @@ from collections import abc
 from collections.abc import Callable
 from typing import Any, Final
 
-from liferaft.rpc.schema.members import AWAITABLES, SELF, declared_method, has_methods
+from liferaft.errors import InvalidArgument
+from liferaft.rpc.schema.members import (
+    AWAITABLES,
+    SELF,
+    SETTER_MARK,
+    Refusals,
+    declared_method,
+    has_annotated_result,
+    methods_of,
+)
 from liferaft.rpc.wire.converters import Opaque
 from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.records import is_record
@@ -39,11 +48,19 @@ class ReferenceTarget:
     """The declared type of a reference: an interface, or a function.
 
     `interface_class` is the class that declares the methods. For a function, this class has one
-    method, `call`.
+    method, `call`. A union of interfaces has only `choices`.
     """
 
-    def __init__(self, name: str, interface_class: type, *, is_function: bool) -> None:
+    def __init__(
+        self,
+        name: str,
+        interface_class: type,
+        *,
+        is_function: bool = False,
+        choices: tuple["ReferenceTarget", ...] = (),
+    ) -> None:
         self.name = name
+        self.choices = choices
         self.interface_class = interface_class
         self.is_function = is_function
         # A placeholder class that replaces this reference type in annotations, so that
@@ -68,9 +85,10 @@ class Marker(Opaque):
 
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _class_target(cls: type) -> ReferenceTarget | None:
-    if is_record(cls) or issubclass(cls, _VALUE_BASES) or not has_methods(cls):
+    # Without the test for an annotation, a type such as `deque` would silently become a reference.
+    if is_record(cls) or issubclass(cls, _VALUE_BASES) or not has_annotated_result(cls):
         return None
-    return ReferenceTarget(cls.__name__, cls, is_function=False)
+    return ReferenceTarget(cls.__name__, cls)
 
 
 def _has_parameter_list(hint: Any) -> bool:
@@ -112,7 +130,7 @@ def walk_of(hint: Any) -> Walk | None:
     if not any(walks):
         return None
     if origin in (typing.Union, types.UnionType):
-        return _optional_walk(hint, walks)
+        return _union_walk(hint, walks)
     if origin in _SEQUENCES or (origin is tuple and arguments[-1] is Ellipsis):
         (walk, *_) = walks
         assert walk is not None
@@ -132,11 +150,67 @@ def _map_walk(walk: Walk) -> Walk:
     return lambda value, replace: {key: walk(each, replace) for key, each in value.items()}
 
 
-def _optional_walk(hint: Any, walks: list[Walk | None]) -> Walk:
-    walk, *others = [each for each in walks if each is not None]
-    if others or len(walks) != 2 or type(None) not in typing.get_args(hint):
-        raise TypeError(f"{hint}: a reference can form a union only with None")
-    return lambda value, replace: None if value is None else walk(value, replace)
+def _union_walk(hint: Any, walks: list[Walk | None]) -> Walk:
+    is_optional = type(None) in typing.get_args(hint)
+    walk = next(each for each in walks if each is not None)
+    if (union := _union_target(hint)) is not None:
+        walk = _choice_walk(union.choices)
+    elif len(walks) != 2 or not is_optional:
+        raise TypeError(
+            f"{hint}: a reference can form a union only with None, and with interfaces of other"
+            " names. A class is an interface if one of its methods annotates its result"
+        )
+    return lambda value, replace: None if value is None and is_optional else walk(value, replace)
+
+
+def _union_target(union: Any) -> ReferenceTarget | None:
+    """Return the declared type of a union of several interfaces, which may also have None."""
+    members = [ReferenceTarget.of(e) for e in typing.get_args(union) if e is not type(None)]
+    by_name = {each.name: each for each in members if each and not each.is_function}
+    if len(members) < 2 or len(by_name) < len(members):
+        return None
+    return ReferenceTarget(
+        "Union", object, choices=tuple(map(by_name.__getitem__, sorted(by_name)))
+    )
+
+
+def _choice_walk(choices: tuple[ReferenceTarget, ...]) -> Walk:
+    by_name = {each.name: each for each in choices}
+
+    def walk(value: Any, replace: Replace) -> Any:
+        match value:
+            case (str(name), int(number)) if type(value) is tuple and name in by_name:
+                return replace(by_name[name], number)  # It was received.
+        chosen = _chosen(choices, value)
+        return chosen.name, replace(chosen, value)
+
+    return walk
+
+
+def _chosen(choices: tuple[ReferenceTarget, ...], value: object) -> ReferenceTarget:
+    """Return the interface of a union as which an object is passed; raises `InvalidArgument`."""
+    by_class = {each.interface_class: each for each in choices}
+    for cls in value.__class__.__mro__:  # The `__class__` of a stub is its interface.
+        if cls in by_class:
+            return by_class[cls]
+    # An object need not inherit its interface. It gets the one that includes all others that fit.
+    present = set(dir(value))
+    fitting = [each for each in choices if _attribute_names(each) <= present]
+    needed = frozenset[str]().union(*map(_attribute_names, fitting))
+    widest = [each for each in fitting if _attribute_names(each) == needed]
+    if len(widest) != 1:
+        names = ", ".join(each.name for each in fitting or choices)
+        raise InvalidArgument(
+            f"a {type(value).__name__} has the methods of {'each' if fitting else 'none'} of"
+            f" {names}: derive its class from one of them"
+        )
+    return widest[0]
+
+
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def _attribute_names(target: ReferenceTarget) -> frozenset[str]:
+    methods = methods_of(target.interface_class, (), Refusals())  # They were checked before.
+    return frozenset(name.removesuffix(SETTER_MARK) for name in methods)
 
 
 def replace_references(hint: Any, replace: Callable[[ReferenceTarget], Any]) -> Any:
@@ -149,6 +223,8 @@ def replace_references(hint: Any, replace: Callable[[ReferenceTarget], Any]) -> 
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Annotated:
         return replace_references(arguments[0], replace)
+    if origin in (typing.Union, types.UnionType) and (union := _union_target(hint)):
+        return replace(union) | None if type(None) in arguments else replace(union)
     parts = tuple(
         each if each is Ellipsis else replace_references(each, replace) for each in arguments
     )

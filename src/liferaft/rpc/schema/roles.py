@@ -8,6 +8,7 @@ client needs a role that all of them name. No roles mean that every client may c
 import contextlib
 import functools
 import inspect
+import weakref
 from collections.abc import Iterable
 from types import FunctionType
 from typing import Any, Final, cast
@@ -15,6 +16,7 @@ from typing import Any, Final, cast
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema.members import (
     SETTER_MARK,
+    Refusals,
     has_methods,
     is_public,
     layers_of,
@@ -23,6 +25,16 @@ from liferaft.rpc.schema.members import (
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 
 ROLES: Final = "__liferaft_roles__"
+
+_marked: Final[list[weakref.ref[Any]]] = []
+"""The functions that have roles, for `_marks_by_name`."""
+
+
+def mark_roles(decorated: object, roles: frozenset[str]) -> None:
+    """Put roles on a function or a class."""
+    setattr(decorated, ROLES, roles)
+    if hasattr(decorated, "__qualname__") and type(decorated).__weakrefoffset__:
+        _marked.append(weakref.ref(decorated, _marked.remove))
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
@@ -49,7 +61,8 @@ def roles_in(cls: type, name: str) -> frozenset[str]:
     inherited = [roles_in(base, name) for base in bases if not _has_subclass(base, bases)]
     found += [roles for roles in inherited if roles]
     if cls in defining:
-        found += _hidden_marks(_member_in(cls, name))
+        member = _member_in(cls, name)
+        found += _hidden_marks(member) or _marks_by_name(cls, attribute, member)
     if not found and name != attribute:
         return roles_in(cls, attribute)  # A client that may not read a property may not set it.
     return common_roles(f"{cls.__name__}.{attribute}", found)
@@ -92,13 +105,15 @@ def refuse_private_roles(cls: type) -> None:
     """Raise `InterfaceError` if a method that no client can call has a role."""
     members = [(owner, *each) for owner in cls.__mro__ for each in vars(owner).items()]
     public = {id(member) for _, name, member in members if is_public(name)}
+    refusals = Refusals()
     for owner, name, member in members:
         is_method = hasattr(type(member), "__get__")
         if is_method and id(member) not in public and _mark_in(owner, name):
-            raise InterfaceError(
+            refusals.lines.append(
                 f"{owner.__name__}.{name} has a role, but only the calls of clients are"
                 " checked: move @liferaft.role to the public methods that use this one"
             )
+    refusals.raise_if_any()
 
 
 def _has_subclass(cls: type, others: Iterable[type]) -> bool:
@@ -149,3 +164,17 @@ def _hidden_marks(member: object) -> list[frozenset[str]]:
         # `isinstance` would evaluate a lazy proxy, such as Django's settings.
         layers += [each for each in held if type(each) is FunctionType and each not in layers]
     return marks
+
+
+def _marks_by_name(owner: type, name: str, member: object) -> list[frozenset[str]]:
+    """Return the roles of the function that was defined under this name, if a decorator hides it.
+
+    A decorator can hold the function where `_hidden_marks` does not look, such as in a default
+    argument. Its wrapper takes `*args`, and would be served to every client.
+    """
+    defined = owner.__module__, f"{owner.__qualname__}.{name}"
+    layers = [each for each in layers_of(member) if type(each) is FunctionType]
+    if any(each.__code__.co_qualname == defined[1] for each in layers):
+        return []
+    functions = filter(None, (each() for each in _marked.copy()))
+    return [vars(f)[ROLES] for f in functions if (f.__module__, f.__qualname__) == defined]

@@ -7,7 +7,7 @@ interface declares, a built-in exception, a class of liferaft.errors, or a `Remo
 
 import functools
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -131,14 +131,16 @@ class ArgumentsCodec:
         defaults: Mapping[str, Any] | None = None,
         *,
         is_stored: bool = False,
+        known: Iterable[type] = (),
     ) -> None:
         self._is_stored = is_stored
+        self._known = known
         self._method = method
         self.defaults = defaults or {}
         self.names = tuple(names)
         self._types = tuple(types)
         self.hint: Any = tuple.__class_getitem__(tuple(types))
-        self._codec = ValueCodec(self.hint, is_stored=is_stored)
+        self._codec = ValueCodec(self.hint, known, is_stored=is_stored, may_drop=False)
         self.classes = self._codec.classes
         self.pack: Final[Callable[[tuple[Any, ...]], tuple[Any, ...]]] = self._codec.pack
         """Checks the arguments and prepares them for a frame. It raises one of `ENCODING_ERRORS`
@@ -218,7 +220,7 @@ class ArgumentsCodec:
         # The encoder does not say which argument failed, so encode them one by one.
         for name, hint, argument in zip(self.names, self._types, arguments, strict=True):
             try:
-                encode(ValueCodec(hint).pack(argument))
+                encode(ValueCodec(hint, self._known).pack(argument))
             except ENCODING_ERRORS as error:
                 return mark_as_call_error(
                     InvalidArgument(f"{self._method}({name}): {_reason(error)}")
@@ -236,8 +238,10 @@ class ArgumentsCodec:
 class ResultCodec(ValueCodec):
     """The codec for the result of one method."""
 
-    def __init__(self, method: str, hint: Any, *, is_stored: bool = False) -> None:
-        super().__init__(hint, is_stored=is_stored)
+    def __init__(
+        self, method: str, hint: Any, known: Iterable[type] = (), *, is_stored: bool = False
+    ) -> None:
+        super().__init__(hint, known, is_stored=is_stored)
         self._method = method
 
     def error(self, cause: Exception) -> TypeError:

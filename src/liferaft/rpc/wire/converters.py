@@ -15,6 +15,7 @@ import contextlib
 import datetime as dt
 import enum
 import functools
+import inspect
 import pathlib
 import sys
 import types
@@ -86,6 +87,11 @@ _COLLECTIONS: Final[dict[Any, type]] = {
 """Maps each collection annotation to the class of the value that the receiver gets."""
 _MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
 _NO_LIMITS: Final[Limits] = {}
+_SAME_NAME: Final = (
+    "If the interface comes from `interface_class`, pass the class to it in `types=`. If the class"
+    " was defined again, as in a notebook, define the interface again too, and then make the"
+    " server, the stub and the value anew"
+)
 
 
 class UnsupportedType(Exception):
@@ -161,8 +167,7 @@ class Converter:
         if found == self.name.partition("[")[0]:
             reason += (
                 f", a different class of the same name, from the module {type(value).__module__}."
-                " If the class was defined again, as in a notebook, define the interface again too,"
-                " and then make the server, the stub and the value anew"
+                f" {_SAME_NAME}"
             )
         elif isinstance(value, base):
             reason += (
@@ -975,28 +980,34 @@ _CONTAINERS_BY_NAME: Final[dict[str, type]] = {c.__name__: c for c in (tuple, se
 _NUMPY_SCALAR: Final = "numpy"
 _STANDARD_CODECS: Final[dict[type, CustomCodec]] = {
     complex: CustomCodec(complex, str, complex),
+    types.EllipsisType: CustomCodec(types.EllipsisType, lambda _: None, lambda _: ...),
     **{
         cls: CustomCodec(cls, str, cls)
         for cls in (type(pathlib.Path()), pathlib.PurePosixPath, pathlib.PureWindowsPath)
     },
 }
+_STANDARD: Final = (*_TEXTUAL, bytearray, memoryview, *_STANDARD_CODECS)
 
 
 class Untyped(Converter):
     """Converts values annotated as `Any`. Types that MessagePack lacks are sent with a name.
 
     The receiver accepts only the names of some standard types, of classes with a codec, and of the
-    compiler's `known` classes.
+    compiler's `known` classes. The two ends of a call may have different versions of a known class,
+    and no adapter converts it here. So it has the form of stored data, with the names of its
+    members and fields.
     """
 
     name, outline, plain = "Any", Any, _BASIC
 
     def __init__(self, compiler: "Compiler") -> None:
         super().__init__(Any, compiler)
-        self._known = (*_TEXTUAL, bytearray, memoryview, *_STANDARD_CODECS, *compiler.known)
-        self._has_limits = compiler.has_limits
-        self._is_stored = compiler.is_stored
+        self._compiler = compiler
         self._compiled: dict[type, tuple[Converter, Callable[[bytes], Any]]] = {}
+
+    @functools.cached_property
+    def _known(self) -> Collection[type]:
+        return dict.fromkeys((*_STANDARD, *self._compiler.known))
 
     def pack(self, value: Any) -> Any:
         """See `Converter`."""
@@ -1026,14 +1037,27 @@ class Untyped(Converter):
                 cls = codec.cls
             elif self.is_exact:
                 raise Mismatch(
-                    f"`Any` cannot restore a value of type `{cls.__name__}`: name the type in the"
-                    " annotation, convert the value, or register the type with liferaft.codec"
+                    f"`Any` cannot restore a value of type `{cls.__name__}`, and a missing"
+                    f" annotation means `Any`: {self._advice(value)}"
                 )
             elif not is_model(cls):
                 return value  # JSON carries no type names, so pass the value on unchanged.
         if self._class_named(cls.__name__) not in (cls, None):
             raise Mismatch(f"two classes are named `{cls.__name__}`: name one in the annotation")
         return self._named(cls.__name__, self._compile(cls)[0].pack(value))
+
+    def _advice(self, value: object) -> str:
+        name = type(value).__name__
+        if any(each.__name__ == name for each in self._known):
+            return f"the interface has another class of this name. {_SAME_NAME}"
+        if inspect.isroutine(value) or isinstance(value, functools.partial):
+            return "to pass a function, use an annotation such as `Callable[[int], None]`"
+        if isinstance(value, abc.Iterator | abc.MappingView | range):
+            return "convert the value to a list, or annotate it as `Iterator` for a stream"
+        return (
+            "name the type in the annotation, convert the value, or register the type with"
+            " liferaft.codec"
+        )
 
     def _pack_key(self, key: Any) -> Any:
         # A tuple that is a dictionary key needs no type name, because msgspec decodes such keys as
@@ -1048,6 +1072,10 @@ class Untyped(Converter):
         cls = type(value)
         if cls is Ext and value.code == arrays.EXTENSION:
             return _call(arrays.read_array, value)
+        if cls is Ext and value.code == TYPE_EXTENSION:
+            # An annotation such as `list[Any]` has taken the pair of a name and a value for a list.
+            name = str(value.data[:80], "utf-8", "replace")
+            raise Mismatch(f"Expected the annotated type, got `{name}`")
         if cls is dict:
             return _convert_dict(self.unpack, self.unpack, value)
         if cls not in (list, tuple) or self.are_plain(value):
@@ -1064,7 +1092,8 @@ class Untyped(Converter):
         cls = self._class_named(name)
         if cls is None:
             raise Mismatch(
-                f"the receiver has no codec for `{name[:80]}`: call liferaft.codec there"
+                f"the receiver does not know the type `{name[:80]}`: name it in the annotation, or"
+                " call liferaft.codec there"
             )
         converter, decode = self._compile(cls)
         return converter.unpack(decode(encode(packed)))
@@ -1077,8 +1106,15 @@ class Untyped(Converter):
 
     def _compile(self, cls: type) -> tuple[Converter, Callable[[bytes], Any]]:
         if cls not in self._compiled:
+            outer = self._compiler
+            is_by_name = self.is_exact and cls in self._known and cls not in _STANDARD
             compiler = Compiler(
-                is_exact=self.is_exact, has_limits=self._has_limits, is_stored=self._is_stored
+                is_exact=self.is_exact,
+                is_strict=is_by_name and not outer.may_drop,
+                has_limits=outer.has_limits,
+                is_stored=outer.is_stored or is_by_name,
+                known=outer.known,
+                may_drop=outer.may_drop,
             )
             codec = _STANDARD_CODECS.get(cls)
             converter = (
@@ -1096,7 +1132,8 @@ class Compiler:
     """Builds the converters for annotations.
 
     `is_exact` selects the exact wire types (MessagePack) or the public ones (JSON and signatures).
-    Instances of the `known` classes may be sent where the annotation is `Any`.
+    Instances of the `known` classes may be sent where the annotation is `Any`; `known` is read when
+    the first value needs it. Such an instance may have unknown fields only with `may_drop`.
 
     With `is_strict`, the wire types refuse unknown fields. `adapt` may replace the wire type of
     each record by a subclass.
@@ -1117,6 +1154,7 @@ class Compiler:
         has_limits: bool = True,
         is_stored: bool = False,
         known: Iterable[type] = (),
+        may_drop: bool = True,
         adapt: Callable[[Any, Layout], Any] = lambda struct, _: struct,
     ) -> None:
         self.adapt = adapt
@@ -1125,7 +1163,8 @@ class Compiler:
         self.has_limits = has_limits
         self.is_stored = is_stored
         self._is_translating = has_limits
-        self.known = tuple(known)
+        self.known = known
+        self.may_drop = may_drop
         self.records: dict[Any, Converter] = {}
         self.tagged_structs: dict[tuple[str, str], Any] = {}
         self._model: Any = None

@@ -69,6 +69,11 @@ def is_record(cls: type) -> bool:
     return is_model(cls) or any(hasattr(cls, mark) for mark in _LAYOUTS)
 
 
+def is_record_or_enum(cls: type) -> bool:
+    """Return whether `cls` is a user's class that is sent by value without a codec."""
+    return is_record(cls) or issubclass(cls, enum.Enum)
+
+
 def field_names(cls: Any) -> tuple[str, ...]:
     """Return the field names of a Struct, dataclass, attrs class or model; otherwise `()`."""
     if issubclass(cls, msgspec.Struct):

@@ -53,8 +53,8 @@ class ValueCodec:
     """The MessagePack codec of an annotation; raises `UnsupportedType` for an unsupported type.
 
     `pack` checks a value and prepares it for `encode`. It raises one of `ENCODING_ERRORS`.
-    Instances of the `known` classes are allowed where the annotation is `Any`. For `has_limits`
-    and `is_stored`, see `Compiler`.
+    Instances of the `known` classes are allowed where the annotation is `Any`. For the other
+    options, see `Compiler`.
     """
 
     def __init__(
@@ -64,10 +64,17 @@ class ValueCodec:
         *,
         has_limits: bool = True,
         is_stored: bool = False,
+        may_drop: bool = True,
     ) -> None:
         self.hint: Final = hint
         self._has_limits = has_limits
-        compiler = Compiler(is_exact=True, has_limits=has_limits, is_stored=is_stored, known=known)
+        compiler = Compiler(
+            is_exact=True,
+            has_limits=has_limits,
+            is_stored=is_stored,
+            known=known,
+            may_drop=may_drop,
+        )
         self._converter = compiler.compile(hint)
         converters = reachable([self._converter])
         has_any = any(isinstance(each, Untyped) for each in converters)
