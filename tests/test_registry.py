@@ -304,7 +304,7 @@ def test_a_server_that_cannot_register_frees_its_address() -> None:
     address = free_addresses(1)[0].replace("127.0.0.1", "0.0.0.0")
     for _ in range(2):
         with pytest.raises(liferaft.ConfigurationError, match="cannot be registered"):
-            liferaft.serve(Model(), address, register="model", is_insecure=True)
+            liferaft.serve(Model(), address, register="model", insecure=True)
 
 
 def test_only_a_stub_without_an_address_uses_the_configured_token(

@@ -61,7 +61,7 @@ def serve(
     memory: MemoryLimits | None = None,
     tls: Tls | None = None,
     tokens: Tokens | None = None,
-    is_insecure: bool = False,
+    insecure: bool = False,
     network: Network | None = None,
 ) -> CalleeStub:
     """Serve an object from a background thread until `stop` is called on the returned stub.
@@ -93,7 +93,7 @@ def serve(
         tls: certificates to encrypt TCP connections; with `register`, by default those of
             `cluster`.
         tokens: the accepted tokens and their roles; by default clients need no token.
-        is_insecure: allow an address that other machines can reach without `tls`.
+        insecure: allow an address that other machines can reach without `tls`.
         network: another transport, for tests.
 
     Returns:
@@ -116,7 +116,7 @@ def serve(
         implementation,
         interface,
         address,
-        network=choose_network(network, tls, is_insecure=is_insecure),
+        network=choose_network(network, tls, insecure=insecure),
         name=name,
         threads=threads,
         is_serial=is_serial,
@@ -148,7 +148,7 @@ async def aserve(
     memory: MemoryLimits | None = None,
     tls: Tls | None = None,
     tokens: Tokens | None = None,
-    is_insecure: bool = False,
+    insecure: bool = False,
     network: Network | None = None,
 ) -> CalleeStub:
     """Serve an object on the running event loop until `astop` is called; see `serve`."""
@@ -160,7 +160,7 @@ async def aserve(
         implementation,
         interface,
         address,
-        network=choose_network(network, tls, is_insecure=is_insecure),
+        network=choose_network(network, tls, insecure=insecure),
         name=name,
         threads=threads,
         is_serial=is_serial,
@@ -209,14 +209,14 @@ def _client_of(cluster: "str | Client") -> "Client":
 
 
 def _configured(
-    client: "Client", tls: Tls | None, token: str, is_insecure: bool
+    client: "Client", tls: Tls | None, token: str, insecure: bool
 ) -> tuple[str, bool, Tls | None, str, bool]:
     """Return the address, whether only nodes are there, and the given or else own credentials."""
     from liferaft.client.client import credentials_of, has_only_nodes  # noqa: PLC0415 - as above
 
     own_tls, own_token, allows_plaintext = credentials_of(client)
-    is_insecure = is_insecure or allows_plaintext
-    return client.address, has_only_nodes(client), tls or own_tls, token or own_token, is_insecure
+    insecure = insecure or allows_plaintext
+    return client.address, has_only_nodes(client), tls or own_tls, token or own_token, insecure
 
 
 async def _look_up(
@@ -244,7 +244,7 @@ def connect(
     callback_interceptors: Sequence[Interceptor] = (),
     tls: Tls | None = None,
     token: str = "",
-    is_insecure: bool = False,
+    insecure: bool = False,
     network: Network | None = None,
 ) -> InterfaceT:
     """Connect to an object and return a stub with the methods of its interface.
@@ -276,7 +276,7 @@ def connect(
         tls: certificates to encrypt TCP connections and to verify the server; with a name, by
             default those of `cluster`.
         token: a secret that the server requires.
-        is_insecure: allow sending the token to another machine without `tls`.
+        insecure: allow sending the token to another machine without `tls`.
         network: another transport, for tests.
 
     Returns:
@@ -297,7 +297,7 @@ def connect(
     is_cluster = False
     if address is None:
         client = _client_of(cluster)
-        address, is_cluster, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
+        address, is_cluster, tls, token, insecure = _configured(client, tls, token, insecure)
         default_timeout = client.timeout
     elif address.startswith(NAME_PREFIX):
         cluster = _client_of(cluster)
@@ -319,7 +319,7 @@ def connect(
         callback_interceptors=callback_interceptors,
         tls=tls,
         token=token,
-        is_insecure=is_insecure,
+        insecure=insecure,
         network=network,
     )
     if not address.startswith(NAME_PREFIX):
@@ -342,7 +342,7 @@ async def aconnect(
     callback_interceptors: Sequence[Interceptor] = (),
     tls: Tls | None = None,
     token: str = "",
-    is_insecure: bool = False,
+    insecure: bool = False,
     network: Network | None = None,
 ) -> InterfaceT:
     """Connect to an object from the running event loop; see `connect`.
@@ -355,7 +355,7 @@ async def aconnect(
     is_cluster = False
     if address is None:
         client = _client_of(cluster)
-        address, is_cluster, tls, token, is_insecure = _configured(client, tls, token, is_insecure)
+        address, is_cluster, tls, token, insecure = _configured(client, tls, token, insecure)
         default_timeout = client.timeout
     elif address.startswith(NAME_PREFIX):
         cluster = _client_of(cluster)
@@ -377,7 +377,7 @@ async def aconnect(
         callback_interceptors=callback_interceptors,
         tls=tls,
         token=token,
-        is_insecure=is_insecure,
+        insecure=insecure,
         network=network,
     )
     if not address.startswith(NAME_PREFIX):
@@ -393,7 +393,7 @@ def describe(
     timeout: float | None = _TIMEOUT,
     tls: Tls | None = None,
     token: str = "",
-    is_insecure: bool = False,
+    insecure: bool = False,
     network: Network | None = None,
 ) -> Description:
     """Return the description of an object whose interface this program does not have.
@@ -410,7 +410,7 @@ def describe(
                 timeout=timeout,
                 tls=tls,
                 token=token,
-                is_insecure=is_insecure,
+                insecure=insecure,
                 network=network,
             )
         )
@@ -423,7 +423,7 @@ async def adescribe(
     timeout: float | None = _TIMEOUT,  # noqa: ASYNC109 - as in aconnect
     tls: Tls | None = None,
     token: str = "",
-    is_insecure: bool = False,
+    insecure: bool = False,
     network: Network | None = None,
 ) -> Description:
     """Return the description of an object from the running event loop; see `describe`."""
@@ -434,7 +434,7 @@ async def adescribe(
         timeout=timeout,
         tls=tls,
         token=token,
-        is_insecure=is_insecure,
+        insecure=insecure,
         network=network,
     )
     try:

@@ -50,4 +50,4 @@ def test_a_gateway_allows_the_host_on_which_it_listens(monkeypatch: pytest.Monke
 
     main.run(["http", "127.0.0.1:1", "--listen=db1:8080", "--allow-host=shop.example"])
 
-    assert ["db1", "shop.example"] == gateway.call_args.kwargs["hosts"]
+    assert ["db1", "shop.example"] == gateway.call_args.kwargs["allow_host"]

@@ -27,7 +27,10 @@ from tests.http.test_gateway import Todo, TodoList, client_of
 async def test_only_known_hosts_and_origins_reach_a_method(
     host: str, origin: str | None, is_allowed: bool
 ) -> None:
-    todo, app = TodoList(), Gateway(hosts=["api.example"], origins=["https://shop.example"])
+    todo, app = (
+        TodoList(),
+        Gateway(allow_host=["api.example"], allow_origin=["https://shop.example"]),
+    )
     app.host(todo, Todo)
     headers = {"Host": host} | ({"Origin": origin} if origin else {})
     async with client_of(app) as client:
@@ -43,4 +46,4 @@ async def test_only_known_hosts_and_origins_reach_a_method(
 
 def test_a_string_is_not_taken_for_a_list_of_hosts() -> None:
     with pytest.raises(ConfigurationError):
-        Gateway(hosts="*.example")
+        Gateway(allow_host="*.example")

@@ -88,7 +88,7 @@ async def test_a_name_that_resolves_to_loopback_needs_tls_and_is_reported_as_giv
     resolve_as(monkeypatch, "db1", ["127.0.1.1"])
     with pytest.raises(AddressError, match="can be reached from other machines"):
         await SystemNetwork().listen(parse_address("db1:0"), Acceptor())
-    listener = await SystemNetwork(is_insecure=True).listen(parse_address("db1:0"), Acceptor())
+    listener = await SystemNetwork(insecure=True).listen(parse_address("db1:0"), Acceptor())
     await listener.close()
 
     assert "db1" == listener.address.host
@@ -107,7 +107,7 @@ def test_a_host_that_means_loopback_stays_on_loopback(
 
 @pytest.mark.parametrize("host", ["::", "0::0"])
 async def test_the_wildcard_of_ipv6_serves_ipv4_and_names_its_clients_so(host: str) -> None:
-    acceptor, network = Acceptor(), SystemNetwork(is_insecure=True)
+    acceptor, network = Acceptor(), SystemNetwork(insecure=True)
     listener = await network.listen(Address("tcp", host), acceptor)
     connecting = await network.connect(Address("tcp", "127.0.0.1", listener.address.port))
     accepted = await acceptor.next_transport()
@@ -224,7 +224,7 @@ async def test_a_port_in_use_is_reported_with_advice() -> None:
 async def test_listening_on_another_host_is_refused_with_advice(
     host: str, port: int, sentence: str
 ) -> None:
-    network = SystemNetwork(is_insecure=True)
+    network = SystemNetwork(insecure=True)
     with pytest.raises(AddressError, match=sentence):
         await network.listen(Address(kind="tcp", host=host, port=port), Acceptor())
 

@@ -269,7 +269,7 @@ async def test_unusable_certificates_are_reported_when_serving(tls: Tls, message
         await serve(tls)
 
 
-async def test_other_machines_need_tls_or_is_insecure(files: Files) -> None:
+async def test_other_machines_need_tls_or_insecure(files: Files) -> None:
     async def accept_nobody(network: SystemNetwork) -> None:
         listener = await network.listen(
             parse_address("0.0.0.0:0"), lambda transport: transport.abort()
@@ -278,7 +278,7 @@ async def test_other_machines_need_tls_or_is_insecure(files: Files) -> None:
 
     with pytest.raises(AddressError, match="can be reached from other machines"):
         await accept_nobody(SystemNetwork())
-    await accept_nobody(SystemNetwork(is_insecure=True))
+    await accept_nobody(SystemNetwork(insecure=True))
     await accept_nobody(SystemNetwork(tls=files.host()))
 
 

@@ -62,7 +62,7 @@ def dashboard(
         connection.client(),
         allow_changes=allow_changes,
         show_data=show_data,
-        hosts=[at.host, *allow_host],
+        allow_host=[at.host, *allow_host],
     )
 
     async def serve() -> None:

@@ -56,7 +56,7 @@ def http(
     raise_limit()
     title = f"liferaft at {connection.address}"
     hosts = [parse_address(listen).host, *allow_host]
-    gateway = Gateway(title=title, hosts=hosts, origins=allow_origin)
+    gateway = Gateway(title=title, allow_host=hosts, allow_origin=allow_origin)
     # Listen first, so that a wrong address is reported without a wait for the server.
     front = HttpServer(gateway, exposure, listen, takes_signals=True, log_level="info")
     with closing(front):

@@ -52,7 +52,7 @@ def add(
     learner
         Add the node as a learner, which receives the log but never votes.
     """
-    Admin(connection.client()).add(node, node_address, is_learner=learner)
+    Admin(connection.client()).add(node, node_address, learner=learner)
     role = (
         "a learner" if learner else "a member; it becomes a voter as soon as it has the whole log"
     )
@@ -106,7 +106,7 @@ def remove(
         Remove the member even if one further failure could then stop the cluster. Also remove
         members that have its name and its credentials, such as n2.3f9a for n2.
     """
-    Admin(connection.client()).remove(node, is_forced=force)
+    Admin(connection.client()).remove(node, force=force)
     report(json, {"removed": node}, f"{node} was removed")
     return ExitStatus.OK
 

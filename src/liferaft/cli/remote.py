@@ -112,7 +112,7 @@ class RemoteServer:
             tls=self._tls,
             # A registered server must not get this token, which may have more roles than its own.
             token="" if is_name else connection.token(),
-            is_insecure=connection.insecure,
+            insecure=connection.insecure,
         )
         self._objects: dict[str, RemoteObject] = {}
 

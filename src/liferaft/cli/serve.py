@@ -145,7 +145,7 @@ def serve(
                 is_serial=not concurrent,
                 tls=connection.credentials(),
                 tokens=Tokens.from_file(tokens) if tokens else None,
-                is_insecure=connection.insecure,
+                insecure=connection.insecure,
             )
         except AddressError as error:
             raise AddressError(f"{str(error).rstrip('.')}. --listen sets the address") from error

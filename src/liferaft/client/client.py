@@ -66,7 +66,7 @@ class Client:
             "timeout": chosen.timeout,
             "tls": chosen.credentials(),
             "token": token or chosen.token(),
-            "is_insecure": chosen.insecure,
+            "insecure": chosen.insecure,
         }
         self._is_cluster = names_a_peer(config, chosen.address)
         self._settings = repr(chosen), self._options["token"]
@@ -125,7 +125,7 @@ def identity_of(client: Client) -> Hashable:
 def credentials_of(client: Client) -> tuple[Tls | None, str, bool]:
     """Return the TLS settings of a client, its token, and whether it may send that without TLS."""
     options = client._options  # noqa: SLF001 - the token is not a public attribute
-    return options["tls"], options["token"], options["is_insecure"]
+    return options["tls"], options["token"], options["insecure"]
 
 
 def has_only_nodes(client: Client) -> bool:

@@ -46,7 +46,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `compare_interval`: seconds of log time between two comparisons of the replicas, 0 for none.
       It must be the same on all nodes.
     - `tls`: keys and certificates for connections between nodes and with clients.
-    - `is_insecure`: whether the node may listen on non-loopback addresses without TLS.
+    - `insecure`: whether the node may listen on non-loopback addresses without TLS.
     - `tokens`: the file with the tokens that the node accepts (`liferaft.Tokens.from_file`).
     - `token`: the file with the node's own token, which needs the role "peer" on the other nodes.
     - `former_names`: the objects that the node no longer hosts under their stored names, each with
@@ -74,7 +74,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     wait_max: float = WAIT_DEFAULT
     compare_interval: float = COMPARE_INTERVAL
     tls: Tls | None = None
-    is_insecure: bool = False
+    insecure: bool = False
     tokens: str = ""
     token: str = ""
     former_names: dict[str, str] = {}

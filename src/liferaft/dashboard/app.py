@@ -68,7 +68,7 @@ class Dashboard:
         allow_changes: offer to change members and the leader, release locks, call methods,
             delete actors, and retry or drop their dead letters.
         show_data: show values, jobs and the state of objects and actors, besides names and counts.
-        hosts: the names under which browsers reach the app, besides localhost and IP addresses.
+        allow_host: the names by which browsers reach the app, besides localhost and IP addresses.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Dashboard:
         token: str = "",
         allow_changes: bool = False,
         show_data: bool = False,
-        hosts: Collection[str] = (),
+        allow_host: Collection[str] = (),
     ) -> None:
         self.token: Final = token or new_token()
         self._client = with_only_nodes(Client(cluster) if isinstance(cluster, str) else cluster)
@@ -112,7 +112,7 @@ class Dashboard:
             Mount("/static", StaticFiles(directory=_HERE / "static")),
             Mount("/api", self._authorized),
         ]
-        self._app = OriginGuard(Starlette(routes=routes, lifespan=self._lifespan), hosts)
+        self._app = OriginGuard(Starlette(routes=routes, lifespan=self._lifespan), allow_host)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one ASGI connection."""

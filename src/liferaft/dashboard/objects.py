@@ -42,7 +42,7 @@ class Objects:
 
     def __init__(self, client: Client, *, shows_data: bool) -> None:
         # The dashboard checks the host before a request reaches this gateway.
-        self.gateway: Final = Gateway(hosts=["*"], timeout=client.timeout)
+        self.gateway: Final = Gateway(allow_host=["*"], timeout=client.timeout)
         self._client = client
         self._shows_data = shows_data
         self._descriptions: dict[tuple[str, int], Description] = {}

@@ -61,9 +61,9 @@ class Gateway:
     `body_bytes_max` limits the request body. `threads` is the number of threads for methods that
     are not `async def`.
 
-    The gateway refuses requests that web pages of other sites cause. `hosts` are the names under
-    which clients reach it, besides localhost and IP addresses. `origins` are the other sites whose
-    pages may call it, such as "https://shop.example".
+    The gateway refuses requests that web pages of other sites cause. `allow_host` lists the names
+    under which clients reach it, besides localhost and IP addresses. `allow_origin` lists the other
+    sites whose pages may call it, such as "https://shop.example".
     """
 
     def __init__(
@@ -74,8 +74,8 @@ class Gateway:
         timeout: float = TIMEOUT,
         body_bytes_max: int = BODY_BYTES_MAX,
         threads: int = 8,
-        hosts: Collection[str] = (),
-        origins: Collection[str] = (),
+        allow_host: Collection[str] = (),
+        allow_origin: Collection[str] = (),
     ) -> None:
         if threads < 1:
             raise ConfigurationError(f"threads is {threads}: it must be at least 1")
@@ -89,13 +89,16 @@ class Gateway:
             routes=[routing.Route(DOCUMENT_PATH, self._document)],
             middleware=[
                 Middleware(
-                    CORSMiddleware, allow_origins=origins, allow_methods=["*"], allow_headers=["*"]
+                    CORSMiddleware,
+                    allow_origins=allow_origin,
+                    allow_methods=["*"],
+                    allow_headers=["*"],
                 )
             ],
             exception_handlers={HTTPException: _refuse},
             lifespan=self._lifespan,
         )
-        self._app = OriginGuard(self._starlette, hosts, origins)
+        self._app = OriginGuard(self._starlette, allow_host, allow_origin)
 
     def host(
         self, implementation: object, interface: TypeForm[object], *, name: str | None = None

@@ -22,19 +22,19 @@ from liferaft.http.problems import problem, response_of
 class OriginGuard:
     """ASGI middleware that answers 403 to requests with a foreign `Host` or `Origin`.
 
-    IP addresses and localhost are always allowed as `Host`; `hosts` adds names, and `"*"` allows
-    all. `origins` lists other sites whose pages may send requests, such as "https://shop.example",
-    and `"*"` allows all.
+    IP addresses and localhost are always allowed as `Host`; `allow_host` adds names, and `"*"`
+    allows all. `allow_origin` lists other sites whose pages may send requests, such as
+    "https://shop.example", and `"*"` allows all.
     """
 
     def __init__(
-        self, app: ASGIApp, hosts: Collection[str] = (), origins: Collection[str] = ()
+        self, app: ASGIApp, allow_host: Collection[str] = (), allow_origin: Collection[str] = ()
     ) -> None:
-        if isinstance(hosts, str) or isinstance(origins, str):
-            raise ConfigurationError("hosts and origins must be lists, not strings")
+        if isinstance(allow_host, str) or isinstance(allow_origin, str):
+            raise ConfigurationError("allow_host and allow_origin must be lists, not strings")
         self._app = app
-        self._hosts = {"localhost", *(each.lower() for each in hosts)}
-        self._origins = set(origins)
+        self._hosts = {"localhost", *(each.lower() for each in allow_host)}
+        self._origins = set(allow_origin)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on, or refuse it."""
@@ -49,7 +49,7 @@ class OriginGuard:
         if not self._is_allowed(host):
             return (
                 f"the host {host!a} is not allowed, and nothing was executed: use an IP address or"
-                " localhost, or allow the name (hosts=, --allow-host)"
+                " localhost, or allow the name (allow_host=, --allow-host)"
             )
         own = (None, f"http://{host}", f"https://{host}")
         if origin not in own and not self._origins & {origin, "*"}:

@@ -88,7 +88,7 @@ class EtcdProcess:
         if "KeyValue" not in objects:
             raise ConfigurationError("--etcd-listen needs the object KeyValue: add --recipes")
         checks_clients = bool(config.tls and config.tls.authority)
-        if config.tokens and not (config.is_insecure or checks_clients):
+        if config.tokens and not (config.insecure or checks_clients):
             raise ConfigurationError(
                 "etcd's clients send no token, so --etcd-listen would bypass --tokens: require"
                 " client certificates with --tls-authority. On 127.0.0.1, --insecure also allows it"
@@ -100,7 +100,7 @@ class EtcdProcess:
             lends_credentials=bool(config.tokens),
             is_encrypted=config.tls is not None,
             checks_clients=checks_clients,
-            allows_plaintext=config.is_insecure,
+            allows_plaintext=config.insecure,
         )
         self._listener = open_listener(at, exposure)
         self._closed = close_on_fork(self._listener.fileno())
@@ -188,7 +188,7 @@ class EtcdProcess:
             tls_key=tls.key,
             tls_authority=tls.authority,
             token_file=config.token,
-            insecure=config.is_insecure,
+            insecure=config.insecure,
         )
         listener, level = self._listener.fileno(), _log.getEffectiveLevel()
         return FrontSettings(

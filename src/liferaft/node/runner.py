@@ -127,7 +127,7 @@ async def serve_node(
     """
     config = options.config
     _check_roles(config, options.objects)
-    system = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
+    system = SystemNetwork(tls=config.tls, insecure=config.insecure)
     async with _network(system, options, socket_path) as network, AsyncExitStack() as stack:
         recorder = Recorder()
         disk = make_disk(recorder.sync.observe)

@@ -216,7 +216,7 @@ class NodeSettings:
             wait_max=self.wait_max,
             compare_interval=self.compare_interval,
             tls=tls_from(self.tls_certificate, self.tls_key, self.tls_authority),
-            is_insecure=self.insecure,
+            insecure=self.insecure,
             tokens=self.tokens,
             token=self.token_file,
             accepts_changed_code=self.accept_changed_code,

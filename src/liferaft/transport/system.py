@@ -22,7 +22,7 @@ class SystemNetwork:
 
     `frame_timeout` limits, in seconds, how far a frame may fall behind a rate of 1 KiB per second,
     and how long a server may accept no data. With `tls`, TCP connections are encrypted. Without
-    `tls`, `listen` refuses any address that other machines can reach, unless `is_insecure` is true.
+    `tls`, `listen` refuses any address that other machines can reach, unless `insecure` is true.
     """
 
     def __init__(
@@ -30,7 +30,7 @@ class SystemNetwork:
         *,
         frame_timeout: float = FRAME_TIMEOUT,
         tls: Tls | None = None,
-        is_insecure: bool = False,
+        insecure: bool = False,
     ) -> None:
         """Raise `ConfigurationError` if `frame_timeout` is out of range."""
         if not 0 < frame_timeout < float("inf"):
@@ -40,7 +40,7 @@ class SystemNetwork:
         self._frame_timeout = frame_timeout
         self._names = NameConnector()
         self.tls = tls
-        self._is_insecure = is_insecure
+        self._insecure = insecure
         # Clients and servers verify certificates differently. Each set of credentials is loaded on
         # first use.
         self._client_credentials: Credentials | None = None
@@ -76,9 +76,9 @@ class SystemNetwork:
             )
         exposure = Exposure(
             name="the server",
-            advice="Use TLS (tls=, --tls-certificate), or pass is_insecure=True (--insecure)",
+            advice="Use TLS (tls=, --tls-certificate), or pass insecure=True (--insecure)",
             is_encrypted=self.tls is not None,
-            allows_plaintext=self._is_insecure,
+            allows_plaintext=self._insecure,
         )
         check_exposure(address, exposure)
         if self.tls is not None:
@@ -133,10 +133,10 @@ def refusal_of(network: Network, loss: ConnectionLost) -> str:
     return f": it probably does not accept the client certificate {network.tls.certificate}"
 
 
-def choose_network(network: Network | None, tls: Tls | None, *, is_insecure: bool) -> Network:
+def choose_network(network: Network | None, tls: Tls | None, *, insecure: bool) -> Network:
     """Return the network for the options of a client or a server; raises `ConfigurationError`."""
     if network is None:
-        return SystemNetwork(tls=tls, is_insecure=is_insecure)
+        return SystemNetwork(tls=tls, insecure=insecure)
     if tls is not None:
         raise ConfigurationError("network= and tls= exclude each other: give tls= to the network")
     return network

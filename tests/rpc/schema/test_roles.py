@@ -388,7 +388,7 @@ async def test_a_node_on_the_network_must_check_the_roles_of_a_users_class(
     hosted: object, refusal: str
 ) -> None:
     # The missing peers end a start that has passed the check.
-    config = NodeConfig(node_id="n1", peers={}, data="", listen="0.0.0.0:0", is_insecure=True)
+    config = NodeConfig(node_id="n1", peers={}, data="", listen="0.0.0.0:0", insecure=True)
     options = NodeOptions(config=config, objects={"X": hosted})
 
     with pytest.raises(ConfigurationError, match=refusal):

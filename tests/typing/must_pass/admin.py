@@ -9,4 +9,4 @@ from liferaft.types import Membership
 async def use(address: str) -> None:
     assert_type(liferaft.Admin(cluster=address).members(), Membership)
     assert_type(await liferaft.AsyncAdmin(cluster=address).members(), Membership)
-    liferaft.Admin().add("n4", address, is_learner=True)
+    liferaft.Admin().add("n4", address, learner=True)

@@ -287,7 +287,7 @@ class Node:
             interceptors=interceptors,
             tls=config.tls,
             token=token,
-            is_insecure=config.is_insecure,
+            insecure=config.insecure,
         )
         return creator, ",".join(addresses)
 

@@ -56,7 +56,7 @@ class CallerStubCreator(Generic[InterfaceT]):
             client.
         tls: certificates to encrypt TCP connections and to verify the server.
         token: a secret that the server requires.
-        is_insecure: allow sending the token to another machine without `tls`.
+        insecure: allow sending the token to another machine without `tls`.
         network: another transport, such as a `LeakyNetwork`.
 
     Raises:
@@ -89,7 +89,7 @@ class CallerStubCreator(Generic[InterfaceT]):
         callback_interceptors: Sequence[Interceptor] = (),
         tls: Tls | None = None,
         token: str = "",
-        is_insecure: bool = False,
+        insecure: bool = False,
         network: Network | None = None,
     ) -> None:
         if balance not in get_args(Balance):
@@ -99,8 +99,8 @@ class CallerStubCreator(Generic[InterfaceT]):
         self._balance: Balance = balance
         self._is_cluster = is_cluster
         self._interceptors = interceptors
-        self._is_token_exposed = bool(token) and tls is None and not is_insecure
-        self._network = choose_network(network, tls, is_insecure=is_insecure)
+        self._is_token_exposed = bool(token) and tls is None and not insecure
+        self._network = choose_network(network, tls, insecure=insecure)
         self._make = functools.partial(
             ClientConnection,
             interface=self._interface,
@@ -209,7 +209,7 @@ class CallerStubCreator(Generic[InterfaceT]):
         if self._is_token_exposed and not all(each.is_loopback for each in addresses):
             raise ConfigurationError(
                 f"the token would be sent to {address} without encryption: use tls=, or pass"
-                " is_insecure=True to allow this"
+                " insecure=True to allow this"
             )
         return addresses
 
