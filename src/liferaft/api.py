@@ -31,7 +31,6 @@ from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, rea
 from liferaft.rpc.server.server import Limits
 from liferaft.transport.address import NAME_PREFIX
 from liferaft.transport.base import Network
-from liferaft.transport.system import choose_network
 from liferaft.transport.tls import Tls
 
 if TYPE_CHECKING:
@@ -116,7 +115,9 @@ def serve(
         implementation,
         interface,
         address,
-        network=choose_network(network, tls, insecure=insecure),
+        tls=tls,
+        insecure=insecure,
+        network=network,
         name=name,
         threads=threads,
         is_serial=is_serial,
@@ -160,7 +161,9 @@ async def aserve(
         implementation,
         interface,
         address,
-        network=choose_network(network, tls, insecure=insecure),
+        tls=tls,
+        insecure=insecure,
+        network=network,
         name=name,
         threads=threads,
         is_serial=is_serial,

@@ -161,6 +161,10 @@ def read_sources(
             source = f"the environment variable {_variable_of(name)}"
             settings[name] = _converted(name, text, source, types)
     for name, value in arguments.items():
+        if isinstance(value, Tls):
+            raise ConfigurationError(
+                f"{name}= takes no Tls here: pass tls_certificate=, tls_key= and tls_authority="
+            )
         if value is not None:
             _check_name(name, "the arguments", types)
             settings[name] = _converted(name, value, "the arguments", types)
@@ -212,7 +216,7 @@ def _read_file(config: str | os.PathLike[str], types: Mapping[str, Any]) -> dict
 def _check_name(name: str, source: str, known: Collection[str]) -> None:
     if name not in known:
         nearest = difflib.get_close_matches(name, known, n=1)
-        advice = f"did you mean {nearest[0]}?" if nearest else "see `liferaft node --help`"
+        advice = f"did you mean {nearest[0]}?" if nearest else "see docs/reference/configuration.md"
         raise ConfigurationError(f"unknown setting {name!r} in {source}: {advice}")
 
 

@@ -13,6 +13,7 @@ import pytest
 import liferaft
 from liferaft.cli import main
 from liferaft.recipes.counter import Counter
+from liferaft.testing.processes import free_addresses
 from liferaft.transport.address import parse_address
 from liferaft.transport.exposure import Exposure
 from liferaft.transport.tcp import open_listener
@@ -76,6 +77,8 @@ def test_no_command_listens_unprotected_on_the_network(
 
     for host in HOSTS:
         assert REFUSAL in run(f"{command} {host}:7400"), host
+    if name in NEVER_BY_INSECURE:
+        assert "--insecure" not in run(f"{command} 0.0.0.0:7400")
     assert "has no host" in run(f"{command} :7400")
 
 
@@ -83,6 +86,33 @@ def test_no_command_listens_unprotected_on_the_network(
 def test_serve_does_not_listen_unprotected_on_the_network(host: str) -> None:
     with pytest.raises(liferaft.AddressError, match=REFUSAL):
         liferaft.serve(Counter(), f"{host}:0")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["serve", "CalleeStub", "Node"])
+def test_the_call_that_is_refused_accepts_the_advised_argument(kind: str) -> None:
+    def start(**arguments: Any) -> Any:
+        if kind == "Node":
+            return liferaft.Node(Counter, listen=address, **arguments).start()
+        if kind == "CalleeStub":
+            return liferaft.CalleeStub(Counter(), address, **arguments).start()
+        return liferaft.serve(Counter(), address, **arguments)
+
+    address = free_addresses(1)[0].replace("127.0.0.1", "0.0.0.0")
+    with pytest.raises(liferaft.AddressError, match=REFUSAL) as refused:
+        start()
+    [advised] = re.findall(r"(\w+)=", str(refused.value))
+
+    server = start(**{advised: True})
+    try:
+        assert server.is_running
+    finally:
+        server.stop()
+
+
+def test_a_server_with_a_network_does_not_ignore_insecure() -> None:
+    with pytest.raises(liferaft.ConfigurationError, match="give it to the SystemNetwork"):
+        liferaft.serve(Counter(), "0.0.0.0:0", network=liferaft.SystemNetwork(), insecure=True)
 
 
 @pytest.mark.slow
@@ -153,6 +183,7 @@ def test_a_new_listener_cannot_avoid_the_rule() -> None:
         "transport/system.py",
         "node/etcd_process.py",
         "node/endpoints.py",
+        "node/runner.py",
         "cli/http.py",
         "cli/dashboard.py",
         "cli/playground.py",

@@ -86,7 +86,9 @@ class EtcdProcess:
         if at.kind != "tcp" or not at.port:
             raise AddressError(f"--etcd-listen is {address}: give host:port")
         if "KeyValue" not in objects:
-            raise ConfigurationError("--etcd-listen needs the object KeyValue: add --recipes")
+            raise ConfigurationError(
+                "--etcd-listen needs the object KeyValue: add --recipes (liferaft.RECIPES in Node)"
+            )
         checks_clients = bool(config.tls and config.tls.authority)
         if config.tokens and not (config.insecure or checks_clients):
             raise ConfigurationError(

@@ -53,6 +53,7 @@ from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Listener, Network, Transport
+from liferaft.transport.exposure import Exposure, check_exposure
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
 
@@ -251,6 +252,8 @@ async def _network(
     if not options.control:
         yield leaky
         return
+    exposure = Exposure(name="--control", advice="Give a loopback address or unix:/path")
+    check_exposure(parse_address(options.control), exposure)
     controller = ConnectionController(leaky)
     async with CalleeStub(controller, ConnectionControl, options.control, name=CONTROL_OBJECT):
         yield leaky

@@ -76,7 +76,7 @@ class SystemNetwork:
             )
         exposure = Exposure(
             name="the server",
-            advice="Use TLS (tls=, --tls-certificate), or pass insecure=True (--insecure)",
+            advice="Give it a TLS certificate, or pass insecure=True (--insecure) to allow this",
             is_encrypted=self.tls is not None,
             allows_plaintext=self._insecure,
         )
@@ -123,13 +123,13 @@ def refusal_of(network: Network, loss: ConnectionLost) -> str:
     if network.tls is None:
         return (
             ": unless it is down behind a proxy, it probably requires TLS, which this client does"
-            " not use (tls=, --tls-authority, or liferaft.Client(config=...) for a folder of"
-            " `liferaft init`)"
+            " not use (tls= of connect, tls_authority= of a Client or Node, --tls-authority, or the"
+            " configuration file in a folder of `liferaft init`)"
         )
     if not is_tls_failure(loss):
         return ""
     if not network.tls.certificate:
-        return ": it probably requires a client certificate, and none is set (--tls-certificate)"
+        return ": it probably requires a client certificate, and this client has none"
     return f": it probably does not accept the client certificate {network.tls.certificate}"
 
 

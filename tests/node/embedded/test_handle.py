@@ -179,6 +179,9 @@ def test_a_hanging_snapshot_process_is_replaced(
         ({"id": "n1", "peers": "n1=a:1,n2=b:1"}, "needs the setting data"),
         ({"config": os.devnull}, "needs the setting id"),
         ({"loglevel": "info"}, "did you mean log_level"),
+        ({"tls": liferaft.Tls("n1.pem", "n1.key")}, "pass tls_certificate=, tls_key="),
+        ({"object": ["shop:Cart"]}, "as the first argument"),
+        ({"recipes": True}, "liferaft.RECIPES, as the first argument"),
     ],
 )
 def test_incomplete_settings_are_refused(settings: dict[str, Any], message: str) -> None:

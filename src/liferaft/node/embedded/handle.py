@@ -71,8 +71,8 @@ class Node:
             self._classes = {objects.__name__: source}
         if not self._classes:
             raise ConfigurationError("objects is empty: give liferaft.Node at least one class")
-        if settings.get("recipes"):
-            raise ConfigurationError("pass liferaft.RECIPES as objects, not recipes=True")
+        if settings.get("recipes") or settings.get("object"):
+            raise ConfigurationError("pass the classes, or liferaft.RECIPES, as the first argument")
         config = config or os.environ.get(CONFIG_VARIABLE)
         given = read_settings(config, data=data, **settings)
         self._is_in_memory = "data" not in given

@@ -235,5 +235,5 @@ def describe(error: Exception) -> str:
 
 def _with_advice(error: Exception) -> Exception:
     if isinstance(error, NoSuchObject):
-        return NoSuchObject(f"{error}. Start the nodes with --recipes")
+        return NoSuchObject(f"{error}. Start the nodes with --recipes (liferaft.RECIPES in Node)")
     return error

@@ -208,8 +208,8 @@ class CallerStubCreator(Generic[InterfaceT]):
         addresses = parse_addresses(address)
         if self._is_token_exposed and not all(each.is_loopback for each in addresses):
             raise ConfigurationError(
-                f"the token would be sent to {address} without encryption: use tls=, or pass"
-                " insecure=True to allow this"
+                f"the token would be sent to {address} without encryption: use TLS, or pass"
+                " insecure=True to connect, Client or Node (--insecure) to allow this"
             )
         return addresses
 

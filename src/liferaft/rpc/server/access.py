@@ -132,7 +132,8 @@ def authenticate(
             raise Unauthenticated(
                 "the server requires a token, and does not accept this one"
                 if digest
-                else "the server requires a token, and the client has none (token=, --token-file)"
+                else "the server requires a token, and the client has none (token= of connect or a"
+                " Client, --token-file)"
             )
         names, roles = (*names, entry.name), roles | frozenset(entry.roles)
     for name in names:

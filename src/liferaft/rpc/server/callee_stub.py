@@ -28,7 +28,8 @@ from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Limits, Server
 from liferaft.transport.address import parse_address
 from liferaft.transport.base import Network
-from liferaft.transport.system import SystemNetwork
+from liferaft.transport.system import SystemNetwork, choose_network
+from liferaft.transport.tls import Tls
 
 OWN_CALL_DRAIN: Final = 5.0
 """If a method stops its own server, the server waits up to this many seconds for clients to receive
@@ -59,8 +60,9 @@ class CalleeStub:
             interface is the object's class.
         address: "127.0.0.1:7400", "[::1]:7400" or "unix:/path". With port 0 the operating system
             chooses the port.
-        network: makes the connections: `SystemNetwork(tls=...)` for TLS, or a `LeakyNetwork` for
-            faults. The default has no TLS, and refuses an address that other machines can reach.
+        tls: certificates to encrypt TCP connections.
+        insecure: allow an address that other machines can reach without `tls`.
+        network: another transport, such as a `LeakyNetwork` for faults.
         name: the name under which clients connect; by default the name of the interface.
         threads: number of threads for methods that are not `async def`. With 0 these methods run on
             the event loop and block it.
@@ -102,6 +104,8 @@ class CalleeStub:
         interface: TypeForm[object] | str,
         address: str = "",
         *,
+        tls: Tls | None = None,
+        insecure: bool = False,
         network: Network | None = None,
         name: str | None = None,
         threads: int = 8,
@@ -125,7 +129,9 @@ class CalleeStub:
         self._makers: dict[str, Callable[[], ObjectDispatcher]] = {}
         self._dispatchers: dict[str, ObjectDispatcher] = {}
         self._address = parse_address(address)
-        self._network = network or SystemNetwork()
+        if network is not None and insecure:
+            raise ConfigurationError("network= ignores insecure=: give it to the SystemNetwork")
+        self._network = choose_network(network, tls, insecure=insecure)
         self._random = random_module.SystemRandom()
         self._limits = limits
         self._memory = memory
