@@ -61,6 +61,12 @@ def test_the_message_of_a_remote_error_has_no_traceback() -> None:
     assert "ValueError: no such thing" == message_of(error)
 
 
+def test_the_message_for_a_class_has_a_line_for_each_refusal() -> None:
+    lines = message_of(errors.InterfaceError("A.f(x): one\nA.g(y): \x1bother")).splitlines()
+
+    assert ["  A.f(x): one", "  A.g(y): \\x1bother"] == lines[1:]
+
+
 def test_the_message_of_an_os_error_contains_the_file() -> None:
     error = PermissionError(13, "Permission denied", "/root/data")
 

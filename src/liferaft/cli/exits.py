@@ -126,12 +126,15 @@ def _is_from_system(error: BaseException | None) -> bool:
 
 
 def message_of(error: Exception) -> str:
-    """Return the error message for the user, on one line.
+    """Return the error message for the user, on one line, or with one for each refusal of a class.
 
     It does not contain a remote traceback, which belongs in logs.
     """
     if isinstance(error, RemoteError):
         return one_line(f"{error.remote_type}: {error.remote_message}")
+    if isinstance(error, InterfaceError) and "\n" in str(error):
+        lines = escape_controls(str(error)).splitlines()
+        return "\n  ".join(["the class cannot be used as it is:", *lines])
     if isinstance(error, OSError) and error.strerror:
         where = f": {error.filename}" if error.filename else ""
         return one_line(f"{error.strerror.rstrip('.')}{where}")
