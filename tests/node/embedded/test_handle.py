@@ -1,8 +1,10 @@
 """`liferaft.Node` in the process of the tests."""
 
 import asyncio
+import contextlib
 import logging
 import os
+import shutil
 import signal
 import socket
 import tempfile
@@ -114,6 +116,27 @@ async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_
             await a.astart()
 
             assert 2 == len(await acall(a.stub(Todo, reads="follower", timeout=60).items))
+
+
+def test_a_node_that_has_returned_under_a_new_name_knows_that_it_leads(tmp_path: Path) -> None:
+    peers = dict(zip(("a", "b", "c"), free_addresses(3), strict=True))
+    a, b, c = (
+        Node(TodoList, id=each, peers=peers, data=tmp_path / each, auto_join=True) for each in peers
+    )
+    with a, b:
+        with c:
+            c.stub(Todo, timeout=60).add("milk")
+        shutil.rmtree(tmp_path / "c")
+
+        def hand_over() -> bool:
+            with contextlib.suppress(liferaft.LiferaftError):  # until it is a voter
+                for name in liferaft.status(a.address).nodes:
+                    if name.startswith("c."):
+                        liferaft.Admin(a.address).transfer(name)
+            return c.is_leader
+
+        with c:
+            assert wait_until(hand_over)
 
 
 def test_the_failure_of_a_running_node_keeps_its_class(tmp_path: Path) -> None:

@@ -94,7 +94,7 @@ class Node:
 
     @property
     def id(self) -> str:
-        """The name of this node."""
+        """The configured name. After `auto_join` has replaced lost data, the node has another."""
         return self._settings.id
 
     @property
@@ -122,7 +122,7 @@ class Node:
         The value can be outdated, so two nodes can return True at the same time. Do not use
         `is_leader` for mutual exclusion.
         """
-        return self._process is not None and self.is_running and self._process.leader == self.id
+        return self._process is not None and self.is_running and self._process.is_leader
 
     @property
     def failure(self) -> LiferaftError | None:

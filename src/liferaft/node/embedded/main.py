@@ -178,7 +178,7 @@ class _Program:
 
     def _observe(self, observation: Observation) -> None:
         if type(observation) is RoleChanged:
-            self._reporter.report(LeaderChanged(observation.leader))
+            self._reporter.report(LeaderChanged(observation.leader, observation.role == "leader"))
 
     def _wait_for_stop(self) -> None:
         with contextlib.suppress(ConnectionError):  # the application has ended

@@ -38,6 +38,8 @@ class LeaderChanged(msgspec.Struct, frozen=True, tag=True):
     """The leader has changed. `leader` is None if the node currently knows of no leader."""
 
     leader: str | None
+    is_leader: bool
+    """Whether the leader is this node, whose name `auto_join` may have changed."""
 
 
 class Logged(msgspec.Struct, frozen=True, tag=True):

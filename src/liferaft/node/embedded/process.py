@@ -78,6 +78,7 @@ class NodeProcess:
         self.has_listened = False
         self.has_ended = False
         self.leader: str | None = None
+        self.is_leader = False
         self.failure: LiferaftError | None = None
         self._start = start
         self._is_stopping = False
@@ -193,8 +194,10 @@ class NodeProcess:
                     self.has_listened = True
                 case LeaderChanged():
                     self.leader = report.leader
+                    self.is_leader = report.is_leader
                 case Failed():
                     self.leader, self.failure = None, report.error()
+                    self.is_leader = False
         self._notify()
 
     def _notify(self) -> None:
