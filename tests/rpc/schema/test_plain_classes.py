@@ -228,6 +228,20 @@ def test_generators_and_properties_need_no_annotations(connect: Connect, client:
     assert pump.poke() is None
 
 
+def test_a_decorator_may_collect_the_items_of_a_generator(connect: Connect) -> None:
+    own = module_of("""
+        import functools
+        def as_dict(method):
+            return functools.wraps(method)(lambda self: dict(method(self)))
+        class Prices:
+            @as_dict
+            def all(self):
+                yield "tea", 2
+    """)
+
+    assert {"tea": 2} == connect(own.Prices()).all()
+
+
 DRIVERS = """
     T = TypeVar("T")
 
@@ -249,6 +263,10 @@ DRIVERS = """
     class Optional_(Lamp[str]):
         def dim(self, level=None, rest=0): ...
 
+    class Finer(Lamp[str]):
+        def dim(self, level="half"): ...
+        def watts(self): ...
+
     class Keeping(Lamp[str]):
         def dim(self, level=object(), *rest: str): ...
 """
@@ -260,6 +278,8 @@ DRIVERS = """
         ("Driver", "dim", "dim(level: float, *rest: int) -> str"),
         ("Driver", "watts", "watts() -> int"),
         ("Optional_", "dim", "dim(level: None | float = None, rest: Any = 0) -> str"),
+        ("Finer", "dim", "dim(level: Any = 'half') -> str"),
+        ("Finer", "watts", "watts() -> Any"),
         ("Keeping", "dim", "dim(level: Any = ..., *rest: str) -> str"),
     ],
 )
@@ -452,6 +472,29 @@ def test_a_built_in_exception_keeps_its_class(connect: Connect, client: Any) -> 
         connect(cls(), client(cls)).fail(is_jammed=False)
 
 
+def test_an_exception_with_the_name_of_a_built_in_one_stays_another_class() -> None:
+    error = type("ConnectionError", (Exception,), {})
+    cls = liferaft.raises(error)(module_of("class Line:\n def dial(self): ...").Line)
+
+    assert not issubclass(Interface.of(described(cls)).methods["dial"].declared[0].cls, OSError)
+
+
+def test_an_item_of_an_argument_loses_no_field() -> None:
+    source = """
+        @dataclass
+        class Row:
+            a: int
+            {}
+        class Table:
+            def add(self, rows: Iterator, first: Row): ...
+    """
+    old, new = module_of(source.format("")), module_of(source.format("b: int"))
+    sent = Interface.of(new.Table).methods["add"].argument_items[1].encode(new.Row(1, 2))
+
+    with pytest.raises(ValueError, match="unknown field `b`"):
+        Interface.of(old.Table).methods["add"].argument_items[1].decode(sent)
+
+
 def test_a_copy_of_a_class_is_never_silently_unequal(connect: Connect) -> None:
     own = camera_module()
     camera = connect(own.Camera(), described(own.Camera))
@@ -500,6 +543,7 @@ class Port:
         (lambda port: port.load(b""), AttributeError, "load .* a static method"),
         (lambda port: port.open(), AttributeError, "open .* a class method"),
         (lambda port: port + 1, TypeError, "__add__ .* an operator"),
+        (lambda port: setattr(port, "name", "a"), AttributeError, "name .* add a plain method"),
         (lambda port: port.name, AttributeError, "name .* add a plain method"),
     ],
 )
@@ -541,12 +585,15 @@ def test_a_context_manager_is_refused_because_its_stub_would_not_enter_it(cls: t
     assert "makes the class a context manager" in refusal_of(lambda: Interface.of(cls))
 
 
-def test_a_class_without_an_annotated_result_is_no_reference() -> None:
-    source = "import collections\nclass Log:\n def lines(self) -> collections.deque: ..."
+@pytest.mark.parametrize(
+    "members", ["def text(self): ...", "def text(self) -> str: ...\n def __eq__(self, other): ..."]
+)
+def test_a_class_that_may_be_a_value_is_no_reference(members: str) -> None:
+    source = f"class Url:\n {members}\nclass Log:\n def lines(self) -> Url: ..."
 
     text = refusal_of(lambda: Interface.of(module_of(source).Log))
 
-    assert "deque cannot be sent" in text
+    assert "Url cannot be sent" in text
     assert "by reference only if one of its methods annotates its result" in text
 
 
@@ -572,7 +619,11 @@ BROKEN = """
 """
 
 STORED = """
+    import functools
+
     class Stored:
+        @functools.cached_property
+        def size(self) -> int: ...
         def put(self, key, *values: int, marker: Any = object(), **options: int): ...
         def keys(self) -> Iterator[str]: ...
         @liferaft.oneway
@@ -607,6 +658,7 @@ def test_a_class_whose_calls_are_stored_needs_all_annotations(start: Any) -> Non
     lines = refusal_of(lambda: start(module_of(STORED).Stored)).splitlines()
 
     assert [
+        "Stored.size",
         "Stored.put(key):",
         "Stored.put(*values):",
         "Stored.put(marker):",
@@ -684,10 +736,10 @@ def test_a_reference_in_a_union_gets_the_nearest_interface(connect: Connect, cli
 
 
 def test_an_object_need_not_inherit_its_interface_of_a_union(connect: Connect) -> None:
-    rack = connect(rack_module().Rack())
+    rack = connect(rack_module("Valve | Gauge").Rack())
 
     assert 1.0 == rack.module("Duck").bar()
-    with pytest.raises(RemoteError, match="a Both has the methods of each of Gauge, Module, Valve"):
+    with pytest.raises(RemoteError, match="a Both has the methods of each of Gauge, Valve"):
         rack.module("Both")
     with pytest.raises(InvalidArgument, match="a tuple has the methods of none of Gauge, Valve"):
         rack.names([(1, 2)])
@@ -709,6 +761,13 @@ def test_a_union_of_interfaces_can_gain_a_member(connect: Connect) -> None:
     assert rack.module("Valve").is_open()
     with pytest.raises(ProtocolError, match=r"was executed.*Gauge"):
         rack.module("Gauge")
+
+
+@pytest.mark.parametrize("other", ["Callable[[], int]", "int", "type('Valve', (Module,), dict())"])
+def test_a_union_has_only_interfaces_of_different_names(other: str) -> None:
+    own = rack_module(f"Union[Valve, Gauge, {other}]")
+
+    assert "can form a union only with" in refusal_of(lambda: Interface.of(own.Rack))
 
 
 def test_one_interface_cannot_become_a_union(connect: Connect) -> None:

@@ -16,6 +16,7 @@ from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument,
 from liferaft.node.runner import NodeOptions, serve_node
 from liferaft.recipes.counter import Counter
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.roles import roles_on
 from liferaft.transport.system import SystemNetwork
 from tests.rpc.modules import module_of
 from tools.memory_network import MemoryNetwork
@@ -332,6 +333,7 @@ def test_a_wrong_use_of_the_decorator_is_refused() -> None:
         "lambda f: lambda *args, **kwargs: f(*args, **kwargs)",
         "lambda f: lambda self, *args, _f=f: _f(self, *args)",
         "lambda f: (lambda held: lambda *args: held[0](*args))([functools.partial(f)])",
+        "lambda f: (lambda cached: lambda *args: cached(*args))(functools.lru_cache(f))",
     ],
 )
 def test_a_wrapper_without_a_signature_keeps_the_role_that_it_hides(decorator: str) -> None:
@@ -349,6 +351,10 @@ def test_a_wrapper_without_a_signature_keeps_the_role_that_it_hides(decorator: s
             def keys(self): ...
             @hiding
             def read(self): ...
+            drop = wipe
+        class Proxy:
+            def __getattr__(self, name):
+                return getattr(Vault(), name)
         class Overriding(Vault):
             def wipe(self): ...
     """)
@@ -356,6 +362,8 @@ def test_a_wrapper_without_a_signature_keeps_the_role_that_it_hides(decorator: s
     assert {"admin"} == Interface.of(own.Vault).methods["wipe"].roles
     assert {"admin"} == Interface.of(own.Overriding).methods["wipe"].roles
     assert {"admin"} == Interface.of(own.Vault).methods["keys"].roles
+    assert {"admin"} == Interface.of(own.Vault).methods["drop"].roles
+    assert {"admin"} == roles_on(own.Proxy().wipe)
     assert set() == Interface.of(own.Vault).methods["read"].roles
 
 

@@ -22,7 +22,6 @@ from msgspec import inspect as types
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema.members import (
     VARIABLE_KINDS,
-    has_annotated_result,
     has_methods,
     left_out_of,
 )
@@ -165,12 +164,13 @@ class ParameterDescription(msgspec.Struct, frozen=True, omit_defaults=True):
     has_own_default: bool = False
 
 
-class ExceptionDescription(msgspec.Struct, frozen=True):
+class ExceptionDescription(msgspec.Struct, frozen=True, omit_defaults=True):
     """An exception that a method declares, with its annotated attributes."""
 
     name: str
     doc: str
     fields: dict[str, Type]
+    is_built_in: bool = False
 
 
 class MethodDescription(msgspec.Struct, frozen=True):
@@ -234,7 +234,8 @@ UNCHECKED: Final = "liferaft_pattern"
 """The key in `msgspec.Meta.extra` of a pattern that is described, but not checked."""
 
 _NO_REFERENCE: Final = (
-    ". A class is passed by reference only if one of its methods annotates its result"
+    ". A class is passed by reference only if one of its methods annotates its result, and it does"
+    " not define `==`"
 )
 _KIND_NAMES: Final = {kind: name for name, kind in PARAMETER_KINDS.items()}
 _STREAMS: Mapping[Any, bool] = {
@@ -342,7 +343,7 @@ class TypeDescriber:
             return self.known(info) if stream is None else Stream(self.known(info), stream.is_async)
         except (UnsupportedType, TypeError, ValueError, NameError, RecursionError) as error:
             is_object = isinstance(hint, type) and not is_record_or_enum(hint) and has_methods(hint)
-            advice = _NO_REFERENCE if is_object and not has_annotated_result(hint) else ""
+            advice = _NO_REFERENCE if is_object and ReferenceTarget.of(hint) is None else ""
             raise InterfaceError(f"{where}: {error}{advice}") from error
 
     def parameter(self, method: str, parameter: inspect.Parameter) -> ParameterDescription:

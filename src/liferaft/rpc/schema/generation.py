@@ -419,7 +419,7 @@ def _exception(classes: Classes, described: ExceptionDescription) -> type[Except
 
 
 def _is_built_in(described: ExceptionDescription) -> bool:
-    return described.name in _BUILT_IN_EXCEPTIONS and not described.fields
+    return described.is_built_in and described.name in _BUILT_IN_EXCEPTIONS
 
 
 def _make_enum(described: EnumDescription) -> type[enum.Enum]:

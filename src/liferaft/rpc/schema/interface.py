@@ -31,6 +31,7 @@ from liferaft.rpc.schema.description import (
     type_text,
 )
 from liferaft.rpc.schema.members import (
+    LEFT_OUT_REASONS,
     ONEWAY,
     SETTER_MARK,
     VARIABLE_KINDS,
@@ -55,9 +56,9 @@ from liferaft.rpc.schema.reference_types import (
 )
 from liferaft.rpc.schema.roles import (
     ROLES,
+    Roles,
     class_of,
     common_roles,
-    mark_roles,
     refuse_private_roles,
     roles_in,
     roles_on,
@@ -116,7 +117,7 @@ def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
             raise InterfaceError("@overload would lose the role: put @liferaft.role below it")
         if ROLES in vars(decorated) and not hasattr(decorated, "__wrapped__"):
             raise InterfaceError(f"{decorated!r} has roles already: name all in one decorator")
-        mark_roles(decorated, frozenset(names))
+        setattr(decorated, ROLES, Roles(names))
         return decorated
 
     return mark
@@ -356,6 +357,7 @@ class MethodSignature:
                 codec.name,
                 doc_of(codec.cls),
                 {name: describer.annotation(name, hint) for name, hint in codec.fields.items()},
+                is_built_in=codec.cls.__module__ == "builtins",
             )
             for codec in self.declared
         ]
@@ -567,6 +569,10 @@ def _reflect(cls: type, arguments: tuple[Any, ...], check_stored: CheckStored | 
     known = _NamedClasses(methods) if check_stored is None else ()
     refusals = Refusals()
     lacks_types = False
+    for member in left_out_of(cls).values() if check_stored else ():
+        # A `cached_property` that a query fills would make the state of one replica differ.
+        if member.kind == "descriptor":
+            refusals.lines.append(f"{member.where} is {LEFT_OUT_REASONS[member.kind]}")
     for name, found in methods_of(cls, arguments, refusals).items():
         if check_stored and (lines := refusals_to_store(f"{cls.__name__}.{name}", found)):
             refusals.lines += lines

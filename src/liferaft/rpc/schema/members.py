@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from liferaft.errors import InterfaceError
+from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.generics import (
     Bindings,
     annotations_of,
@@ -26,6 +27,7 @@ from liferaft.rpc.wire.generics import (
     signature_of,
     substitute,
 )
+from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
 SPECIAL_METHODS: Final = frozenset(
     f"__{name}__"
@@ -125,6 +127,9 @@ class LeftOut:
             return self
         # Python's own error for a missing operator is a `TypeError`, and so is `InterfaceError`.
         raise (InterfaceError if self.kind == "operator" else AttributeError)(self.text)
+
+    def __set__(self, instance: object, value: object) -> None:
+        raise AttributeError(self.text)
 
 
 class Refusals:
@@ -424,16 +429,26 @@ def _inheriting(where: str, method: Method, base: Method) -> Method:
             continue
         other, hint = theirs[own.name], typed[own.name]
         is_comparable = own.kind is other.kind or {own.kind, other.kind}.isdisjoint(VARIABLE_KINDS)
-        # The override may add a default that the annotation of the base does not allow.
-        if is_comparable and type(own.default) is not object:
-            is_optional = own.default is None and other.default is not None
-            inherited[own.name] = typing.Optional[hint] if is_optional else hint  # noqa: UP045 - any hint
+        if own.default is None and other.default is not None:
+            hint = typing.Optional[hint]  # noqa: UP045 - of any annotation
+        # The override may have a default that the annotation of the base does not allow.
+        has_new_default = all(own.default is not each for each in (own.empty, None, other.default))
+        if is_comparable and (not has_new_default or _fits(own.default, hint)):
+            inherited[own.name] = hint
     # Do not inherit `-> None`. Overrides return values that their callers ignore, and such a call
     # would fail after it was executed.
     if "return" in method.untyped and typed.get("return", _NONE) is not _NONE:
         inherited["return"] = typed["return"]
     untyped = tuple(name for name in method.untyped if name not in inherited)
     return method._replace(hints=method.hints | inherited, untyped=untyped)
+
+
+def _fits(value: object, hint: Any) -> bool:
+    try:
+        ValueCodec(hint).pack(value)
+    except (UnsupportedType, *ENCODING_ERRORS):
+        return False
+    return True
 
 
 def _read_method(where: str, member: Any, owner: type, bindings: Bindings) -> Method:
@@ -447,7 +462,7 @@ def _read_method(where: str, member: Any, owner: type, bindings: Bindings) -> Me
         is_async, hints["return"] = True, _NONE if result is None else result
     function = member if inspect.isfunction(member) else _as_function(where, layers, annotated)
     implied: dict[str, Any] = {each.name: Any for each in parameters_of(where, function)}
-    implied["return"] = _implied_result(where, function, layers[-1])
+    implied["return"] = _implied_result(where, function)
     untyped = tuple(name for name in implied if name not in hints and name not in unresolved)
     return Method(function, implied | hints, is_async, False, untyped, tuple(unresolved.values()))
 
@@ -483,11 +498,14 @@ def _resolved(where: str, function: Any, owner: type) -> tuple[dict[str, Any], d
     return hints, unresolved
 
 
-def _implied_result(where: str, function: object, innermost: object) -> Any:
-    """Return the type of a result without an annotation."""
-    if inspect.isasyncgenfunction(innermost) or where.endswith(".__aiter__"):
+def _implied_result(where: str, function: object) -> Any:
+    """Return the type of a result without an annotation.
+
+    A decorated generator is not taken for a stream, because the decorator may collect its items.
+    """
+    if inspect.isasyncgenfunction(function) or where.endswith(".__aiter__"):
         return abc.AsyncIterator[Any]
-    if inspect.isgeneratorfunction(innermost) or where.endswith(".__iter__"):
+    if inspect.isgeneratorfunction(function) or where.endswith(".__iter__"):
         return abc.Iterator[Any]
     return _NONE if hasattr(function, ONEWAY) else Any
 

@@ -85,8 +85,11 @@ class Marker(Opaque):
 
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _class_target(cls: type) -> ReferenceTarget | None:
-    # Without the test for an annotation, a type such as `deque` would silently become a reference.
-    if is_record(cls) or issubclass(cls, _VALUE_BASES) or not has_annotated_result(cls):
+    if is_record(cls) or issubclass(cls, _VALUE_BASES):
+        return None
+    # Otherwise `deque` would silently become a reference, and a `URL` a stub that equals no URL.
+    has_equality = any("__eq__" in vars(each) for each in cls.__mro__[:-1])
+    if has_equality or not has_annotated_result(cls):
         return None
     return ReferenceTarget(cls.__name__, cls)
 
@@ -193,18 +196,16 @@ def _chosen(choices: tuple[ReferenceTarget, ...], value: object) -> ReferenceTar
     for cls in value.__class__.__mro__:  # The `__class__` of a stub is its interface.
         if cls in by_class:
             return by_class[cls]
-    # An object need not inherit its interface. It gets the one that includes all others that fit.
+    # An object need not inherit its interface. If several fit, a guess could offer too much.
     present = set(dir(value))
     fitting = [each for each in choices if _attribute_names(each) <= present]
-    needed = frozenset[str]().union(*map(_attribute_names, fitting))
-    widest = [each for each in fitting if _attribute_names(each) == needed]
-    if len(widest) != 1:
+    if len(fitting) != 1:
         names = ", ".join(each.name for each in fitting or choices)
         raise InvalidArgument(
             f"a {type(value).__name__} has the methods of {'each' if fitting else 'none'} of"
             f" {names}: derive its class from one of them"
         )
-    return widest[0]
+    return fitting[0]
 
 
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)

@@ -7,10 +7,10 @@ client needs a role that all of them name. No roles mean that every client may c
 
 import contextlib
 import functools
+import gc
 import inspect
-import weakref
 from collections.abc import Iterable
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, Final, cast
 
 from liferaft.errors import InterfaceError
@@ -26,15 +26,13 @@ from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 
 ROLES: Final = "__liferaft_roles__"
 
-_marked: Final[list[weakref.ref[Any]]] = []
-"""The functions that have roles, for `_marks_by_name`."""
+HELD_DEPTH_MAX: Final = 4
+"""The objects and containers between two callables through which `_held_marks` looks. Without a
+limit, a logger in a closure would lead to the roles of unrelated classes."""
 
 
-def mark_roles(decorated: object, roles: frozenset[str]) -> None:
-    """Put roles on a function or a class."""
-    setattr(decorated, ROLES, roles)
-    if hasattr(decorated, "__qualname__") and type(decorated).__weakrefoffset__:
-        _marked.append(weakref.ref(decorated, _marked.remove))
+class Roles(frozenset[str]):
+    """The value of `ROLES`. It has its own class, so that `_held_marks` recognizes it anywhere."""
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
@@ -62,7 +60,7 @@ def roles_in(cls: type, name: str) -> frozenset[str]:
     found += [roles for roles in inherited if roles]
     if cls in defining:
         member = _member_in(cls, name)
-        found += _hidden_marks(member) or _marks_by_name(cls, attribute, member)
+        found += _held_marks(member) if _is_wrapper(member, attribute) else _hidden_marks(member)
     if not found and name != attribute:
         return roles_in(cls, attribute)  # A client that may not read a property may not set it.
     return common_roles(f"{cls.__name__}.{attribute}", found)
@@ -74,8 +72,16 @@ def roles_on(function: object) -> frozenset[str]:
         return mark
     found = _hidden_marks(function)
     for layer in layers_of(function):
-        if inspect.ismethod(layer) and is_public(name := getattr(layer, "__name__", "")):
-            found.append(roles_in(class_of(layer.__self__), name))
+        if inspect.ismethod(layer):
+            cls = class_of(layer.__self__)
+            # A decorator without `functools.wraps` changes the name of a method.
+            names = [
+                n for c in cls.__mro__ for n, each in vars(c).items() if each is layer.__func__
+            ]
+            found += [
+                roles_in(cls, each)
+                for each in filter(is_public, names or [getattr(layer, "__name__", "_")])
+            ]
         elif not inspect.isroutine(layer):
             found.append(roles_in(class_of(layer), "__call__"))
     return common_roles(getattr(function, "__qualname__", "a function"), found)
@@ -166,15 +172,31 @@ def _hidden_marks(member: object) -> list[frozenset[str]]:
     return marks
 
 
-def _marks_by_name(owner: type, name: str, member: object) -> list[frozenset[str]]:
-    """Return the roles of the function that was defined under this name, if a decorator hides it.
+def _is_wrapper(member: object, name: str) -> bool:
+    """Return whether a member does not show a function of its name, as `functools.wraps` would."""
+    # Read the name from the code, because some decorators copy only `__name__`.
+    innermost = layers_of(member)[-1]
+    return type(innermost) is not FunctionType or innermost.__code__.co_name != name
 
-    A decorator can hold the function where `_hidden_marks` does not look, such as in a default
-    argument. Its wrapper takes `*args`, and would be served to every client.
+
+def _held_marks(wrapper: object) -> list[frozenset[str]]:
+    """Like `_hidden_marks`, but also look into the objects and containers that a wrapper holds.
+
+    A wrapper that takes `*args` can be served, so a role that it hides in any way must still apply.
     """
-    defined = owner.__module__, f"{owner.__qualname__}.{name}"
-    layers = [each for each in layers_of(member) if type(each) is FunctionType]
-    if any(each.__code__.co_qualname == defined[1] for each in layers):
-        return []
-    functions = filter(None, (each() for each in _marked.copy()))
-    return [vars(f)[ROLES] for f in functions if (f.__module__, f.__qualname__) == defined]
+    seen = {id(wrapper)}
+    found: list[tuple[Any, int]] = [(wrapper, 0)]
+    for each, depth in found:  # The list grows meanwhile.
+        if type(each) is FunctionType:
+            cells = gc.get_referents(*each.__closure__ or ())
+            held = [*cells, each.__defaults__, each.__kwdefaults__, vars(each)]
+        else:
+            held = gc.get_referents(each) if depth <= HELD_DEPTH_MAX else []
+        for part in held:
+            is_global = issubclass(type(part), type | ModuleType) or (
+                type(part) is dict and "__builtins__" in part
+            )
+            if not is_global and id(part) not in seen:
+                seen.add(id(part))
+                found.append((part, 0 if callable(part) else depth + 1))
+    return [each for each, _ in found if type(each) is Roles]

@@ -1052,7 +1052,7 @@ class Untyped(Converter):
             return f"the interface has another class of this name. {_SAME_NAME}"
         if inspect.isroutine(value) or isinstance(value, functools.partial):
             return "to pass a function, use an annotation such as `Callable[[int], None]`"
-        if isinstance(value, abc.Iterator | abc.MappingView | range):
+        if isinstance(value, abc.Iterator | abc.AsyncIterator | abc.MappingView | range):
             return "convert the value to a list, or annotate it as `Iterator` for a stream"
         return (
             "name the type in the annotation, convert the value, or register the type with"
