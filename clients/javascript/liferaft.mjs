@@ -40,6 +40,9 @@ export { Stream };
 const RESEND_FIRST_MS = 250;
 const BACKOFF_MAX_MS = 500;
 const WORKING_MS = 2_000;
+const QUEUED =
+  ". It waited behind another call, which the server's log names. The object executes one call at" +
+  " a time, unless its class has @liferaft.concurrent";
 const TICK_MS = 50;
 const SILENCE_MAX_MS = 3_000;
 const IDLE_PING_MS = 5_000;
@@ -256,7 +259,8 @@ export class Connection {
     }
     for (const call of [...this.#pending.values()]) {
       if (call.until <= now) {
-        const text = `${call.method}: no answer within the deadline; it may have been executed`;
+        let text = `${call.method}: no answer within the deadline; it may have been executed`;
+        if (call.isQueued) text += QUEUED;
         const unsent = this.#deferral?.error ?? this.#lastError;
         this.#cancel(call, call.sent ? new DeadlineExceeded(text) : unsent);
       } else if (this.#state === "bound" || (this.#state === "leaving" && call.sent)) {
@@ -405,7 +409,7 @@ export class Connection {
       case KIND.REDIRECT:
         return this.#redirected(frame);
       case KIND.WORKING:
-        return this.#working(frame[1], frame[2]);
+        return this.#working(frame[1], frame[2], frame[3]);
       case KIND.CHUNK:
         return this.#chunk(frame, bytes);
       case KIND.CREDIT:
@@ -522,12 +526,13 @@ export class Connection {
     this.#leave(new Unreachable("the server redirected this client"), false);
   }
 
-  #working(number, isWaiting = false) {
+  #working(number, isWaiting = false, isQueued = false) {
     // The server still receives a frame of this client, and copies would only wait behind it.
     if (number === 0) this.#partReceivedAt = Date.now();
     const call = this.#pending.get(number);
     if (!call) return;
     call.isWaiting ||= isWaiting;
+    call.isQueued = isQueued;
     call.resendAt = Date.now() + (call.interval = WORKING_MS);
     call.arrivesAt = -1; // the server has received the call
   }

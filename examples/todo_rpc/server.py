@@ -27,9 +27,7 @@ def main() -> None:
     leak = Leak(loss=options.loss, duplicate=options.duplicate, delay_max=options.delay)
     network = LeakyNetwork(SystemNetwork(), seed=options.seed, outgoing=leak, incoming=leak)
     try:
-        with liferaft.serve(
-            TodoList(), Todo, options.address, is_serial=True, network=network
-        ) as server:
+        with liferaft.serve(TodoList(), Todo, options.address, network=network) as server:
             print(f"the list is served at {server.address}; Ctrl-C stops it", flush=True)
             with contextlib.suppress(KeyboardInterrupt):
                 server.wait()

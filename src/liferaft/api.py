@@ -52,8 +52,7 @@ def serve(
     register: str = "",
     advertise: str = "",
     cluster: "str | Client" = "",
-    threads: int = 8,
-    is_serial: bool = False,
+    threads: int | None = None,
     interceptors: Sequence[Interceptor] = (),
     callback_interceptors: Sequence[Interceptor] = (),
     limits: Limits | None = None,
@@ -68,6 +67,8 @@ def serve(
     `serve(Counter(), "127.0.0.1:7400")` serves all public methods and properties of the object's
     class. `serve(TodoList(), Todo, "127.0.0.1:7400")` serves only those of the interface `Todo`.
 
+    The object executes one call at a time, unless its class has `@liferaft.concurrent`.
+
     Timers and `NotYet` need a node: use `liferaft.Node` for a class that has them.
 
     Args:
@@ -81,9 +82,8 @@ def serve(
         advertise: the host, or host and port, that `register` enters in place of `address`.
         cluster: the cluster for `register`: its addresses, or a `Client`; by default the configured
             one.
-        threads: number of threads for methods that are not `async def`. With 0 these methods run on
-            the event loop and block it.
-        is_serial: whether to execute one call at a time.
+        threads: number of threads for the `def` methods of a `concurrent` class, by default 8. Any
+            other class has one. With 0 these methods run on the event loop and block it.
         interceptors: called around each call, the first one outermost.
         callback_interceptors: called around the calls that this server makes to objects of its
             clients.
@@ -120,7 +120,6 @@ def serve(
         network=network,
         name=name,
         threads=threads,
-        is_serial=is_serial,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
         limits=limits,
@@ -141,8 +140,7 @@ async def aserve(
     register: str = "",
     advertise: str = "",
     cluster: "str | Client" = "",
-    threads: int = 8,
-    is_serial: bool = False,
+    threads: int | None = None,
     interceptors: Sequence[Interceptor] = (),
     callback_interceptors: Sequence[Interceptor] = (),
     limits: Limits | None = None,
@@ -166,7 +164,6 @@ async def aserve(
         network=network,
         name=name,
         threads=threads,
-        is_serial=is_serial,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
         limits=limits,

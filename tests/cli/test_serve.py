@@ -47,6 +47,19 @@ class Room:
         return self._count + 1
 
 
+@liferaft.concurrent
+class Hall(Room):
+    pass
+
+
+@liferaft.concurrent
+class Meeting:
+    _barrier = threading.Barrier(2)
+
+    def enter(self) -> int:
+        return self._barrier.wait() + 1
+
+
 class Table:
     def __init__(self) -> None:
         self._db = sqlite3.connect(":memory:")
@@ -166,11 +179,12 @@ def test_mistakes_are_reported_with_advice(up: Up) -> None:
     assert "must return the object" in up.run("serve", "model:lifespan").stderr
 
 
-@pytest.mark.parametrize(("options", "most"), [([], 1), (["--concurrent"], 2)])
-async def test_calls_run_one_at_a_time_by_default(up: Up, options: list[str], most: int) -> None:
-    with up.start(*LIFERAFT, "serve", "model:Room", *options) as server:
-        assert f"Room is ready at {up.address}" == line_of(server)
-        room = await liferaft.aconnect(Room, up.address)
+@pytest.mark.parametrize(("name", "most"), [("Room", 1), ("Hall", 2), ("Meeting", 2)])
+async def test_calls_run_one_at_a_time_by_default(up: Up, name: str, most: int) -> None:
+    with up.start(*LIFERAFT, "serve", f"model:{name}") as server:
+        assert f"{name} is ready at {up.address}" == line_of(server)
+        assert ("several calls" in line_of(server)) == (most > 1)
+        room = await liferaft.aconnect(Room, up.address, name=name)
 
         assert most == max(await asyncio.gather(room.enter(), room.enter()))
         await liferaft.aclose(room)

@@ -67,6 +67,7 @@ class Things(Protocol):
     async def length(self, texts: AsyncIterator[str]) -> int: ...
 
 
+@liferaft.concurrent
 class ThingsObject:
     def __init__(self) -> None:
         self._total = 0
@@ -345,6 +346,18 @@ async def test_the_client_sends_deferred_calls_again(
     async with await liferaft.aserve(ThingsObject(), Things, "127.0.0.1:0") as server:
         await run(package, "deferred.test.mjs", LIFERAFT_ADDRESSES=server.address)
     assert not deferrals
+
+
+class Hanging:
+    async def hang(self) -> None:
+        await asyncio.Event().wait()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_client_says_that_a_call_waited_behind_another(package: Path) -> None:
+    async with await liferaft.aserve(Hanging(), "127.0.0.1:0") as server:
+        await run(package, "queued.test.mjs", LIFERAFT_ADDRESS=server.address)
 
 
 class Limited(ThingsObject):

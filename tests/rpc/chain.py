@@ -41,6 +41,7 @@ class FarWorker:
         return self.begun, self.ended
 
 
+@liferaft.concurrent
 class Between:
     """Forwards calls to the next server."""
 

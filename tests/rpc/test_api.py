@@ -119,7 +119,7 @@ def test_an_exception_declared_for_the_interface_keeps_its_class() -> None:
 
 
 def test_a_one_way_call_is_sent_before_the_next_call_of_the_thread() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", is_serial=True) as server:
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
         todo = liferaft.connect(Todo, server.address)
         counts = []
         todo.items()
@@ -143,7 +143,11 @@ def test_a_one_way_call_that_cannot_be_sent_raises() -> None:
 
 
 def test_a_slow_blocking_method_does_not_delay_others() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", threads=2) as server:
+    @liferaft.concurrent
+    class ConcurrentList(TodoList):
+        pass
+
+    with liferaft.serve(ConcurrentList(), Todo, "127.0.0.1:0", threads=2) as server:
         todo = liferaft.connect(Todo, server.address)
         with ThreadPoolExecutor(1) as pool:
             waiting = pool.submit(todo.wait)

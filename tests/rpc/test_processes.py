@@ -15,6 +15,7 @@ START = """
 import atexit, multiprocessing, os, subprocess, sys, threading
 import liferaft
 
+@liferaft.concurrent
 class Adder:
     def add(self, one: int, other: int) -> int:
         return one + other
@@ -41,6 +42,28 @@ def output_of(*parts: str) -> str:
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode >= 0, done.stderr
     return (done.stdout + done.stderr).strip()
+
+
+def test_a_child_can_serve_an_object_that_was_busy_during_the_fork() -> None:
+    program = """
+        class Serial:
+            def ping(self) -> int:
+                return 1
+
+            def fork(self) -> None:
+                child = multiprocessing.get_context("fork").Process(target=serve_again)
+                child.start()
+                child.join()
+
+        def serve_again():
+            with liferaft.serve(serial, "127.0.0.1:0") as own:
+                print(liferaft.connect(Serial, own.address).ping())
+
+        serial = Serial()
+        server.host(serial)
+        liferaft.connect(Serial, server.address, timeout=60).fork()
+    """
+    assert "1" == output_of(START, program)
 
 
 def test_the_workers_of_a_pool_use_the_stub_of_their_parent() -> None:

@@ -35,6 +35,14 @@ class Service(Protocol):
     def ping(self) -> int: ...
 
 
+@liferaft.concurrent
+class ConcurrentNamespace(SimpleNamespace):
+    pass
+
+
+SERIAL = {"cls": SimpleNamespace}
+
+
 @contextlib.contextmanager
 def serving(
     options: dict[str, Any] | None = None, **methods: Callable[..., Any]
@@ -47,8 +55,9 @@ def serving(
         "apply": lambda function: function(),
         "ping": lambda: 1,
     }
-    implementation = SimpleNamespace(**{**defaults, **methods})
-    with liferaft.serve(implementation, Service, "127.0.0.1:0", **(options or {})) as server:
+    options = dict(options or {})
+    implementation = options.pop("cls", ConcurrentNamespace)(**{**defaults, **methods})
+    with liferaft.serve(implementation, Service, "127.0.0.1:0", **options) as server:
         stub = liferaft.connect(Service, server.address, timeout=30)
         try:
             yield stub
@@ -63,6 +72,9 @@ async def passing(invocation: Invocation, proceed: Proceed) -> Any:
 
 
 INTERCEPTED = pytest.mark.parametrize(
+    "options", [{}, {"interceptors": [passing]}, SERIAL], ids=["plain", "intercepted", "serial"]
+)
+CONCURRENT = pytest.mark.parametrize(
     "options", [{}, {"interceptors": [passing]}], ids=["plain", "intercepted"]
 )
 
@@ -225,7 +237,7 @@ def test_a_declared_exception_is_not_logged(caplog: pytest.LogCaptureFixture) ->
 # Contexts and threads.
 
 
-@INTERCEPTED
+@CONCURRENT
 def test_generators_keep_their_thread_and_context(options: dict[str, Any]) -> None:
     closed = threading.Semaphore(0)
 
@@ -420,7 +432,7 @@ def recursive(options: dict[str, Any]) -> Iterator[Service]:
         yield stub
 
 
-@INTERCEPTED
+@CONCURRENT
 def test_nested_calls_get_additional_threads(options: dict[str, Any]) -> None:
     with recursive(options) as stub, ThreadPoolExecutor(10) as pool:
         assert 60 == stub.run(60)
@@ -446,8 +458,8 @@ def test_an_endless_recursion_is_reported(monkeypatch: pytest.MonkeyPatch) -> No
 def test_a_nested_call_of_a_serial_object_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers, "DEADLOCK_AFTER", 0)
     with (
-        recursive({"is_serial": True}) as stub,
-        pytest.raises(liferaft.RemoteError, match=r"deadlock: .*is_serial"),
+        recursive(SERIAL) as stub,
+        pytest.raises(liferaft.RemoteError, match=r"deadlock: .*@liferaft\.concurrent"),
     ):
         stub.run(1)
 
@@ -501,7 +513,7 @@ def test_an_exception_that_cannot_be_formatted_is_sent_and_logged(
         raise Mapped
 
     with (
-        serving({"is_serial": True}, run=run) as stub,
+        serving(SERIAL, run=run) as stub,
         pytest.raises(liferaft.RemoteError, match="Mapped"),
     ):
         stub.run(1)

@@ -55,6 +55,7 @@ FRAMES: Final[tuple[tuple[str, Any], ...]] = (
     ("elsewhere, who knows where", wire.Redirect(6, None)),
     ("still at it", wire.Working(7)),
     ("a query that waits", wire.Working(7, is_waiting=True)),
+    ("a call behind another call", wire.Working(7, is_queued=True)),
     ("a ping with waiting queries", wire.Ping(9, (5, 7))),
     ("a pong with a missing query", wire.Pong((7,))),
     ("no longer wanted", wire.Cancel(8)),

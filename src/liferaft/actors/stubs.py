@@ -459,7 +459,7 @@ class _Runner(LoopRunner):
         return client_of(self._cluster)
 
     @override
-    def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+    def run(self, work: Coroutine[Any, Any, ResultT], pool: object = None) -> ResultT:
         try:
             threads = threads_for(self.client.process)
         except BaseException:

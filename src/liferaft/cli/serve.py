@@ -32,6 +32,7 @@ from liferaft.rpc.context.django import call_like_a_request, set_up_django
 from liferaft.rpc.context.user_code import failed_to_load
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.threads import CallThread, ThreadPool
+from liferaft.rpc.runtime.turns import is_concurrent
 from liferaft.rpc.runtime.workers import runs_on_loop
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
@@ -39,9 +40,6 @@ from liferaft.rpc.server.callee_stub import CalleeStub, WithThreads, running_met
 from liferaft.settings import find_config, read_client_settings, read_sources
 from liferaft.transport.address import NAME_PREFIX
 from liferaft.transport.descriptors import raise_limit
-
-THREADS: Final = 8
-"""The number of threads with --concurrent."""
 
 CANCEL_TIMEOUT: Final = 2.0
 """Seconds for the `finally` blocks of interrupted tasks. User code may block the loop for ever."""
@@ -54,7 +52,6 @@ def serve(
     listen: str = "",
     register: str = "",
     advertise: str = "",
-    concurrent: bool = False,
     reload: bool = False,
     drain: Annotated[float, Parameter(validator=Number(gte=0))] = 25.0,
     tokens: str = "",
@@ -65,6 +62,7 @@ def serve(
 ) -> int:
     """Serve one object until SIGTERM or Ctrl-C: `liferaft serve shop:Cart`.
 
+    It executes one call at a time, unless its class has `@liferaft.concurrent`.
     Its state is lost when the process ends. After a signal, the server answers the running calls,
     and its clients move to other servers; a second signal interrupts that. The server uses the TLS
     settings of the connection options. See
@@ -86,8 +84,6 @@ def serve(
     advertise
         HOST or HOST:PORT that --register enters in place of --listen, such as the address of a
         container's host.
-    concurrent
-        Execute several calls at a time, `def` methods in 8 threads. The class must allow that.
     reload
         For development: when a Python file below the current directory changes, answer the running
         calls and start again, with a new object.
@@ -108,7 +104,6 @@ def serve(
             "listen": listen,
             "register": register,
             "advertise": advertise,
-            "concurrent": concurrent,
             "drain": drain,
             "tokens": tokens,
             "log_level": log_level,
@@ -129,8 +124,9 @@ def serve(
     takes_free_port = register or has_only_nodes(connection.client())
     default = "127.0.0.1:0" if takes_free_port else connection.address.partition(",")[0]
 
-    async def start() -> tuple[CalleeStub, str]:
-        pool = ThreadPool(THREADS if concurrent else 1, "liferaft-worker")
+    async def start() -> tuple[CalleeStub, object]:
+        # The server enlarges the pool if the object turns out to be concurrent.
+        pool = ThreadPool(1, "liferaft-worker")
         implementation = await _make(found, pool)
         # This comes after the user's code, whose own configuration of the log has priority.
         log_to_stderr(log_level.upper(), "text", "")
@@ -141,21 +137,20 @@ def serve(
                 register=register,
                 advertise=advertise,
                 cluster=connection.client() if register else "",
-                threads=THREADS,
-                is_serial=not concurrent,
                 tls=connection.credentials(),
                 tokens=Tokens.from_file(tokens) if tokens else None,
                 insecure=connection.insecure,
             )
         except AddressError as error:
             raise AddressError(f"{str(error).rstrip('.')}. --listen sets the address") from error
-        return server, type(implementation).__name__
+        return server, implementation
 
     with catching_sigterm(_interrupt), _own_loop() as loop:
-        server, name = loop.run(start())
+        server, implementation = loop.run(start())
+        name = type(implementation).__name__
         stop = request.accept()
         with suppress(KeyboardInterrupt):
-            text = _announcement(name, server.address, register, connection, concurrent)
+            text = _announcement(implementation, server.address, register, connection)
             report(json, {"address": server.address, "object": name}, text)
             while not stop.done():
                 wait([stop], WAIT_SLICE)
@@ -220,9 +215,10 @@ def _say_what_runs(server: CalleeStub, drain: float) -> None:
 
 
 def _announcement(
-    name: str, listening: str, register: str, connection: ConnectionOptions, is_concurrent: bool
+    implementation: object, listening: str, register: str, connection: ConnectionOptions
 ) -> str:
     """Return the text for the terminal, whose examples repeat the given connection options."""
+    name = type(implementation).__name__
     configured = ConnectionOptions(**read_client_settings(find_config(connection.config)))
     given = {
         key: value for key, value in asdict(connection).items() if value != getattr(configured, key)
@@ -252,7 +248,7 @@ def _announcement(
     if given:
         settings = ", ".join(f"{key}={_literal(value)}" for key, value in given.items())
         arguments.append(f"cluster=liferaft.Client({settings})")
-    calls = "several calls" if is_concurrent else "one call"
+    calls = "several calls" if is_concurrent(implementation) else "one call"
     return (
         f"{name} is ready at {listening}\n"
         f"It executes {calls} at a time, and Ctrl-C stops it. In another terminal, try:\n"

@@ -10,7 +10,7 @@ import functools
 import logging
 import math
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine
 from typing import Any, Final
 
 import msgspec
@@ -31,11 +31,12 @@ from liferaft.http.guard import OriginGuard
 from liferaft.http.idempotency import KEY_HEADER
 from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
 from liferaft.http.problems import problem, problem_of, response_of, retry_after
-from liferaft.http.route import Route
+from liferaft.http.route import Route, SerialRoute
 from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.references import is_stub
 from liferaft.rpc.runtime.threads import ThreadPool
+from liferaft.rpc.runtime.turns import queue_of
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire.arrays import contains_array_type
 from liferaft.rpc.wire.exceptions import make_printable
@@ -58,8 +59,9 @@ class Gateway:
     """An ASGI app with a route for each method of its objects.
 
     `timeout` limits each call in seconds, unless the request has a `Liferaft-Timeout` header.
-    `body_bytes_max` limits the request body. `threads` is the number of threads for methods that
-    are not `async def`.
+    `body_bytes_max` limits the request body. `threads` is the number of threads for the `def`
+    methods of local objects whose class has `@liferaft.concurrent`. Any other local object executes
+    one call at a time, and has its own thread.
 
     The gateway refuses requests that web pages of other sites cause. `allow_host` lists the names
     under which clients reach it, besides localhost and IP addresses. `allow_origin` lists the other
@@ -84,6 +86,7 @@ class Gateway:
         self._timeout = timeout
         self._body_bytes_max = body_bytes_max
         self._threads = ThreadPool(threads, "liferaft-http")
+        self._serial_threads: list[ThreadPool] = []
         self._routes: dict[str, Route] = {}
         self._starlette = Starlette(
             routes=[routing.Route(DOCUMENT_PATH, self._document)],
@@ -118,8 +121,12 @@ class Gateway:
                 " object with tokens, and host a stub of it"
             )
         name = name or reflected.name
+        route: Callable[..., Route] = functools.partial(Route, threads=self._threads)
+        if not is_stub(implementation) and (queue := queue_of(implementation, reflected.cls)):
+            self._serial_threads.append(thread := ThreadPool(1, "liferaft-http"))
+            route = functools.partial(SerialRoute, threads=thread, queue=queue)
         for method in self._offered(name, reflected):
-            self._add(Route(name, method, implementation, threads=self._threads))
+            self._add(route(name, method, implementation))
         for member, left_out in reflected.left_out.items():
             answer = response_of(problem(404, left_out.text), None)
             self._starlette.routes.append(routing.Route(f"/{name}/{member}", answer))
@@ -169,8 +176,9 @@ class Gateway:
 
         The gateway also calls `close` when the ASGI server shuts down.
         """
-        self._threads.close()
-        self._threads.join()
+        for pool in (self._threads, *self._serial_threads):
+            pool.close()
+            pool.join()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one ASGI connection."""

@@ -3,6 +3,7 @@
 `Route` does not depend on ASGI. The object may be a local one or a stub.
 """
 
+import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable
@@ -10,11 +11,13 @@ from typing import Any
 
 import msgspec
 
-from liferaft.errors import InvalidArgument
+from liferaft.errors import DeadlineExceeded, InvalidArgument
 from liferaft.http.idempotency import KEY_HEADER, stub_for_key
 from liferaft.http.problems import Statuses
+from liferaft.rpc.context.deadline import time_left
 from liferaft.rpc.runtime.stub import is_stub, method_of_stub
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, ThreadPool
+from liferaft.rpc.runtime.turns import QUEUED_TOO_LONG, ItemsInTurns, Turn, TurnQueue
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.rpc.runtime.workers import awaited, runs_on_loop
 from liferaft.rpc.schema.description import StreamType
@@ -55,7 +58,11 @@ class Route:
             self._function = method.implementation_in(implementation)
         self._is_blocking = not runs_on_loop(self._function, is_declared_async=method.is_async)
         self._body = JsonCodec(self.body_type, is_strict=True)
-        self.encode = JsonCodec(self.result_type).encode
+        self._result = JsonCodec(self.result_type)
+
+    def encode(self, result: Any) -> bytes:
+        """Return a result, or an item of a stream, as JSON."""
+        return result if type(result) is _Json else self._result.encode(result)
 
     def decode(self, body: bytes) -> tuple[Any, ...]:
         """Parse the request body; raises `InvalidArgument` that names the invalid field."""
@@ -77,7 +84,6 @@ class Route:
 
     async def call(self, arguments: tuple[Any, ...]) -> Any:
         """Call the method and return its result; a stream is returned as an async iterator."""
-        call = self.method.prepare(self._function, arguments)
         # A stream keeps its thread for as long as the client reads, so it gets a dedicated thread
         # instead of one from the pool.
         thread = (
@@ -85,6 +91,10 @@ class Route:
             if self.is_streaming
             else CallThread(self._threads.submit)
         )
+        return await self._run(arguments, thread)
+
+    async def _run(self, arguments: tuple[Any, ...], thread: CallThread) -> Any:
+        call = self.method.prepare(self._function, arguments)
         with contextlib.ExitStack() as stack:
             stack.callback(thread.close)
             blocking = functools.partial(_call_on_thread, call)
@@ -110,6 +120,53 @@ class Route:
         except Exception as error:  # constructors of the user's classes may raise anything
             raise InvalidArgument(f"{self.method.name}({parameter.name}): {error}") from error
         return iter(items) if self._is_blocking else _async_items(items)
+
+
+class _Json(bytes):
+    """A result that is encoded already."""
+
+
+class _QueuedTooLong(DeadlineExceeded):
+    """The deadline has passed before the method was started."""
+
+
+class SerialRoute(Route):
+    """A method of a local object that executes one call at a time; `threads` has one thread."""
+
+    statuses = ((_QueuedTooLong, 504),)
+
+    def __init__(
+        self,
+        object_name: str,
+        method: MethodSignature,
+        implementation: object,
+        *,
+        threads: ThreadPool,
+        queue: TurnQueue,
+    ) -> None:
+        super().__init__(object_name, method, implementation, threads=threads)
+        self._queue = queue
+
+    async def call(self, arguments: tuple[Any, ...]) -> Any:
+        """See `Route`. The result is encoded here, before the next call can change it."""
+        turn = Turn(self._queue, self.method)
+        try:
+            try:
+                async with asyncio.timeout(time_left()):
+                    await turn.take(self)
+            except TimeoutError:
+                self._queue.warn(turn, asyncio.get_running_loop().time())
+                raise _QueuedTooLong(QUEUED_TOO_LONG) from None
+            thread = CallThread(functools.partial(turn.submit, self._threads.start))
+            result = await self._run(arguments, thread)
+            if self.is_streaming:
+                return ItemsInTurns(aiter(result), turn, self._freeze)
+            return self._freeze(result)
+        finally:
+            turn.release(self)
+
+    def _freeze(self, result: Any) -> bytes:
+        return _Json(self.encode(result))
 
 
 def _awaiting(stub: object, method: MethodSignature) -> Callable[..., Any]:

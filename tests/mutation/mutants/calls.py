@@ -21,7 +21,7 @@ MUTANTS = (
     Mutant(
         "keep_the_session_of_a_closed_socket",
         Edit("Server.remove", "self.is_running", "False"),
-        test="test_a_client_that_has_left_does_not_block_a_serial_object",
+        test="test_the_stream_of_a_client_that_has_left_is_closed_and_blocks_no_other",
     ),
     Mutant(
         "drop_an_argument_that_the_server_lacks",

@@ -39,6 +39,7 @@ class Worker(Protocol):
     async def total(self, numbers: AsyncIterator[int]) -> int: ...
 
 
+@liferaft.concurrent
 class WorkerObject:
     """Answers with its name; `hold` answers when the test releases it."""
 

@@ -60,7 +60,7 @@ def feed_object() -> FeedObject:
     return FeedObject()
 
 
-@pytest.fixture(params=[0, 2], ids=["on the loop", "on threads"])
+@pytest.fixture(params=[0, 1], ids=["on the loop", "on a thread"])
 def feed(feed_object: FeedObject, request: pytest.FixtureRequest) -> Iterator[Feed]:
     threads: int = request.param
     with liferaft.serve(feed_object, Feed, "127.0.0.1:0", threads=threads) as server:
@@ -85,7 +85,7 @@ def test_a_reader_that_stops_early_closes_the_generator(
     assert feed_object.closed.wait(30)
 
 
-@pytest.mark.parametrize("feed", [2], indirect=True, ids=["on threads"])
+@pytest.mark.parametrize("feed", [1], indirect=True, ids=["on a thread"])
 def test_argument_streams_work_between_blocking_client_and_server(feed: Feed) -> None:
     assert 499_500 == feed.total(iter(range(1000)))
     assert 45 == feed.total(iter(range(10**9)), most=10)

@@ -97,6 +97,7 @@ class AccountObject:
             yield amount
 
 
+@liferaft.concurrent
 class BankObject:
     def __init__(self) -> None:
         self.accounts: dict[str, AccountObject] = {}

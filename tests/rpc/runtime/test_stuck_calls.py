@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -25,18 +26,32 @@ class Model:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
+    async def ticks(self) -> AsyncIterator[None]:
+        while True:
+            await asyncio.sleep(0.3)
+            yield
+
+
+@liferaft.concurrent
+class ConcurrentModel(Model):
+    pass
+
 
 async def passing(invocation: Invocation, proceed: Proceed) -> Any:
     return await proceed(invocation)
 
 
-@pytest.mark.parametrize("options", [{}, {"is_serial": True}, {"interceptors": [passing]}])
+@pytest.mark.parametrize("options", [{}, {"interceptors": [passing]}])
+@pytest.mark.parametrize("cls", [Model, ConcurrentModel])
 async def test_a_blocking_method_that_continues_without_its_client_is_logged(
-    options: dict[str, Any], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    cls: type[Model],
+    options: dict[str, Any],
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.setattr(stuck_calls, "STUCK_AFTER", 0.01)
-    model = Model()
-    async with await liferaft.aserve(model, "127.0.0.1:0", **options) as server:
+    model = cls()
+    async with await liferaft.aserve(model, Model, "127.0.0.1:0", **options) as server:
         stub = await liferaft.aconnect(Model, server.address)
         call = asyncio.ensure_future(liferaft.acall(stub.hang))
         await asyncio.to_thread(model._begun.wait)
@@ -49,12 +64,12 @@ async def test_a_blocking_method_that_continues_without_its_client_is_logged(
 
 
 @pytest.mark.looptime(noop_cycles=0)
-@pytest.mark.parametrize(("is_serial", "warnings"), [(True, 2), (False, 0)])
+@pytest.mark.parametrize(("cls", "warnings"), [(Model, 2), (ConcurrentModel, 0)])
 async def test_a_long_call_is_logged_once_a_minute_if_others_time_out_behind_it(
-    is_serial: bool, warnings: int, caplog: pytest.LogCaptureFixture
+    cls: type[Model], warnings: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     network = MemoryNetwork()
-    async with await liferaft.aserve(Model(), "memory:a", is_serial=is_serial, network=network):
+    async with await liferaft.aserve(cls(), Model, "memory:a", network=network):
         stub = await liferaft.aconnect(Model, "memory:a", network=network, timeout=None)
         long = asyncio.ensure_future(stub.sleep(100))
         await asyncio.sleep(1)
@@ -64,4 +79,23 @@ async def test_a_long_call_is_logged_once_a_minute_if_others_time_out_behind_it(
         await long
         await liferaft.aclose(stub)
 
-    assert [True] * warnings == ["Other calls wait for it" in each for each in caplog.messages]
+    assert warnings == caplog.text.count("Other calls wait for it")
+    assert warnings == caplog.text.count("waited behind Model.sleep")
+    assert 2 * warnings == len(caplog.messages)
+
+
+@pytest.mark.looptime(noop_cycles=0)
+async def test_a_stream_that_lets_other_calls_run_is_not_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    network = MemoryNetwork()
+    async with await liferaft.aserve(Model(), "memory:a", network=network):
+        stub: Any = await liferaft.aconnect(Model, "memory:a", network=network)
+        kept, closed = stub.ticks(), stub.ticks()
+        await anext(closed)
+        await closed.aclose()
+        await asyncio.sleep(5)
+        await kept.aclose()
+        await liferaft.aclose(stub)
+
+    assert [] == caplog.messages

@@ -1,6 +1,7 @@
 """A job whose deadline passes in the queue is not started and does not delay later jobs."""
 
 import asyncio
+import contextvars
 import functools
 import threading
 from typing import Any
@@ -11,12 +12,21 @@ import pytest
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.cancellation import cancelled
+from liferaft.rpc.runtime.turns import Turn, TurnQueue
 from liferaft.rpc.runtime.workers import Job, Workers
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
 from tests.clock import stopped_clock
 
 LOOPTIME = pytest.mark.looptime(noop_cycles=0)
+
+
+class Plain:
+    def run(self) -> None: ...
+
+
+METHOD = Interface.of(Plain).methods["run"]
 
 
 class RecordingJob(Job, eq=False):
@@ -42,7 +52,7 @@ async def test_a_job_past_its_deadline_is_not_started(is_async: bool) -> None:
     async def work() -> None:
         begun.append(1)
 
-    workers = Workers(threads=0, is_serial=False)
+    workers = Workers(threads=0)
     now = asyncio.get_running_loop().time()
     late = RecordingJob(work if is_async else lambda: begun.append(2), now)
     workers.start(late, is_async=is_async)
@@ -62,17 +72,54 @@ async def test_jobs_queued_behind_an_expired_job_still_run() -> None:
     async def note(number: int) -> None:
         begun.append(number)
 
-    workers = Workers(threads=8, is_serial=True)
+    queue = TurnQueue(object())
+    workers = Workers(threads=1, queue=queue)
     soon = asyncio.get_running_loop().time() + 1
     late = [RecordingJob(functools.partial(note, number), soon) for number in (1, 2)]
     last = RecordingJob(functools.partial(note, 3))
     for job in (RecordingJob(rest), *late, last):
+        job.turn = Turn(queue, METHOD)
         workers.start(job, is_async=True)
     await last.outcome
     await workers.stop()
 
     assert [3] == begun
     assert all(isinstance(job.outcome.result(), DeadlineExceeded) for job in late)
+    assert "behind another call; nothing was executed" in str(late[0].outcome.result())
+
+
+@LOOPTIME
+async def test_a_method_that_returns_an_awaitable_too_late_counts_as_executed() -> None:
+    def begin() -> object:
+        job.deadline = 0
+        return asyncio.sleep(1)
+
+    queue = TurnQueue(object())
+    workers, job = Workers(threads=0, queue=queue), RecordingJob(begin, turn=Turn(queue, METHOD))
+    workers.start(job, is_async=False)
+
+    assert "during the call" in str(await job.outcome)
+    await workers.stop()
+
+
+async def test_a_worker_stops_serving_one_client_when_another_server_wants_the_object() -> None:
+    queue = TurnQueue(object())
+    workers, other = Workers(threads=1, queue=queue), Turn(queue, METHOD)
+    replies: list[bytes] = []
+
+    def exchange(job: Job, reply: bytes) -> contextvars.Context | None:
+        replies.append(reply)
+        other.hold("key")
+        return workers.renew(job) if len(replies) < 5 else None
+
+    workers.exchange = exchange
+    job = RecordingJob(int, turn=Turn(queue, METHOD))
+    workers.start(job, is_async=False)
+    await job.outcome
+    await workers.stop()
+
+    assert 1 == len(replies)
+    assert other is queue.holder
 
 
 @pytest.mark.parametrize("threads", [0, 1])
@@ -88,7 +135,7 @@ async def test_the_result_of_a_blocking_job_that_stopped_at_its_deadline_is_drop
             pass
         return "incomplete"
 
-    workers = Workers(threads=threads, is_serial=False)
+    workers = Workers(threads=threads)
     async with stopped_clock(until=begun):
         job = RecordingJob(search, asyncio.get_running_loop().time() + 0.001)
         workers.start(job, is_async=False)
@@ -110,7 +157,7 @@ async def test_the_deadline_of_a_blocking_job_is_checked_when_a_thread_becomes_f
     def look() -> None:
         left.append(ambient.time_left())
 
-    workers = Workers(threads=1, is_serial=False)
+    workers = Workers(threads=1)
     late, now = RecordingJob(look, loop.time() + 0.01), loop.time()
     jobs = [RecordingJob(hold), late, RecordingJob(look, now + 600)]
     for job in jobs:

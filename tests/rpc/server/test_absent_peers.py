@@ -56,12 +56,12 @@ def disconnect(network: LeakyNetwork) -> None:
 
 
 @pytest.mark.parametrize(("has_goodbye", "within"), [(True, 0.1), (False, 5.0)])
-async def test_a_client_that_has_left_does_not_block_a_serial_object(
+async def test_the_stream_of_a_client_that_has_left_is_closed_and_blocks_no_other(
     *, has_goodbye: bool, within: float
 ) -> None:
     inside, archive, loop = MemoryNetwork(), Archive(), asyncio.get_running_loop()
     outside = LeakyNetwork(inside, seed=1)
-    async with await liferaft.aserve(archive, "memory:a", network=inside, is_serial=True):
+    async with await liferaft.aserve(archive, "memory:a", network=inside):
         stub = await liferaft.aconnect(Archive, "memory:a", network=outside)
         pages = stub.pages()
         await anext(pages)
@@ -73,6 +73,7 @@ async def test_a_client_that_has_left_does_not_block_a_serial_object(
         other = await liferaft.aconnect(Archive, "memory:a", network=inside)
 
         assert 1 == await other.work(0)
+        await asyncio.sleep(within)
         assert archive.closed_at is not None
         assert archive.closed_at - left_at <= within
         await asyncio.gather(liferaft.aclose(other), liferaft.aclose(stub))

@@ -37,6 +37,7 @@ TOKEN: Final = "user" * 8
 LEFT_OVER = contextvars.ContextVar("left_over", default=0)
 
 
+@liferaft.concurrent
 class Tally:
     def __init__(self) -> None:
         self.numbers: list[int] = []

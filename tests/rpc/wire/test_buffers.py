@@ -326,7 +326,7 @@ async def test_a_non_contiguous_view_is_copied(size: int) -> None:
 async def test_arguments_of_a_one_way_call_may_be_changed_right_after_the_call() -> None:
     """The client does not learn when a one-way call has been sent."""
     array = np.ones(COUNT)
-    async with stored(StoreObject(), is_serial=True) as (store, network):
+    async with stored(StoreObject()) as (store, network):
         await store.remember(array)
         array[:] = 2.0
         assert 1.0 == (await store.remembered())[-1]
@@ -410,9 +410,7 @@ def test_large_buffers_work_with_blocking_stubs_over_real_sockets(
 ) -> None:
     where, network = networks[kind]
     array = np.arange(16 * COUNT, dtype=np.float64)
-    with liferaft.serve(
-        StoreObject(), BlockingStore, where, network=network, is_serial=True
-    ) as server:
+    with liferaft.serve(StoreObject(), BlockingStore, where, network=network) as server:
         store = liferaft.connect(BlockingStore, server.address, network=network, timeout=60)
         assert array.sum() == store.put(array)
         assert np.array_equal(array, store.back(array))

@@ -42,7 +42,7 @@ GOLDEN: list[tuple[wire.Frame, str]] = [
     (wire.Reply(7, RAW), "930707c0"),
     (wire.Failure(7, "remote", "T", "m", "t", RAW), "980807a672656d6f7465a154a16da174c0c0"),
     (wire.Redirect(0, None), "940900c0a0"),
-    (wire.Working(7), "930a07c2"),
+    (wire.Working(7), "940a07c2c2"),
     (wire.Cancel(7), "920b07"),
     (wire.Notify("o", "m", RAW), "950ca16fa16dc0c0"),
     (wire.Ping(3), "930d0390"),

@@ -8,7 +8,7 @@ or other servers:
   waiting for it (`workers.Workers`).
 - A callback runs in the context of the call that passed it (`references.Target`).
 
-A call adds its id to the chain only if it occupies a worker thread, runs on an `is_serial` object,
+A call adds its id to the chain only if it occupies a worker thread, runs on a serial object,
 or passes references.
 """
 

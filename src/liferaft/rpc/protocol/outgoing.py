@@ -99,6 +99,11 @@ _CLUSTER_REPLACED: Final = (
     " writes may be missing, and locks are lost: read the state again. The stub can still be used"
 )
 
+_QUEUED: Final = (
+    ". It waited behind another call, which the server's log names. The object executes one call at"
+    " a time, unless its class has @liferaft.concurrent"
+)
+
 
 class State(enum.Enum):
     """The state of a connection."""
@@ -501,6 +506,8 @@ class OutgoingCalls(Generic[WaiterT]):
                     f"{call.method.name}: the query waited, but had no answer within the deadline;"
                     " use liferaft.deadline to wait longer"
                 )
+            elif call.is_queued:
+                text += _QUEUED
             # Only a query waits, even if this client's interface does not mark it as one.
             is_query = call.method.is_query or call.has_waited
             error_class = DeadlineExceeded if is_query else CommandTimedOut
@@ -680,6 +687,9 @@ class OutgoingCalls(Generic[WaiterT]):
         call = self.session.pending.get(frame.number)
         if call is not None:
             call.has_arrived = True
+            call.is_queued = frame.is_queued
+            if frame.is_queued and call.sent_count == 1:
+                return  # This notice answers no repetition, so it says nothing about the interval.
             if call.interval < WORKING_INTERVAL:
                 # The call was resent while the server was still executing it, so lengthen the
                 # resend interval. A resent call gives no round-trip sample, so an interval that is
@@ -696,6 +706,7 @@ class OutgoingCalls(Generic[WaiterT]):
                 self._send_if_bound(wire.Cancel(number))
             return
         call.streams.take(frame)
+        call.is_queued &= not isinstance(frame, wire.Chunk)
         call.interval = WORKING_INTERVAL
         call.resend_at = now + WORKING_INTERVAL
         self.effects.append(Progressed(call))

@@ -38,6 +38,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     begun_at: float = -math.inf
     # Whether the server has confirmed with a `Working` frame that it received the call.
     has_arrived: bool = False
+    # Whether the server has last reported that the call waits behind another call.
+    is_queued: bool = False
     sent_at: float = 0.0
     interval: float = 0.0
     resend_at: float = 0.0

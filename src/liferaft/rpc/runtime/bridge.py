@@ -21,7 +21,7 @@ from liferaft.errors import ConfigurationError, StubClosed, UsageError
 from liferaft.interrupts import raise_if_interrupt
 from liferaft.operating_system import WAIT_SLICE, after_fork, new_background_loop
 from liferaft.rpc.context import replica
-from liferaft.rpc.runtime.threads import complete
+from liferaft.rpc.runtime.threads import ThreadPool, complete
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -116,8 +116,11 @@ class LoopRunner:
             )
         _check_real_threads()
 
-    def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
-        """Run a coroutine on the loop and wait for its result. An interrupt cancels it."""
+    def run(self, work: Coroutine[Any, Any, ResultT], pool: ThreadPool | None = None) -> ResultT:
+        """Run a coroutine on the loop and wait for its result. An interrupt cancels it.
+
+        The only thread of `pool` runs the pool's other functions while it waits.
+        """
         # `run_coroutine_threadsafe` with its two futures would take twice as long.
         started: list[asyncio.Task[ResultT]] = []
         ended = queue.SimpleQueue[asyncio.Task[ResultT]]()
@@ -125,6 +128,8 @@ class LoopRunner:
         def start() -> None:
             started.append(self.loop.create_task(_carrying(work)))
             started[0].add_done_callback(ended.put)
+            if pool is not None:
+                started[0].add_done_callback(pool.wake)
 
         def cancel() -> None:
             if started:
@@ -147,6 +152,8 @@ class LoopRunner:
                 work.close()
                 raise StubClosed(_CLOSED) from refusal
             self._check_not_ending()
+            if pool is not None:
+                pool.work_until(lambda: not ended.empty())
             task = _take(ended)
         except BaseException:
             with contextlib.suppress(RuntimeError):  # The loop is closed.

@@ -53,6 +53,7 @@ from liferaft.rpc.runtime.references import ReferenceTable, Target
 from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.runtime.stuck_calls import Occupant, StuckCalls
 from liferaft.rpc.runtime.threads import ThreadPool
+from liferaft.rpc.runtime.turns import Turn, TurnQueue
 from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import Interface, MethodSignature
@@ -67,6 +68,9 @@ logger = logging.getLogger("liferaft.rpc")
 logger.addFilter(make_printable)
 
 CLIENT_GONE: Final = "the server ended the streams of the call, because the client was disconnected"
+
+THREADS: Final = 8
+"""The default number of threads of a concurrent object."""
 
 BLOCKED_THREADS_MAX: Final = 256
 """The number of stream threads allowed beyond `MemoryLimits.streams_max`. A blocked generator
@@ -129,6 +133,10 @@ class _Execution(Job, eq=False, kw_only=True):
             outcome = encode_raised(self.number, outcome, declared)
         self.dispatcher.executed(self, outcome)
 
+    def notify_queued(self) -> None:
+        """See `Job`."""
+        self.request.push(encode(wire.Working(self.number, is_queued=True)))
+
     def _is_expected(self, error: BaseException) -> bool:
         """Return whether the exception is declared, or is an error that any call may raise."""
         if isinstance(error, Refused | InvalidArgument) and not error.is_call_error:
@@ -158,7 +166,7 @@ class ObjectDispatcher:
     """Serves the calls of one plain object; implements `dispatch.SessionDispatcher`.
 
     `threads` limits how many blocking methods run at a time. With `threads=0`, blocking methods run
-    on the event loop itself, which suits methods that return at once. With `is_serial`, one call
+    on the event loop itself, which suits methods that return at once. With a `queue`, one call
     runs at a time, in order of arrival. Calls go through the `interceptors`, which see the object's
     `name`. Calls from the server to objects of its clients go through the `callback_interceptors`.
     `is_called_back` is True if this dispatcher runs on a client and serves callbacks. `pool` has
@@ -171,8 +179,8 @@ class ObjectDispatcher:
         implementation: object,
         interface: Interface,
         *,
-        threads: int = 8,
-        is_serial: bool = False,
+        threads: int | None = None,
+        queue: TurnQueue | None = None,
         memory: MemoryLimits | None = None,
         name: str = "",
         interceptors: Sequence[Interceptor] = (),
@@ -180,8 +188,15 @@ class ObjectDispatcher:
         is_called_back: bool = False,
         pool: ThreadPool | None = None,
     ) -> None:
+        if threads is None:
+            threads = THREADS if queue is None else 1
         if threads < 0:
             raise ConfigurationError(f"threads must be 0 or more, not {threads}")
+        if threads > 1 and queue is not None:
+            raise ConfigurationError(
+                f"threads is {threads}, but {type(implementation).__name__} executes one call at a"
+                " time. Leave out threads, or decorate the class with @liferaft.concurrent"
+            )
         interface.check_implementation(implementation)
         self.interface = interface
         self.calls_served = 0
@@ -192,7 +207,7 @@ class ObjectDispatcher:
         self._sessions: Final = IncomingSessions[_Execution](self._memory)
         self.references = SessionReferences(interface, interceptors=callback_interceptors)
         self._has_references = any(m.has_references for m in interface.methods.values())
-        self.workers = Workers(threads=threads, is_serial=is_serial, pool=pool)
+        self.workers = Workers(threads=threads, queue=queue, pool=pool)
         self._interceptors = tuple(interceptors)
         self._name = name or interface.name
         self._is_called_back = is_called_back
@@ -200,7 +215,7 @@ class ObjectDispatcher:
         self._execution_count = 0
         self._execution_bytes = 0
         self._stream_count = 0
-        self._places = 1 if is_serial else threads
+        self._places = threads if queue is None else 1
         self._stuck = StuckCalls(self._places, self._occupants)
         self._dropped = LimitedLog(logger, self._name)
 
@@ -218,6 +233,8 @@ class ObjectDispatcher:
         """Return the method of each running call. This works while a method blocks the loop."""
         names = []
         for job in self.workers.jobs:
+            if job.is_queued:
+                continue
             if isinstance(job, _Notification):
                 names.append(f"{self._name}.{job.name}")
             elif isinstance(job, _Execution) and not job.is_counted:  # else it is answered
@@ -257,7 +274,10 @@ class ObjectDispatcher:
             execution = session.running[number]
             assert execution is not None, "a call starts as soon as it arrives"
             execution.request = request
-            request.working()
+            if execution.turn is not None and execution.turn.is_waiting:
+                execution.notify_queued()
+            else:
+                request.working()
         elif action is REPEAT:
             request.answer(session.reply(number))
         else:
@@ -293,6 +313,7 @@ class ObjectDispatcher:
             return
         function, is_async = target.function(signature)
         job = _Notification(signature.prepare(function, values), None, name=method)
+        job.turn = self._turn_for(signature)
         if notification.metadata or target.contexts:
             # Use the call chain only to choose the context. `job.chain` stays empty, because the
             # sender does not wait for a one-way call and so cannot deadlock on it.
@@ -321,7 +342,9 @@ class ObjectDispatcher:
             else:
                 assert isinstance(job, _Notification)
                 text = f"{self._name}.{job.name}"
-            found.append(Occupant(job.id, text, is_given_up=job.interruption is not None))
+            # A stream that has let other calls run between its items is not stuck.
+            key = job.id if job.turn is None else f"{job.id}/{job.turn.wait_count}"
+            found.append(Occupant(key, text, is_given_up=job.interruption is not None))
         return found
 
     def stream(self, session: bytes, frame: Chunk | Credit) -> None:
@@ -423,6 +446,8 @@ class ObjectDispatcher:
         execution.request, execution.number, execution.signature = request, number, signature
         execution.function, execution.deadline = function, request.deadline
         execution.is_counted = False
+        if execution.turn is not None:
+            execution.turn.method = signature
         return True
 
     def result_out(self, execution: _Execution, result: Any) -> tuple[Any, list[Any]]:
@@ -485,6 +510,7 @@ class ObjectDispatcher:
             number=number,
             size_bytes=len(request.frame),
             signature=signature,
+            turn=self._turn_for(signature),
         )
         if call.metadata or target.contexts:
             execution.chain = call_chain.take_from(call.metadata)
@@ -496,6 +522,10 @@ class ObjectDispatcher:
             execution.given = given
             is_async = self._prepare(execution, target, values)
         self.workers.start(execution, is_async=is_async)
+
+    def _turn_for(self, signature: MethodSignature) -> Turn | None:
+        queue = self.workers.queue
+        return None if queue is None else Turn(queue, signature)
 
     def _decode(self, signature: MethodSignature, arguments: msgspec.Raw) -> tuple[Any, ...]:
         if self.adapters and (adapter := self.adapters.get(signature.key)) is not None:
@@ -534,7 +564,7 @@ class ObjectDispatcher:
         )
         if signature.has_streams:
             streams = self._open_streams(execution, signature)
-            values = streams.arguments(values, is_blocking=is_blocking)
+            values = streams.arguments(values, self.workers.serial_pool, is_blocking=is_blocking)
             if signature.result_items is not None:
                 run = functools.partial(
                     run_streaming,
@@ -593,6 +623,7 @@ class ObjectDispatcher:
             request=lambda: execution.request,
             is_called_back=self._is_called_back,
             window=self._window(),
+            turn=execution.turn,
         )
         self._stream_count += 1
         return streams

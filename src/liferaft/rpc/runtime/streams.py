@@ -35,8 +35,15 @@ from liferaft.rpc.protocol.effects import Outcome
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.protocol.stream_delivery import CHUNK_BYTES, RESULT, CallStreams, Receiver, Sender
 from liferaft.rpc.runtime.bridge import LoopRunner, check_running_loop
-from liferaft.rpc.runtime.threads import CallThread, as_failure, close_iterator
-from liferaft.rpc.runtime.workers import Job, Workers, awaited
+from liferaft.rpc.runtime.threads import (
+    CallThread,
+    ThreadPool,
+    as_failure,
+    call_on_loop,
+    close_iterator,
+)
+from liferaft.rpc.runtime.turns import ItemsInTurns, Turn
+from liferaft.rpc.runtime.workers import CALL, Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure
@@ -71,7 +78,8 @@ class StreamReader(AsyncIterator[Any]):
     """The items of a stream, decoded one by one as they are read.
 
     `is_over` returns whether no further item will arrive, and raises the error that ended the call
-    early. `unfit` makes the error for an item of the wrong type.
+    early. `unfit` makes the error for an item of the wrong type. `turn` is that of the reading
+    method, if its object is serial.
     """
 
     def __init__(
@@ -83,7 +91,9 @@ class StreamReader(AsyncIterator[Any]):
         flush: Callable[[], None],
         is_over: Callable[[], bool],
         unfit: Callable[[Exception], Exception],
+        turn: Turn | None = None,
     ) -> None:
+        self._turn = turn
         self._receiver = receiver
         self._decode = decode
         self._progress = progress
@@ -96,7 +106,8 @@ class StreamReader(AsyncIterator[Any]):
         while not self._receiver.is_ready:
             if self._receiver.is_closed or self._receiver.is_at_end or self._is_over():
                 raise StopAsyncIteration
-            await self._progress.wait()
+            wait = self._progress.wait
+            await (wait() if self._turn is None else self._turn.pause_during(wait))
         return self._take()
 
     async def some(self) -> list[Any]:
@@ -166,6 +177,9 @@ async def send_all(
 
 ITEMS_AT_ONCE_MAX: Final = 64
 """Maximum number of items that cross between the event loop and a blocking thread at a time."""
+
+READ_AHEAD_TIME: Final = 0.005
+"""Seconds after which a blocking generator lets other calls use its thread, at its next item."""
 
 
 class StreamedCall:
@@ -367,10 +381,14 @@ class ResultStream(AsyncIterator[Any]):
 class _BlockingItems(Iterator[Any]):
     """Reads a stream of the event loop from another thread, several items at a time.
 
-    `stub` is kept alive, because deleting it may end the background event loop.
+    `stub` is kept alive, because deleting it may end the background event loop. For `pool`, see
+    `LoopRunner.run`.
     """
 
-    def __init__(self, stream: Any, runner: LoopRunner, stub: object = None) -> None:
+    def __init__(
+        self, stream: Any, runner: LoopRunner, stub: object = None, pool: ThreadPool | None = None
+    ) -> None:
+        self._pool = pool
         self._stub = stub
         self._stream = stream
         self._runner = runner
@@ -385,7 +403,7 @@ class _BlockingItems(Iterator[Any]):
         If the remote method failed, its exception is raised after all earlier items have been read.
         """
         if not self._items:
-            self._runner.run(self._fill())
+            self._runner.run(self._fill(), self._pool)
         if not self._items:
             raise StopIteration
         return self._items.pop()
@@ -419,7 +437,7 @@ class ServedStreams:
 
     `request` returns the newest copy of the call, whose connection carries the stream's frames.
     Each stream buffers at most `window` bytes. `is_called_back` is True on a client that serves a
-    call of its server.
+    call of its server. `turn` is that of the call, if its object is serial.
     """
 
     def __init__(
@@ -429,7 +447,9 @@ class ServedStreams:
         request: Callable[[], Request],
         window: int,
         is_called_back: bool = False,
+        turn: Turn | None = None,
     ) -> None:
+        self._turn = turn
         has_result = signature.result_items is not None
         self._streams = CallStreams(
             sending=(RESULT,) if has_result else (),
@@ -467,12 +487,17 @@ class ServedStreams:
             self._failure = ConnectionLost("the call that the stream belongs to has ended")
         self._progress.wake()
 
-    def arguments(self, values: tuple[Any, ...], *, is_blocking: bool) -> tuple[Any, ...]:
-        """Return the method's arguments with iterators in place of streams."""
+    def arguments(
+        self, values: tuple[Any, ...], pool: ThreadPool | None, *, is_blocking: bool
+    ) -> tuple[Any, ...]:
+        """Return the method's arguments with iterators in place of streams.
+
+        `pool` has the only thread of a serial object, which may have to compute their items.
+        """
         filled, runner = list(values), LoopRunner(self._loop)
         for place, items in self._signature.argument_items.items():
             reader = self._reader(place, items)
-            filled[place - 1] = BlockingReader(reader, runner) if is_blocking else reader
+            filled[place - 1] = BlockingReader(reader, runner, pool=pool) if is_blocking else reader
         return tuple(filled)
 
     @property
@@ -513,6 +538,7 @@ class ServedStreams:
             flush=self._flush_soon,
             is_over=self._is_over,
             unfit=lambda error: InvalidArgument(f"{items.where}: an item: {error}"),
+            turn=self._turn,
         )
 
     def _is_over(self) -> bool:
@@ -570,18 +596,27 @@ async def run_streaming(
             return stack.enter_context(contextlib.closing(workers.thread_for(job, is_stream=True)))
 
         items = await awaited(await thread().run(call) if is_blocking else call())
+        codec = streams.result_codec
         if hasattr(items, "__aiter__"):
-            await streams.send_result(aiter(items))
+            items = aiter(items)
+            if job.turn is not None:
+                items = ItemsInTurns(items, job.turn, codec.encode)
         else:
-            iterator = await thread().run(lambda: iter(items))  # `__iter__` may block too
-            await streams.send_result(_ReadAhead(iterator, streams.result_codec, thread()))
+            iterator = await thread().run(functools.partial(iter, items))  # That may block too.
+            items = _ReadAhead(iterator, codec, thread())
+        if job.turn is not None:
+            job.turn.release(CALL)  # From now on, each item takes its own turn.
+        await streams.send_result(items)
+
+
+_END: Final = object()
 
 
 class _ReadAhead(AsyncIterator[Any]):
     """A blocking iterator that is read and encoded on its thread, several items at a time.
 
-    Each item is sent as soon as it exists. After `ITEMS_AT_ONCE_MAX` items or `CHUNK_BYTES` bytes,
-    the thread pauses until the sender has taken these items.
+    Each item is sent as soon as it exists. After `ITEMS_AT_ONCE_MAX` items, `CHUNK_BYTES` bytes or
+    `READ_AHEAD_TIME`, the thread pauses until the sender has taken these items.
     """
 
     def __init__(self, items: Iterator[Any], codec: ItemCodec, thread: CallThread) -> None:
@@ -602,7 +637,10 @@ class _ReadAhead(AsyncIterator[Any]):
                 raise self._outcome
             if not self._is_reading:
                 self._is_reading = True
-                self._thread.submit(self._read)
+                # Only a part that is done has released a serial object for the waiting calls.
+                self._thread.submit(self._read).add_done_callback(
+                    lambda part: call_on_loop(self._loop, self._paused, part.result())
+                )
             await self._progress.wait()
         return self._ready.popleft()
 
@@ -611,23 +649,24 @@ class _ReadAhead(AsyncIterator[Any]):
         self._is_closed = True
         self._thread.submit(functools.partial(close_iterator, self._items))
 
-    def _read(self) -> None:
-        """Read items, in a worker thread."""
-        call_soon = self._loop.call_soon_threadsafe
+    def _read(self) -> BaseException | None:
+        """Read items, in a worker thread. Return the exception that ends the stream, if any."""
+        call_soon, clock = self._loop.call_soon_threadsafe, self._loop.time
         size_bytes = count = 0
+        until = clock() + READ_AHEAD_TIME
         try:
-            for item in self._items:
+            while not self._is_closed and size_bytes < CHUNK_BYTES and count < ITEMS_AT_ONCE_MAX:
+                if (item := next(self._items, _END)) is _END:
+                    return StopAsyncIteration()
                 raw = self._codec.encode(item)
                 call_soon(self._arrived, raw)
                 size_bytes += len(memoryview(raw))
                 count += 1
-                if self._is_closed or size_bytes >= CHUNK_BYTES or count >= ITEMS_AT_ONCE_MAX:
-                    call_soon(self._paused, None)
-                    return
+                if clock() >= until:
+                    break
         except BaseException as error:  # noqa: BLE001 - any exception is the outcome of the call
-            call_soon(self._paused, as_failure(error))
-        else:
-            call_soon(self._paused, StopAsyncIteration())
+            return as_failure(error)
+        return None
 
     def _arrived(self, item: msgspec.Raw) -> None:
         self._ready.append(item)

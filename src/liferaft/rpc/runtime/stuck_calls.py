@@ -17,7 +17,7 @@ WARN_INTERVAL: Final = 60.0
 
 
 class Occupant(NamedTuple):
-    """A running call for which other calls may have to wait. `id` is that of its `Job`."""
+    """A running call for which other calls may have to wait. `id` is unique."""
 
     id: str
     text: str

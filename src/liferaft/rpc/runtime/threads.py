@@ -1,6 +1,7 @@
 """Threads for blocking user code: methods, callbacks and iterators."""
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import logging
@@ -17,6 +18,9 @@ ResultT = TypeVar("ResultT")
 Submit = Callable[[Callable[[], Any]], Future[Any]]
 """Runs a function on a thread, and returns the future of its result."""
 
+Start = Callable[[Callable[[], object]], object]
+"""Passes a function to a thread, as `ThreadPool.start` does."""
+
 
 class ThreadPool:
     """Runs functions in order on at most `size` threads, which start when they are needed.
@@ -28,7 +32,7 @@ class ThreadPool:
     """
 
     def __init__(self, size: int, name: str) -> None:
-        self._size = size
+        self.size = size
         self._name = name
         self._queue = queue.SimpleQueue[Callable[[], object] | None]()
         self._threads: list[threading.Thread] = []
@@ -37,7 +41,7 @@ class ThreadPool:
     @property
     def is_full(self) -> bool:
         """Whether the next function would have to wait for a thread."""
-        return len(self._unfinished) >= self._size
+        return len(self._unfinished) >= self.size
 
     @property
     def is_alive(self) -> bool:
@@ -52,16 +56,32 @@ class ThreadPool:
 
     def start(self, function: Callable[[], object]) -> None:
         """Do the same without a future, for a new function object that raises no exception."""
-        if len(self._threads) < min(len(self._unfinished) + 1, self._size):
-            thread = threading.Thread(target=self._work, name=self._name, daemon=True)
-            thread.start()
-            self._threads.append(thread)
+        self.prepare()
         self._unfinished.add(function)
         self._queue.put(function)
 
+    def prepare(self) -> None:
+        """Start a thread if the next function needs one. Any thread may then use a pool of one."""
+        if len(self._threads) < min(len(self._unfinished) + 1, self.size):
+            thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+            thread.start()
+            self._threads.append(thread)
+
+    def work_until(self, is_done: Callable[[], bool]) -> None:
+        """On a thread of the pool, run other functions until `is_done`; on another, return.
+
+        Call `wake` when `is_done` has become true.
+        """
+        if threading.current_thread() in self._threads:
+            self._work(is_done)
+
+    def wake(self, _: object) -> None:
+        """Let `work_until` test its condition; for a pool of one thread."""
+        self._queue.put(do_nothing)
+
     def close(self) -> None:
         """End the threads once the submitted functions have run. Does not wait."""
-        for _ in self._threads:
+        if self._threads:
             self._queue.put(None)
 
     def join(self) -> None:
@@ -71,11 +91,24 @@ class ThreadPool:
         self._threads.clear()
         self._queue = queue.SimpleQueue()
 
-    def _work(self) -> None:
-        while (work := self._queue.get()) is not None:
+    def _work(self, is_done: Callable[[], bool] = lambda: False) -> None:
+        while not is_done():
+            if (work := self._queue.get()) is None:
+                self._queue.put(None)  # for the other threads, and for an outer `_work`
+                return
             work()
             self._unfinished.discard(work)
             del work  # an idle thread must not keep the arguments of its last call alive
+
+
+def do_nothing() -> None:
+    """Take the place of a function where only the waiting matters."""
+
+
+def call_on_loop(loop: asyncio.AbstractEventLoop, *call: Any) -> None:
+    """Call a function with its arguments on a loop, from any thread."""
+    with contextlib.suppress(RuntimeError):  # the loop is closed, so no reply can be sent
+        loop.call_soon_threadsafe(*call)
 
 
 def complete(function: Callable[[], ResultT], future: Future[ResultT]) -> Future[ResultT]:
@@ -108,7 +141,7 @@ class CallThread:
     thread when the call no longer needs it.
     """
 
-    def __init__(self, submit: Submit, close: Callable[[], None] | None = None) -> None:
+    def __init__(self, submit: Submit, close: Callable[[], object] | None = None) -> None:
         self.context: Final = contextvars.copy_context()
         self._submit = submit
         self._close = close

@@ -1,8 +1,6 @@
 """Runs the methods of a served object: as tasks, on worker threads, or on the event loop itself."""
 
 import asyncio
-import collections
-import contextlib
 import contextvars
 import functools
 import inspect
@@ -20,7 +18,8 @@ from liferaft.operating_system import after_fork
 from liferaft.rpc.context import call_chain, cancellation
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.django import call_like_a_request
-from liferaft.rpc.runtime.threads import CallThread, ThreadPool, complete
+from liferaft.rpc.runtime.threads import CallThread, ThreadPool, call_on_loop, complete
+from liferaft.rpc.runtime.turns import ADVICE, QUEUED_TOO_LONG, Turn, TurnQueue
 from liferaft.rpc.wire.buffers import CallFrame
 
 ResultT = TypeVar("ResultT")
@@ -35,11 +34,28 @@ NESTED_MAX: Final = 256
 """Maximum number of additional threads for nested calls. The limit stops infinite recursion."""
 
 DEADLOCK_AFTER: Final = 1.0
-"""Seconds that a nested call waits for a busy `is_serial` object before it fails as a deadlock.
+"""Seconds that a nested call waits for a busy serial object before it fails as a deadlock.
 
 The nested call is not refused at once, because the running call may have started it in a background
 task, which is not a deadlock.
 """
+
+NOTICE_AFTER: Final = 0.01
+"""A client is notified when its call has waited behind another for at least this many seconds.
+
+Its deadline passes before that of the server, so it must know the cause in advance. A notice for
+each short wait would double the frames of a busy server.
+"""
+
+REPLY_DELAY: Final = 0.001
+"""Seconds for which a serial object collects replies while further calls wait.
+
+Methods that await end in different iterations of the loop. Each reply would get its own write, wake
+the client, and bring back a single call. That triples the CPU time of both processes.
+"""
+
+CALL: Final = "call"
+"""The key with which a task holds its `Turn`."""
 
 
 def runs_on_loop(function: Callable[..., Any], *, is_declared_async: bool) -> bool:
@@ -70,7 +86,8 @@ class Job(msgspec.Struct, eq=False, weakref=True):
 
     `is_begun` is False until the interceptors have let the call through. The method runs in a copy
     of `context`; the default is the context in which the object was served. `chain` is the call
-    chain that was received, and `id` is the id that this call appends to the chain.
+    chain that was received, and `id` is the id that this call appends to the chain. Each job of a
+    serial object has a `turn`.
     """
 
     function: Callable[[], Any]
@@ -81,6 +98,19 @@ class Job(msgspec.Struct, eq=False, weakref=True):
     context: contextvars.Context | None = None
     chain: call_chain.Chain = ()
     id: str = ""
+    turn: Turn | None = None
+    # Whether the job takes a stream, and waits for its items on the thread of a serial object.
+    is_reader: bool = False
+    # Whether the job of a serial object has had its first turn.
+    is_started: bool = False
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the job has not started, because another call has its serial object."""
+        return not self.is_started and self.turn is not None and self.turn.is_waiting
+
+    def notify_queued(self) -> None:
+        """Tell the client, if there is one, that the job waits behind another call."""
 
     def encode(self, result: Any) -> CallFrame:
         """Encode the result in the method's thread. If this raises, the job fails."""
@@ -99,26 +129,32 @@ function returns the context for that call; see `server.direct_calls`."""
 class Workers:
     """Runs the methods of one object: as tasks, on worker threads, or on the event loop itself.
 
-    At most `threads` blocking methods run at a time, or one method with `is_serial`. The outcome of
+    At most `threads` blocking methods run at a time, or one method with a `queue`. The outcome of
     each job is passed to its `done` exactly once. Worker threads start when blocking calls need
     them, and end in `stop`. A blocking method cannot be interrupted. Unless a cancelled method
     checks `cancellation.cancelled`, it runs to its end and its result is dropped.
 
-    Two kinds of calls get an additional thread. A call that returns a stream keeps its thread for
-    as long as the client reads. A nested call also gets a thread if the pool is full. A call is
-    nested if it was caused by a running call of the same object, which probably waits for it.
+    Two kinds of calls of a concurrent object get an additional thread. A call that returns a stream
+    keeps its thread for as long as the client reads. A nested call also gets a thread if the pool
+    is full. A call is nested if it was caused by a running call of the same object, which probably
+    waits for it.
+
+    A serial object has one thread, because it may work only on that thread (like a SQLite
+    connection). While a method waits for an item of an argument stream, the thread runs other work.
     """
 
-    def __init__(self, *, threads: int, is_serial: bool, pool: ThreadPool | None = None) -> None:
-        self._threads = 1 if is_serial and threads else threads
-        self._is_serial = is_serial
+    def __init__(
+        self, *, threads: int, queue: TurnQueue | None = None, pool: ThreadPool | None = None
+    ) -> None:
+        self._threads = threads
+        self.queue: Final = queue
         self.exchange: Exchange | None = None
-        self._waiting: collections.deque[tuple[Job, bool]] = collections.deque()
         self._jobs: dict[Job, None] = {}
         self._pool = pool or ThreadPool(self._threads, "liferaft-worker")
+        self._pool.size = threads
         self._additional: list[ThreadPool] = []
-        # The chain ids of the running calls that occupy a thread. With `is_serial`, async calls are
-        # included too.
+        # The chain ids of the running calls that occupy a thread. In a serial object, async calls
+        # are included too.
         self._ids: set[str] = set()
         self._id_prefix = call_chain.new_id()
         self._id_numbers = itertools.count()
@@ -129,6 +165,11 @@ class Workers:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
+        # The jobs that found the object busy since `_notice_timer` was set.
+        self._newly_queued: dict[Job, None] = {}
+        self._notice_timer: asyncio.TimerHandle | None = None
+        self._replies: list[tuple[Job, CallFrame | BaseException]] = []
+        self._reply_timer: asyncio.TimerHandle | None = None
         self._context = contextvars.copy_context()
         self._context.run(_leave_call)
 
@@ -157,23 +198,26 @@ class Workers:
         """Whether one of the running blocking methods has caused the current code to run."""
         return self._is_nested(call_chain.current.get())
 
+    @property
+    def serial_pool(self) -> ThreadPool | None:
+        """The only thread of a serial object."""
+        return None if self.queue is None else self._pool
+
     def occupants(self) -> list[Job]:
-        """Return the jobs that hold a thread now, or with `is_serial` the whole object."""
+        """Return the jobs that hold a thread now, or the whole of a serial object."""
+        if (queue := self.queue) is not None:
+            turn = queue.reader or queue.holder
+            return [job for job in (*self._jobs, *self._parts.values()) if job.turn is turn][:1]
         found = [job for part, job in self._parts.items() if part.running()]
         found += [
             job
             for job in self._jobs
-            if self._is_serial or (isinstance(job.handle, futures.Future) and job.handle.running())
+            if isinstance(job.handle, futures.Future) and job.handle.running()
         ]
         return list(dict.fromkeys(found))
 
     def start(self, job: Job, *, is_async: bool) -> None:
         """Run a job, now or when its turn comes, unless its deadline has passed by then."""
-        if self._is_serial and self._jobs:
-            self._waiting.append((job, is_async))
-            if self._is_nested(job.chain):
-                asyncio.get_running_loop().call_later(DEADLOCK_AFTER, self._end_deadlock, job)
-            return
         loop = self._loop
         if loop is None:
             loop = self._loop = asyncio.get_running_loop()
@@ -186,16 +230,27 @@ class Workers:
         else:
             context = job.context.copy()
             context.run(_leave_call)
-        if self._is_serial or (self._threads and not is_async):
+        turn = job.turn
+        if turn is not None or (self._threads and not is_async):
             context.run(self._extend_chain, job)
         elif job.chain:
             context.run(call_chain.current.set, job.chain)
+        # Take the place in the queue now, so that calls run in order of arrival.
+        if turn is not None and (is_async or not self._threads):
+            job.is_started = turn.hold(CALL)
+            is_async = is_async or not job.is_started  # Only a task can wait on the loop.
         if is_async:
             self._start_task(job, context, loop)
         elif self._threads:
             self._start_in_thread(job, context, loop)
         else:
             self._returned(job, context, context.run(_run_blocking, job, loop))
+        if turn is not None and turn in turn.queue.waiting:
+            self._newly_queued[job] = None
+            if self._notice_timer is None:
+                self._notify_queued([], loop)
+            if job.chain and self._is_nested(job.chain):
+                loop.call_later(DEADLOCK_AFTER, self._end_deadlock, job)
 
     def renew(self, job: Job) -> contextvars.Context:
         """Give a running job a new id and a new context, so that it can stand for another call."""
@@ -211,30 +266,43 @@ class Workers:
         only one function. Parts are never interrupted, and `stop` waits for them. Raises
         `UsageError` if there are too many nested calls.
         """
-        if not self._threads:
+        turn = job.turn
+        if not self._threads and turn is None:
             return CallThread(lambda function: complete(function, futures.Future()))
         self._extend_chain(job)
         pool = self._pool_for(job, is_stream=is_stream)
         loop = asyncio.get_running_loop()
 
         def submit(function: Callable[[], ResultT]) -> futures.Future[ResultT]:
-            part = pool.submit(function)
+            part = self._submit(job, pool, function, loop)
             self._parts[part] = job
-            part.add_done_callback(lambda _: _call_on_loop(loop, self._part_ended, part))
+            part.add_done_callback(lambda _: call_on_loop(loop, self._part_ended, part))
             return part
 
-        return CallThread(submit, None if pool is self._pool else pool.close)
+        # The pool is closed by its last part, because earlier parts may still wait for their turn.
+        close = pool.close if turn is None else functools.partial(submit, pool.close)
+        return CallThread(submit, None if pool is self._pool else close)
+
+    def _submit(
+        self,
+        job: Job,
+        pool: ThreadPool,
+        function: Callable[[], ResultT],
+        loop: asyncio.AbstractEventLoop,
+    ) -> futures.Future[ResultT]:
+        if job.turn is None:
+            return pool.submit(function)
+        pool.prepare()  # If the system has no more threads, this call must fail and no other.
+        start = pool.start if self._threads else functools.partial(call_on_loop, loop)
+        return job.turn.submit(start, function)
 
     def interrupt(self, job: Job, reason: BaseException) -> None:
         """End a job early if possible. Its outcome is then `reason`."""
         if job.interruption is not None:
             return
         job.interruption = reason
-        for waiting in self._waiting:
-            if waiting[0] is job:
-                self._waiting.remove(waiting)
-                job.done(reason)
-                return
+        if job.is_queued and job.turn is not None and isinstance(reason, DeadlineExceeded):
+            job.turn.queue.warn(job.turn, asyncio.get_running_loop().time())
         handle = job.handle
         if isinstance(handle, asyncio.Task):
             # A task that is cancelled before its first step does not run, so it would never call
@@ -248,22 +316,22 @@ class Workers:
         """Cancel all jobs, wait for those that cannot be cancelled, and end all threads."""
         reason = OutcomeUnknown(STOPPING)
         is_own_call = self.is_own_call  # a callback that closes its stub cannot wait for itself
-        for job, _ in list(self._waiting):
-            self.interrupt(job, reason)
         for job in list(self._jobs):
             self.interrupt(job, reason)
         if (self._jobs or self._parts) and not is_own_call:
             self._idle = asyncio.get_running_loop().create_future()
             await self._idle
+        self._send_replies()
         pools = [self._pool, *self._additional]
         self._pool, self._additional = ThreadPool(self._threads, "liferaft-worker"), []
         for pool in pools:
             pool.close()
             if not is_own_call:
                 pool.join()  # all jobs have ended, so this does not block
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        for timer in (self._timer, self._notice_timer):
+            if timer is not None:
+                timer.cancel()
+        self._timer = self._notice_timer = None
         self._loop = None
 
     def _start_task(
@@ -277,6 +345,11 @@ class Workers:
     async def _run_async(self, job: Job, loop: asyncio.AbstractEventLoop) -> None:
         ambient.set_deadline(loop.time, job.deadline)
         try:
+            if (turn := job.turn) is not None and not job.is_started:
+                await turn.take(CALL)
+                if (late := _begin(job, loop)) is not None:
+                    self._finish(job, late)
+                    return
             result = job.function()
             # Most calls return a coroutine, which needs no `awaited` wrapper.
             if type(result) is not types.CoroutineType:
@@ -300,12 +373,12 @@ class Workers:
         try:
             pool = self._pool_for(job, is_stream=False)
             run = functools.partial(self._run_in_thread, job, context, loop, self.exchange)
-            job.handle = pool.submit(run)
+            job.handle = self._submit(job, pool, run, loop)
         except RuntimeError as error:  # too many nested calls, or the system has no more threads
             self._finish(job, error)
             return
         if pool is not self._pool:
-            pool.close()
+            job.handle.add_done_callback(lambda _: pool.close())
 
     def _run_in_thread(
         self,
@@ -315,13 +388,16 @@ class Workers:
         exchange: Exchange | None,
     ) -> None:
         """Run a job, and with `exchange` also the following calls of the same client."""
-        is_late = job.deadline is not None and job.deadline <= loop.time()  # it may have waited
-        outcome = DeadlineExceeded(TOO_LATE) if is_late else context.run(_run_blocking, job, loop)
-        while (
-            exchange and type(outcome) is bytes and (renewed := exchange(job, outcome)) is not None
-        ):
+        turn = job.turn
+        outcome = _begin(job, loop) or context.run(_run_blocking, job, loop)
+        while exchange and type(outcome) is bytes:
+            is_wanted = turn is not None and turn.queue.waiting  # by the client of another server
+            if is_wanted or (renewed := exchange(job, outcome)) is None:
+                break
             context, outcome = renewed, renewed.run(_run_blocking, job, loop)
-        _call_on_loop(loop, self._returned, job, context, outcome)
+        if turn is not None and isinstance(outcome, _Unfinished):
+            turn.hold(CALL)
+        call_on_loop(loop, self._returned, job, context, outcome)
 
     def _returned(self, job: Job, context: contextvars.Context, outcome: "_Outcome") -> None:
         """Finish a blocking method, or continue it as a task if it returned an awaitable."""
@@ -342,12 +418,28 @@ class Workers:
         if job.id:
             self._ids.remove(job.id)
             self._nested.discard(job)
-        job.done(outcome)
-        while self._waiting and not self._jobs:
-            following, is_async = self._waiting.popleft()
-            self.start(following, is_async=is_async)
+        if (turn := job.turn) is not None:
+            turn.release(CALL)
+            self._newly_queued.pop(job, None)
+        if turn is not None and turn.queue.waiting and job.interruption is None:
+            self._replies.append((job, outcome))
+            if self._reply_timer is None:
+                loop = asyncio.get_running_loop()
+                self._reply_timer = loop.call_later(REPLY_DELAY, self._send_replies)
+        else:
+            if self._replies:
+                self._send_replies()
+            job.done(outcome)
         if self._idle is not None:
             self._wake_stop()
+
+    def _send_replies(self) -> None:
+        if self._reply_timer is not None:
+            self._reply_timer.cancel()
+            self._reply_timer = None
+            replies, self._replies = self._replies, []
+            for job, outcome in replies:
+                job.done(outcome)
 
     def _part_ended(self, part: futures.Future[Any]) -> None:
         del self._parts[part]
@@ -372,7 +464,10 @@ class Workers:
 
     def _pool_for(self, job: Job, *, is_stream: bool) -> ThreadPool:
         """Return the common pool, or an additional thread that must be closed after the job."""
-        if self._is_nested(job.chain) and self._pool.is_full:
+        if (turn := job.turn) is not None:
+            if not (self._threads and turn.method.argument_items) or self._admit_reader(job, turn):
+                return self._pool
+        elif self._is_nested(job.chain) and self._pool.is_full:
             if len(self._nested) >= NESTED_MAX:
                 raise UsageError(
                     f"more than {NESTED_MAX} calls of this object wait for their own calls to it."
@@ -387,14 +482,35 @@ class Workers:
         self._additional = [*(each for each in self._additional if each.is_alive), pool]
         return pool
 
+    def _admit_reader(self, job: Job, turn: Turn) -> bool:
+        """Return whether a job may wait for argument streams on the thread of a serial object.
+
+        If a second job waited there, the first could not continue before it. Methods that return no
+        stream never wait at the same time; see `TurnQueue.reader`.
+        """
+        job.is_reader = job.is_reader or not any(
+            other.is_reader and other.turn and (turn.gives_stream or other.turn.gives_stream)
+            for other in (*self._jobs, *self._parts.values())
+        )
+        return job.is_reader
+
     def _end_deadlock(self, job: Job) -> None:
-        if self._is_nested(job.chain):
+        if self._is_nested(job.chain) and job.turn is not None and job.turn.is_waiting:
             text = (
-                "deadlock: a method called its own object, which executes one call at a time"
-                " (is_serial=True). The nested call was not executed: call the method directly, or"
-                " serve the object without is_serial"
+                "deadlock: a method called its own object, directly or through a callback. The"
+                f" nested call was not executed. {ADVICE}"
             )
             self.interrupt(job, UsageError(text))
+
+    def _notify_queued(self, older: list[Job], loop: asyncio.AbstractEventLoop) -> None:
+        """Notify the clients of the `older` jobs that still wait, and later those of the others."""
+        for job in older:
+            if job.is_queued:
+                job.notify_queued()
+        newer, self._newly_queued = list(self._newly_queued), {}
+        self._notice_timer = None
+        if newer:
+            self._notice_timer = loop.call_later(NOTICE_AFTER, self._notify_queued, newer, loop)
 
     # Deadlines. All jobs share one timer, because most calls end long before a timer would fire.
 
@@ -414,7 +530,8 @@ class Workers:
         ]
         for job in running:
             if job.deadline is not None and job.deadline <= now:
-                self.interrupt(job, DeadlineExceeded(TOO_SLOW))
+                text = QUEUED_TOO_LONG if job.is_queued else TOO_SLOW
+                self.interrupt(job, DeadlineExceeded(text))
         later = [j.deadline for j in running if j.deadline is not None and j.deadline > now]
         if later:
             self._watch(min(later), loop)
@@ -427,6 +544,16 @@ class _Unfinished(msgspec.Struct, frozen=True):
 
 
 _Outcome = CallFrame | BaseException | _Unfinished
+
+
+def _begin(job: Job, loop: asyncio.AbstractEventLoop) -> BaseException | None:
+    """Mark a job as started, or return the error if its deadline has passed while it waited."""
+    if job.deadline is None or job.deadline > loop.time():
+        job.is_started = True
+        return None
+    was_queued = job.turn is not None and job.turn.wait_count > 0
+    job.interruption = DeadlineExceeded(QUEUED_TOO_LONG if was_queued else TOO_LATE)
+    return job.interruption
 
 
 def _run_blocking(job: Job, loop: asyncio.AbstractEventLoop) -> _Outcome:
@@ -450,11 +577,6 @@ def _interrupt_if_late(job: Job, loop: asyncio.AbstractEventLoop) -> BaseExcepti
         return None
     job.interruption = job.interruption or DeadlineExceeded(TOO_SLOW)
     return job.interruption
-
-
-def _call_on_loop(loop: asyncio.AbstractEventLoop, *call: Any) -> None:
-    with contextlib.suppress(RuntimeError):  # the loop is closed, so no reply can be sent
-        loop.call_soon_threadsafe(*call)
 
 
 def _leave_call() -> None:

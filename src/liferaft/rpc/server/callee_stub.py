@@ -21,7 +21,9 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.bridge import Bridge, LoopRunner, check_process
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.references import is_stub
 from liferaft.rpc.runtime.threads import ThreadPool
+from liferaft.rpc.runtime.turns import queue_of
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.directory import serve_directory
@@ -54,6 +56,9 @@ class CalleeStub:
     `async with`. A stop waits for blocking methods that are running, and leaves no thread, task,
     socket or file descriptor open.
 
+    Connections are served concurrently. An object executes one call at a time, unless its class has
+    `@liferaft.concurrent`.
+
     Args:
         implementation: the object whose methods are called.
         interface: the class that declares these methods. If the address takes its place, the
@@ -64,9 +69,8 @@ class CalleeStub:
         insecure: allow an address that other machines can reach without `tls`.
         network: another transport, such as a `LeakyNetwork` for faults.
         name: the name under which clients connect; by default the name of the interface.
-        threads: number of threads for methods that are not `async def`. With 0 these methods run on
-            the event loop and block it.
-        is_serial: whether to execute one call at a time.
+        threads: number of threads for the `def` methods of a `concurrent` class, by default 8. Any
+            other class has one. With 0 these methods run on the event loop and block it.
         interceptors: called around each call, the first one outermost.
         callback_interceptors: called around the calls that this server makes to objects of its
             clients.
@@ -108,8 +112,7 @@ class CalleeStub:
         insecure: bool = False,
         network: Network | None = None,
         name: str | None = None,
-        threads: int = 8,
-        is_serial: bool = False,
+        threads: int | None = None,
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
         limits: Limits | None = None,
@@ -143,7 +146,6 @@ class CalleeStub:
             declared,
             name=name,
             threads=threads,
-            is_serial=is_serial,
             interceptors=interceptors,
             callback_interceptors=callback_interceptors,
         )
@@ -181,8 +183,7 @@ class CalleeStub:
         interface: object = None,
         *,
         name: str | None = None,
-        threads: int = 8,
-        is_serial: bool = False,
+        threads: int | None = None,
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
     ) -> None:
@@ -192,9 +193,8 @@ class CalleeStub:
             implementation: the object whose methods are called.
             interface: the class that declares these methods; by default the object's class.
             name: the name by which clients select the object; by default the name of the interface.
-            threads: number of threads for methods that are not `async def`. With 0 these methods
-                run on the event loop and block it.
-            is_serial: whether to execute one call at a time.
+            threads: number of threads for the `def` methods of a `concurrent` class, by default 8.
+                Any other class has one. With 0 these methods run on the event loop and block it.
             interceptors: called around each call, the first one outermost.
             callback_interceptors: called around the calls that this server makes to objects of its
                 clients.
@@ -217,12 +217,13 @@ class CalleeStub:
             raise ConfigurationError(
                 f"an object named {name!r} is already served at {self.address}"
             )
+        # The server of a stub decides whether its calls may overlap.
         make = functools.partial(
             ObjectDispatcher,
             implementation,
             interface,
             threads=threads,
-            is_serial=is_serial,
+            queue=None if is_stub(implementation) else queue_of(implementation, interface.cls),
             pool=pool,
             memory=self._memory,
             name=name,

@@ -194,10 +194,14 @@ class Working(msgspec.Struct, frozen=True, array_like=True, tag=10):
     change of the state. The server stores no reply for a query, so the client may advance
     `acked_below` past the waiting query. The client lists the query in its pings instead of
     resending it.
+
+    With `is_queued`, the call waits behind another call of an object that executes one at a time.
+    The server sends that once without a repetition too, so that the client can explain a timeout.
     """
 
     number: int
     is_waiting: bool = False
+    is_queued: bool = False
 
 
 STILL_RECEIVING: Final = Working(0)

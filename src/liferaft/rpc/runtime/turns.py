@@ -1,0 +1,290 @@
+"""One call at a time: the `concurrent` decorator, and the queue of an object that lacks it.
+
+A *serial* object has one `TurnQueue`, however many servers and gateways of the process host it.
+Each call has a `Turn`, and runs the object's code only while that turn holds the object.
+
+The thread that releases the object starts the next call itself. If the event loop did that, each
+call would cost two switches of threads, and each reply its own write to the socket.
+"""
+
+import asyncio
+import functools
+import inspect
+import logging
+import math
+import threading
+import weakref
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Callable, Hashable
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar
+
+from liferaft.errors import InterfaceError
+from liferaft.operating_system import after_fork
+from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
+from liferaft.rpc.runtime.threads import Start, call_on_loop, complete, do_nothing
+from liferaft.rpc.schema.interface import MethodSignature
+
+logger = logging.getLogger("liferaft.rpc")
+
+ClassT = TypeVar("ClassT", bound=type)
+ResultT = TypeVar("ResultT")
+
+_MARK: Final = "_liferaft_concurrent"
+
+ADVICE: Final = "The object executes one call at a time, unless its class has @liferaft.concurrent"
+
+QUEUED_TOO_LONG: Final = (
+    f"the deadline passed while the call waited behind another call; nothing was executed. {ADVICE}"
+)
+
+
+def concurrent(cls: ClassT) -> ClassT:
+    """Let a served object of this class, or of a subclass, execute several calls at a time.
+
+    Its `def` methods then run on several threads, and its `async def` methods interleave, so the
+    class needs its own locks. A class needs this decorator if a method or a stream waits for
+    another call of the same object. It has no effect on a replicated object or an actor.
+
+    Args:
+        cls: the class of the served object, not its interface.
+
+    Returns:
+        The same class.
+
+    Raises:
+        InterfaceError: if `cls` is a `Protocol`, or is not a class.
+    """
+    given: object = cls
+    if not inspect.isclass(given) or getattr(cls, "_is_protocol", False):
+        raise InterfaceError(
+            f"@liferaft.concurrent cannot decorate {getattr(cls, '__qualname__', cls)}: put it on"
+            " the class of the served object, not on a method, a function or a Protocol"
+        )
+    setattr(cls, _MARK, True)
+    return cls
+
+
+def is_concurrent(implementation: object) -> bool:
+    """Return whether the class of an object, or one of its bases, has `concurrent`."""
+    return hasattr(implementation.__class__, _MARK)
+
+
+def queue_of(implementation: object, interface: type) -> "TurnQueue | None":
+    """Return the queue of a local object, or None if it is concurrent; raises `InterfaceError`."""
+    if is_concurrent(implementation):
+        return None
+    if hasattr(interface, _MARK):
+        raise InterfaceError(
+            f"the interface {interface.__name__} has @liferaft.concurrent, but the class of the"
+            f" served object decides: decorate {type(implementation).__name__}"
+        )
+    with _queues_lock:
+        return _queues.setdefault(id(implementation), TurnQueue(implementation))
+
+
+class TurnQueue:
+    """The calls of one serial object. The turns change its attributes, while they hold `lock`.
+
+    `waiting` has the turns in order of arrival, each with the functions to call when it gets the
+    object. `reader` is a method that has begun, and waits for an item of an argument stream. Only
+    streams may run until it has ended, because it may be reading one of them.
+
+    Invariant: if there is no `holder`, no waiting turn is allowed to run.
+    """
+
+    def __init__(self, implementation: object) -> None:
+        # The garbage collector may close a coroutine, which releases its turn, at any moment.
+        self.lock: Final = threading.RLock()
+        self.holder: Turn | None = None
+        self.reader: Turn | None = None
+        self.waiting: Final[OrderedDict[Turn, dict[Hashable, Callable[[], object]]]] = OrderedDict()
+        self._implementation = implementation  # No other object must get its id.
+        self._warned_at: dict[str, float] = {}
+
+    def allows(self, turn: "Turn") -> bool:
+        """Return whether a turn may take the object when there is no holder."""
+        return self.reader is None or self.reader is turn or turn.gives_stream
+
+    def pass_on(self) -> None:
+        """Give the object to the first turn that may run."""
+        self.holder = next(filter(self.allows, self.waiting), None) if self.waiting else None
+        if self.holder is not None:
+            self.holder.wait_count += 1
+            for start in self.waiting.pop(self.holder).values():
+                start()
+
+    def warn(self, waiting: "Turn", now: float) -> None:
+        """Log that a call has waited in vain, once in a while for each method that held it up."""
+        if (running := self.reader or self.holder) is None or running is waiting:
+            return
+        name = running.method.function.__qualname__
+        if now - self._warned_at.get(name, -math.inf) >= WARN_INTERVAL:
+            self._warned_at[name] = now
+            text = "a call of %s was given up while it waited behind %s. %s"
+            logger.warning(text, waiting.method.function.__qualname__, name, ADVICE)
+
+
+_queues: Final = weakref.WeakValueDictionary[int, TurnQueue]()
+_queues_lock = threading.Lock()
+
+
+def _forget_queues() -> None:
+    """Forget the queues in a forked child, in which the calls of the parent never end."""
+    global _queues_lock  # noqa: PLW0603 - another thread may have held it during the fork
+    _queues_lock = threading.Lock()
+    _queues.clear()
+
+
+after_fork(_forget_queues)
+
+
+class Turn:
+    """The claim of one call to a serial object. Any thread may use it.
+
+    A call may have several *holds*, each with a key. It keeps the object until it has released all
+    of them. So a function on a thread keeps the object after the call's task was cancelled.
+    """
+
+    __slots__ = ("_keys", "_last", "method", "queue", "wait_count")
+
+    def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
+        self.queue: Final = queue
+        self.method = method
+        self.wait_count = 0
+        """How often the turn has got the object after a wait."""
+        self._keys: set[Hashable] = set()
+        self._last: Future[Any] | None = None
+
+    @property
+    def gives_stream(self) -> bool:
+        """Whether the result of the call is a stream."""
+        return self.method.result_items is not None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether another call has the object, and this one needs it."""
+        return self in self.queue.waiting
+
+    def hold(self, key: Hashable, start: Callable[[], object] | None = None) -> bool:
+        """Add a hold, and return whether the turn has the object now.
+
+        `start` is called as soon as it has, on any thread. It must not block or raise.
+        """
+        queue = self.queue
+        with queue.lock:
+            self._keys.add(key)
+            if queue.holder is None and (queue.reader is None or queue.allows(self)):
+                queue.holder = self
+            if queue.holder is not self:
+                queue.waiting.setdefault(self, {})[key] = start or do_nothing
+                return False
+            if start is not None:
+                start()
+            return True
+
+    def release(self, key: Hashable) -> None:
+        """Remove a hold if it exists, even if it still waits."""
+        queue = self.queue
+        with queue.lock:
+            self._keys.discard(key)
+            if queue.waiting and (starts := queue.waiting.get(self)) is not None:
+                starts.pop(key, None)
+                if not starts:
+                    del queue.waiting[self]
+            if not self._keys:
+                self._last = None
+                if queue.reader is self:
+                    queue.reader = None
+                if queue.holder is self or queue.holder is None:
+                    queue.pass_on()
+
+    async def take(self, key: Hashable) -> None:
+        """Add a hold, and wait for the object. Release the hold even after a cancellation."""
+        if self.hold(key):
+            return
+        loop = asyncio.get_running_loop()
+        woken = loop.create_future()
+        loop_thread = threading.get_ident()
+
+        def wake() -> None:
+            if threading.get_ident() != loop_thread:
+                call_on_loop(loop, wake)
+            elif not woken.done():
+                woken.set_result(None)
+
+        self.hold(key, wake)
+        await woken
+
+    async def insist(self, key: Hashable) -> None:
+        """Do the same as `take`, but delay a cancellation: the object's code runs after it too."""
+        try:
+            await self.take(key)
+        except asyncio.CancelledError:
+            await self.insist(key)
+            raise
+
+    async def pause_during(self, wait: Callable[[], Any]) -> None:
+        """Let others use the object while the call waits for an item of an argument stream."""
+        queue, key = self.queue, object()
+        with queue.lock:
+            if queue.holder is self:
+                if not self.gives_stream:
+                    queue.reader = self
+                queue.pass_on()
+        try:
+            await wait()
+        finally:
+            try:
+                await self.insist(key)
+            finally:
+                self.release(key)
+
+    def submit(self, start: Start, function: Callable[[], ResultT]) -> Future[ResultT]:
+        """Hold the object for a function, which `start` passes to a thread when its turn comes."""
+        future: Future[ResultT] = Future()
+        future.add_done_callback(self.release)
+        begin = functools.partial(start, functools.partial(complete, function, future))
+        previous = self._last
+        if self.method.argument_items:
+            self._last = future
+        if previous is None:
+            self.hold(future, begin)
+        else:
+            # A thread that waits for an item runs other functions meanwhile. One that closes the
+            # waiting generator must not be among them.
+            self.hold(future, lambda: previous.add_done_callback(lambda _: begin()))
+        return future
+
+
+class ItemsInTurns(AsyncIterator[Any]):
+    """Holds a serial object while an iterator computes an item, or is closed.
+
+    The item is encoded before the object is released, because the next call may change it.
+    """
+
+    def __init__(self, items: AsyncIterator[Any], turn: Turn, encode: Callable[[Any], Any]) -> None:
+        self._items = items
+        self._turn = turn
+        self._encode = encode
+
+    async def __anext__(self) -> Any:
+        """Return the next item, encoded."""
+        try:
+            if not self._turn.hold(self):
+                await self._turn.take(self)
+            return self._encode(await anext(self._items))
+        finally:
+            self._turn.release(self)
+
+    async def aclose(self) -> None:
+        """Close the iterator."""
+        if (close := getattr(self._items, "aclose", None)) is None:
+            return
+        try:
+            try:
+                await self._turn.insist(self)
+            finally:
+                await close()
+        finally:
+            self._turn.release(self)

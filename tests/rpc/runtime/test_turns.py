@@ -1,0 +1,553 @@
+"""An object executes one call at a time, unless its class is concurrent."""
+
+import asyncio
+import contextlib
+import operator
+import sqlite3
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import Any, Protocol
+
+import httpx
+import pytest
+
+import liferaft
+from liferaft.http import Gateway
+from liferaft.rpc.runtime import streams
+from liferaft.rpc.runtime.interception import Invocation, Proceed
+from liferaft.rpc.runtime.turns import Turn, TurnQueue, is_concurrent, queue_of
+from liferaft.rpc.schema.interface import Interface
+from tools.memory_network import MemoryNetwork
+
+LOOPTIME = pytest.mark.looptime(noop_cycles=0)
+
+
+class Desk:
+    """Records the beginning and the end of each piece of its code."""
+
+    def __init__(self) -> None:
+        self.events: list[str] = []
+
+    async def work(self, name: str, seconds: float) -> None:
+        self.events.append(f"+{name}")
+        await asyncio.sleep(seconds)
+        self.events.append(f"-{name}")
+
+    def note(self, name: str) -> None:
+        self.events.append(name)
+
+    def work_later(self, name: str) -> Awaitable[None]:
+        return self.work(name, 0.01)
+
+    async def count(self, stop: int, seconds: float = 0) -> AsyncIterator[int]:
+        for number in range(stop):
+            await self.work(str(number), seconds)
+            yield number
+
+    async def blocks(self) -> AsyncIterator[bytes]:
+        try:
+            while True:
+                yield bytes(100_000)
+        finally:
+            self.events.append("closed")
+
+    async def total(self, numbers: AsyncIterator[int]) -> int:
+        try:
+            return sum([number async for number in numbers])
+        finally:
+            self.events.append("total")
+
+    async def double(self, numbers: AsyncIterator[int]) -> AsyncIterator[int]:
+        async for number in numbers:
+            yield 2 * number
+
+    async def ask(self, callback: Callable[[], Awaitable[None]]) -> None:
+        await callback()
+
+    async def drawer(self) -> "Drawer":
+        return Drawer(self)
+
+
+@liferaft.concurrent
+class Drawer:
+    def __init__(self, desk: Desk) -> None:
+        self._desk = desk
+
+    async def work(self, name: str, seconds: float) -> None:
+        await self._desk.work(name, seconds)
+
+
+@liferaft.concurrent
+class OpenDesk(Desk):
+    pass
+
+
+class Table:
+    """Only blocking methods, which fail on any thread but the first one that used the object."""
+
+    def __init__(self) -> None:
+        self.events: list[str] = []
+        self.begun = threading.Event()
+        self.gate = threading.Event()
+        self.closed = threading.Event()
+        self._database: sqlite3.Connection | None = None
+
+    def echo(self, number: int) -> int:
+        self._database = self._database or sqlite3.connect(":memory:")
+        return int(self._database.execute("select ?", (number,)).fetchone()[0])
+
+    def hang(self) -> None:
+        self.begun.set()
+        self.gate.wait()
+        self.events.append("hang")
+
+    def blocks(self, count: int) -> Iterator[bytes]:
+        try:
+            for _ in range(count):
+                yield bytes(self.echo(100_000))
+        finally:
+            self.events.append("closed")
+            self.echo(0)
+            self.closed.set()
+
+    def size(self, blocks: Iterator[bytes]) -> int:
+        return sum(self.echo(len(block)) for block in blocks)
+
+    def copy(self, blocks: Iterator[bytes]) -> Iterator[bytes]:
+        try:
+            yield from blocks
+        finally:
+            self.closed.set()
+
+    def lookup(self, numbers: Iterator[int]) -> Iterator[int]:
+        return map(self.echo, numbers)
+
+    def ticks(self) -> Iterator[int]:
+        for number in range(2):
+            self.hang()
+            yield number
+
+    def finish(self) -> None:
+        if self._database is not None:
+            self._database.close()
+
+
+@contextlib.asynccontextmanager
+async def served(implementation: Any, **options: Any) -> AsyncIterator[Any]:
+    network = MemoryNetwork()
+    async with await liferaft.aserve(implementation, "memory:a", network=network, **options):
+        stub = await liferaft.aconnect(type(implementation), "memory:a", network=network)
+        try:
+            yield stub
+        finally:
+            if isinstance(implementation, Table):
+                implementation.gate.set()
+                await stub.finish()
+            await liferaft.aclose(stub)
+
+
+@contextlib.asynccontextmanager
+async def over_http(implementation: object) -> AsyncIterator[httpx.AsyncClient]:
+    gateway = Gateway()
+    gateway.host(implementation, type(implementation), name="o")
+    transport = httpx.ASGITransport(gateway)
+    with contextlib.closing(gateway):
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost/o") as client:
+            yield client
+
+
+async def passing(invocation: Invocation, proceed: Proceed) -> Any:
+    return await proceed(invocation)
+
+
+async def items_of(*items: Any, pause: float = 0) -> AsyncIterator[Any]:
+    for item in items:
+        yield item
+        await asyncio.sleep(pause)
+
+
+async def one_and_no_end() -> AsyncIterator[bytes]:
+    yield b"a"
+    await asyncio.Event().wait()
+
+
+# The rule.
+
+
+@pytest.mark.parametrize("options", [{}, {"threads": 0}, {"interceptors": [passing]}])
+async def test_calls_of_all_kinds_run_in_order_of_arrival(options: dict[str, Any]) -> None:
+    desk = Desk()
+    async with served(desk, **options) as stub:
+        await asyncio.gather(
+            stub.work("a", 0.01), stub.note("b"), stub.work_later("c"), stub.work("d", 0)
+        )
+
+    assert ["+a", "-a", "b", "+c", "-c", "+d", "-d"] == desk.events
+
+
+async def test_a_blocking_method_keeps_the_object_for_the_awaitable_that_it_returns() -> None:
+    class Later(Protocol):
+        def work_later(self, name: str) -> None: ...
+
+    desk, network = Desk(), MemoryNetwork()
+    async with await liferaft.aserve(desk, Later, "memory:a", network=network):
+        stub: Any = await liferaft.aconnect(Later, "memory:a", network=network)
+        await asyncio.gather(stub.work_later("a"), stub.work_later("b"))
+        await liferaft.aclose(stub)
+
+    assert ["+a", "-a", "+b", "-b"] == desk.events
+
+
+@LOOPTIME
+async def test_calls_of_a_concurrent_class_and_of_its_subclasses_overlap() -> None:
+    class Derived(OpenDesk):
+        pass
+
+    desk = Derived()
+    async with served(desk) as stub:
+        await asyncio.gather(stub.work("a", 1), stub.work("b", 2))
+
+    assert ["+a", "+b", "-a", "-b"] == desk.events
+    assert not is_concurrent(Desk())
+
+
+@LOOPTIME
+async def test_a_reference_shares_the_queue_of_the_served_object() -> None:
+    desk = Desk()
+    async with served(desk) as stub:
+        drawer = await stub.drawer()
+        await asyncio.gather(stub.work("a", 1), drawer.work("b", 1))
+
+    assert ["+a", "-a", "+b", "-b"] == desk.events
+
+
+@LOOPTIME
+async def test_two_servers_and_a_gateway_share_the_queue_of_one_object() -> None:
+    desk = Desk()
+    async with served(desk) as first, served(desk) as second, over_http(desk) as client:
+        request = client.post("/work", json={"name": "x", "seconds": 1})
+        await asyncio.gather(first.work("x", 1), second.work("x", 1), request)
+
+    assert ["+x", "-x"] * 3 == desk.events
+
+
+@LOOPTIME
+async def test_a_served_stub_leaves_the_decision_to_its_server() -> None:
+    desk, network = OpenDesk(), MemoryNetwork()
+
+    class Working(Protocol):
+        async def work(self, name: str, seconds: float) -> None: ...
+
+    async with await liferaft.aserve(desk, Working, "memory:a", network=network):
+        inner = await liferaft.aconnect(Working, "memory:a", network=network)
+        async with await liferaft.aserve(inner, Working, "memory:b", network=network):
+            stub = await liferaft.aconnect(Working, "memory:b", network=network)
+            await asyncio.gather(stub.work("a", 1), stub.work("b", 2))
+            await liferaft.aclose(stub)
+        await liferaft.aclose(inner)
+
+    assert ["+a", "+b", "-a", "-b"] == desk.events
+
+
+async def test_a_cancelled_method_keeps_the_object_until_its_thread_returns() -> None:
+    table = Table()
+    async with served(table, interceptors=[passing]) as stub:
+        call = asyncio.ensure_future(stub.hang())
+        await asyncio.to_thread(table.begun.wait)
+        call.cancel()
+        async with over_http(table) as client:
+            headers = {"Liferaft-Timeout": "0.05"}
+            response = await client.post("/finish", headers=headers)
+
+    assert 504 == response.status_code
+
+
+def test_the_thread_that_releases_the_object_starts_the_next_call() -> None:
+    """A detour through the event loop would triple the CPU time of a busy server."""
+    queue, method = TurnQueue(object()), Interface.of(Desk).methods["note"]
+    work: list[Callable[[], object]] = []
+    futures = [Turn(queue, method).submit(work.append, int) for _ in range(3)]
+    while work:
+        assert 1 == len(work)
+        work.pop()()
+
+    assert [0, 0, 0] == [future.result(0) for future in futures]
+
+
+@LOOPTIME
+async def test_replies_are_sent_together_but_do_not_wait_for_a_slow_call() -> None:
+    """A write for each reply would triple the CPU time of a busy server."""
+    desk, loop = Desk(), asyncio.get_running_loop()
+    async with served(desk) as stub:
+        began = loop.time()
+        calls = [asyncio.ensure_future(stub.work("a", each)) for each in (0, 0.0005, 2, 2)]
+        await calls[0]
+
+        assert ["+a", "-a", "+a", "-a", "+a"] == desk.events
+        assert loop.time() - began < 0.01
+        await asyncio.gather(*calls)
+
+
+@LOOPTIME
+async def test_a_stop_starts_no_waiting_call() -> None:
+    desk = Desk()
+    async with served(desk, threads=0) as stub:
+        calls = asyncio.gather(stub.work("a", 9), stub.note("b"), return_exceptions=True)
+        await asyncio.sleep(1)
+    await calls
+
+    assert ["+a"] == desk.events
+
+
+# Mistakes.
+
+
+def test_more_threads_need_the_decorator() -> None:
+    with pytest.raises(liferaft.ConfigurationError, match=r"threads is 2, but Desk .*concurrent"):
+        liferaft.CalleeStub(Desk(), "127.0.0.1:0", threads=2)
+
+
+class Noting(Protocol):
+    def note(self, name: str) -> None: ...
+
+
+@pytest.mark.parametrize("decorated", [Noting, Desk.note, 8])
+def test_the_decorator_takes_only_the_class_of_an_object(decorated: Any) -> None:
+    with pytest.raises(liferaft.InterfaceError, match="put it on the class of the served object"):
+        liferaft.concurrent(decorated)
+
+
+def test_a_concurrent_interface_with_a_serial_object_is_refused() -> None:
+    with pytest.raises(liferaft.InterfaceError, match="decorate Desk"):
+        queue_of(Desk(), OpenDesk)
+
+
+@LOOPTIME
+async def test_a_callback_that_calls_back_is_told_about_the_decorator() -> None:
+    async with served(Desk()) as stub:
+        with pytest.raises(liferaft.RemoteError, match=r"deadlock: .*@liferaft\.concurrent"):
+            await stub.ask(lambda: stub.work("a", 0))
+
+
+# Deadlines.
+
+
+@LOOPTIME
+@pytest.mark.parametrize("seconds", [0.03, 5])
+async def test_a_call_that_times_out_behind_another_says_so(
+    seconds: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    desk = Desk()
+    async with served(desk, threads=0) as stub:
+        with liferaft.deadline(30):
+            long = asyncio.ensure_future(stub.work("a", 20))
+        await asyncio.sleep(0.001)
+        for _ in range(3):
+            with (
+                pytest.raises(liferaft.DeadlineExceeded, match=r"behind another call.*concurrent"),
+                liferaft.deadline(seconds),
+            ):
+                await stub.note("b")
+        await long
+
+    assert ["+a", "-a"] == desk.events
+    assert 1 == caplog.text.count("Desk.note was given up while it waited behind Desk.work. The")
+
+
+@LOOPTIME
+async def test_a_call_that_has_waited_and_is_slow_itself_blames_no_other() -> None:
+    async with served(Desk()) as stub:
+        with pytest.raises(liferaft.DeadlineExceeded) as raised:
+            await asyncio.gather(stub.work("a", 1), stub.work("b", 60))
+
+    assert "behind" not in str(raised.value)
+
+
+@LOOPTIME
+async def test_a_request_that_times_out_behind_another_call_says_so(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    desk = Desk()
+    async with over_http(desk) as client:
+        long = asyncio.ensure_future(client.post("/work", json={"name": "a", "seconds": 5}))
+        await asyncio.sleep(1)
+        late = await client.post("/note", json={"name": "b"}, headers={"Liferaft-Timeout": "1"})
+        await long
+
+    assert 504 == late.status_code
+    assert "behind another call; nothing was executed" in late.json()["detail"]
+    assert "waited behind Desk.work" in caplog.text
+    assert ["+a", "-a"] == desk.events
+
+
+# Streams.
+
+
+@LOOPTIME
+async def test_streams_and_calls_take_turns_item_by_item() -> None:
+    desk = Desk()
+
+    async def read(stream: AsyncIterator[int]) -> list[int]:
+        return [number async for number in stream]
+
+    async with served(desk) as stub:
+        reading = asyncio.gather(read(stub.count(2, 1)), read(stub.count(2, 1)))
+        await asyncio.sleep(0.5)
+        await stub.work("a", 1)
+        assert [[0, 1], [0, 1]] == list(await reading)
+
+    assert "+0 -0 +0 -0 +a -a +1 -1 +1 -1" == " ".join(desk.events)
+
+
+@LOOPTIME
+async def test_an_async_generator_is_closed_in_its_own_turn() -> None:
+    desk = Desk()
+    async with served(desk) as stub:
+        blocks = stub.blocks()
+        await anext(blocks)
+        call = asyncio.ensure_future(stub.work("a", 2))
+        await asyncio.sleep(1)
+        await blocks.aclose()
+        await call
+        await stub.work("b", 0)
+
+    assert ["+a", "-a", "closed", "+b", "-b"] == desk.events
+
+
+async def test_a_call_inside_a_loop_over_20_megabytes_runs_on_the_same_thread() -> None:
+    async with served(Table()) as stub:
+        sizes = [await stub.echo(len(block)) async for block in stub.blocks(200)]
+
+    assert 20_000_000 == sum(sizes)
+
+
+async def test_a_blocking_generator_is_closed_in_its_own_turn_on_the_same_thread() -> None:
+    table = Table()
+    async with served(table) as stub:
+        blocks = stub.blocks(1_000)
+        await anext(blocks)
+        call = asyncio.ensure_future(stub.hang())
+        await asyncio.to_thread(table.begun.wait)
+        await blocks.aclose()
+        table.gate.set()
+        await call
+        assert await asyncio.to_thread(table.closed.wait, 10)
+
+    assert ["hang", "closed"] == table.events
+
+
+async def test_a_slow_generator_lets_other_calls_run_after_each_item(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(streams, "READ_AHEAD_TIME", 0)
+    table = Table()
+    queue = queue_of(table, Table)
+    assert queue is not None
+    async with served(table) as stub:
+        ticks = stub.ticks()
+        await asyncio.to_thread(table.begun.wait)
+        turn = Turn(queue, Interface.of(Table).methods["echo"])
+        turn.submit(operator.call, lambda: table.events.append("other"))
+        table.gate.set()
+        assert [0, 1] == [number async for number in ticks]
+
+    assert ["hang", "other", "hang"] == table.events
+
+
+@LOOPTIME
+async def test_an_async_method_reads_streams_of_its_own_object() -> None:
+    async with served(Desk()) as stub:
+        assert 20 == await stub.total(stub.double(stub.count(5, 1)))
+
+
+async def test_a_blocking_method_reads_large_streams_of_its_own_object() -> None:
+    async with served(Table()) as stub:
+        assert 5_000_000 == await stub.size(stub.blocks(50))
+        assert [1, 2] == [number async for number in stub.lookup(items_of(1, 2))]
+
+
+async def test_a_second_reader_of_a_stream_gets_an_additional_thread() -> None:
+    class Plain(Table):
+        def echo(self, number: int) -> int:
+            return number
+
+    async with served(Plain()) as stub:
+        assert 5_000_000 == await stub.size(stub.copy(stub.copy(stub.blocks(50))))
+
+
+@LOOPTIME
+async def test_no_other_method_runs_in_the_middle_of_one_that_reads_a_stream() -> None:
+    desk = Desk()
+    async with served(desk) as stub:
+        total = asyncio.ensure_future(stub.total(items_of(1, 2, pause=2)))
+        await asyncio.sleep(1)
+        await stub.work("a", 0)
+        assert 3 == await total
+
+    assert ["total", "+a", "-a"] == desk.events
+
+
+@LOOPTIME
+@pytest.mark.parametrize("pause", [9, 1.5], ids=["waits for an item", "waits for the object"])
+async def test_a_cancelled_reader_continues_only_in_its_own_turn(pause: float) -> None:
+    desk = Desk()
+    async with served(desk) as stub:
+        total = asyncio.ensure_future(stub.total(items_of(1, pause=pause)))
+        await asyncio.sleep(1)
+        numbers = stub.count(1, 2)
+        await asyncio.sleep(1)
+        total.cancel()
+        assert [0] == [number async for number in numbers]
+
+    assert ["+0", "-0", "total"] == desk.events
+
+
+async def test_a_generator_that_waits_for_its_argument_lets_calls_run_and_can_be_closed(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    table = Table()
+    async with served(table) as stub:
+        copies = stub.copy(one_and_no_end())
+        await anext(copies)
+        assert 1 == await stub.echo(1)
+        await copies.aclose()
+        assert await asyncio.to_thread(table.closed.wait, 10)
+
+    assert [] == caplog.messages
+
+
+def test_a_generator_is_not_closed_while_its_thread_waits_for_an_argument() -> None:
+    turn = Turn(TurnQueue(object()), Interface.of(Table).methods["copy"])
+    work: list[Callable[[], object]] = []
+    turn.submit(work.append, int)
+    turn.submit(work.append, int)
+
+    assert 1 == len(work)
+    work.pop()()
+    assert 1 == len(work)
+
+
+async def test_the_gateway_encodes_a_result_before_the_next_call_changes_it() -> None:
+    class Shelf:
+        async def books(self) -> list[str]:
+            books, queue = ["a"], queue_of(self, Shelf)
+            assert queue is not None
+            Turn(queue, Interface.of(Shelf).methods["books"]).submit(operator.call, books.clear)
+            return books
+
+    async with over_http(Shelf()) as client:
+        assert ["a"] == (await client.post("/books")).json()
+
+
+async def test_the_gateway_runs_a_serial_object_and_its_streams_on_one_thread() -> None:
+    table = Table()
+    async with over_http(table) as client:
+        responses = await asyncio.gather(
+            *(client.post("/echo", json={"number": number}) for number in range(4)),
+            client.post("/blocks", json={"count": 2}),
+        )
+        await client.post("/finish")
+
+    assert [200] * 5 == [response.status_code for response in responses]
+    assert 2 == len(responses[-1].text.splitlines())
+    assert table.closed.is_set()
