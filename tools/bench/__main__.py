@@ -18,6 +18,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
+from tools.bench.concurrency import IN_FLIGHT, compare_cpu_times
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
 from tools.bench.leader_change import Change, measure
 from tools.bench.page import MEASUREMENTS, SUMMARY, describe_origin, format_tables, write_pages
@@ -133,6 +134,22 @@ async def _measure_sections(names: Sequence[str], options: Options) -> None:
         (RESULTS / f"{name}.json").write_bytes(msgspec.json.encode(results))
         print(f"\n## {section.title} (measured in {time.monotonic() - began:.0f} s)\n")
         print(format_tables(section, results), flush=True)
+
+
+@APP.command
+def concurrency(*, rounds: Positive = 5, calls: Positive = 6_400) -> int:
+    """Compare the CPU time per call of a serial object with that of a concurrent one.
+
+    Parameters
+    ----------
+    rounds
+        Number of times that each case is measured.
+    calls
+        Number of calls in one measurement; at least one for each of the 64 callers.
+    """
+    for line in compare_cpu_times(rounds, max(calls, IN_FLIGHT)):
+        print(line, flush=True)
+    return ExitStatus.OK
 
 
 @APP.command

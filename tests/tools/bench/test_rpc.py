@@ -4,6 +4,7 @@ import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
 from tools.bench import rpc
+from tools.bench.concurrency import CASES, compare_cpu_times
 from tools.bench.first_call import first_call
 from tools.bench.rpc import LIBRARIES, idle_connections, missing_packages, remote_calls
 from tools.bench.samples import Options
@@ -13,6 +14,14 @@ pytestmark = pytest.mark.processes
 GRPC = ["grpcio", "grpc.aio"]
 SEVERAL = ["liferaft", "bare echo", "RPyC", "RPyC (tuples)", *GRPC]
 ALONE = ["liferaft", "liferaft (blocking)", "bare echo", "Pyro5", "RPyC", "RPyC (tuples)", *GRPC]
+
+
+@pytest.mark.slow
+def test_a_serial_object_is_compared_with_a_concurrent_one() -> None:
+    rows = [line.strip("| ").split(" | ") for line in compare_cpu_times(1, 64)][2:]
+
+    assert list(CASES) == [row[0] for row in rows]
+    assert all(float(figure) > 0 for row in rows for figure in row[1:])
 
 
 @pytest.mark.slow
