@@ -20,7 +20,7 @@ FORMS = [
     ("connection options", "liferaft.CallerStubCreator", f"{TLS} token_file config address"),
     ("connection options", "liferaft.serve", f"{TLS} token_file config timeout"),
     ("connection options", "liferaft.CalleeStub", f"{TLS} token_file config timeout"),
-    ("liferaft serve", "liferaft.serve", "listen concurrent reload drain log_level"),
+    ("liferaft serve", "liferaft.serve", "listen reload drain log_level"),
     ("liferaft worker", "liferaft.Worker", "processes reload log_level"),
     ("liferaft http", "liferaft.http.Gateway", "listen actors allow_unauthenticated"),
     ("liferaft dashboard", "liferaft.dashboard.Dashboard", "listen open certificate key"),

@@ -184,6 +184,18 @@ async def test_a_class_without_annotations_is_hosted(gateway: Gateway, is_remote
     validate(gateway.openapi())
 
 
+@pytest.mark.parametrize("body", ["return self", "yield self"])
+async def test_a_result_that_a_server_would_refuse_is_not_sent(gateway: Gateway, body: str) -> None:
+    cls = module_of(f"@dataclass\nclass Model:\n _key: str\n def fit(self): {body}").Model
+    gateway.host(cls("a secret"), cls)
+
+    async with client_of(gateway) as client:
+        answer = await client.post("/Model/fit")
+
+    assert 500 == answer.status_code
+    assert "a secret" not in answer.text
+
+
 async def test_streams_are_lines_of_json(gateway: Gateway) -> None:
     async with client_of(gateway) as client:
         counted = await client.post("/todo/count", json={"to": 4})

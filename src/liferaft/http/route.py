@@ -62,7 +62,14 @@ class Route:
 
     def encode(self, result: Any) -> bytes:
         """Return a result, or an item of a stream, as JSON."""
-        return result if type(result) is _Json else self._result.encode(result)
+        if type(result) is _Json:
+            return result
+        # JSON would take any dataclass under `Any`, such as a `self` with all its attributes. So a
+        # local object's result must pass the check that a server makes.
+        if not is_stub(self._implementation):
+            items = self.method.result_items
+            (self.method.result.pack if items is None else items.encode)(result)
+        return self._result.encode(result)
 
     def decode(self, body: bytes) -> tuple[Any, ...]:
         """Parse the request body; raises `InvalidArgument` that names the invalid field."""

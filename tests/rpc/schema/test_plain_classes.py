@@ -9,6 +9,7 @@ import random
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
 
@@ -85,6 +86,24 @@ def test_a_queue_is_served(connect: Connect) -> None:
     assert ("scan", 1) == jobs.get()
     with pytest.raises(RemoteError, match="Empty"):
         jobs.get_nowait()
+
+
+def test_a_get_that_waits_needs_a_concurrent_queue(connect: Connect) -> None:
+    has_begun = threading.Event()
+
+    @liferaft.concurrent
+    class Waiting(queue.Queue[str]):
+        def _qsize(self) -> int:
+            has_begun.set()
+            return super()._qsize()
+
+    jobs = connect(Waiting())
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(jobs.get, timeout=60)
+        assert has_begun.wait(60)
+        jobs.put("scan")
+
+        assert "scan" == waiting.result()
 
 
 def test_a_counter_is_served(connect: Connect) -> None:

@@ -433,7 +433,7 @@ def _inheriting(where: str, method: Method, base: Method) -> Method:
             hint = typing.Optional[hint]  # noqa: UP045 - of any annotation
         # The override may have a default that the annotation of the base does not allow.
         has_new_default = all(own.default is not each for each in (own.empty, None, other.default))
-        if is_comparable and (not has_new_default or _fits(own.default, hint)):
+        if is_comparable and (not has_new_default or _can_be_sent(own.default, hint)):
             inherited[own.name] = hint
     # Do not inherit `-> None`. Overrides return values that their callers ignore, and such a call
     # would fail after it was executed.
@@ -443,7 +443,7 @@ def _inheriting(where: str, method: Method, base: Method) -> Method:
     return method._replace(hints=method.hints | inherited, untyped=untyped)
 
 
-def _fits(value: object, hint: Any) -> bool:
+def _can_be_sent(value: object, hint: Any) -> bool:
     try:
         ValueCodec(hint).pack(value)
     except (UnsupportedType, *ENCODING_ERRORS):
