@@ -17,7 +17,13 @@ from liferaft.http.problems import Statuses
 from liferaft.rpc.context.deadline import time_left
 from liferaft.rpc.runtime.stub import is_stub, method_of_stub
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, ThreadPool
-from liferaft.rpc.runtime.turns import QUEUED_TOO_LONG, ItemsInTurns, Turn, TurnQueue
+from liferaft.rpc.runtime.turns import (
+    QUEUED_TOO_LONG,
+    ItemsInTurns,
+    ItemsOutsideTransactions,
+    Turn,
+    TurnQueue,
+)
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.rpc.runtime.workers import awaited, runs_on_loop
 from liferaft.rpc.schema.description import StreamType
@@ -98,16 +104,18 @@ class Route:
             if self.is_streaming
             else CallThread(self._threads.submit)
         )
-        return await self._run(arguments, thread)
+        return await self._run(arguments, thread, iter)
 
-    async def _run(self, arguments: tuple[Any, ...], thread: CallThread) -> Any:
+    async def _run(
+        self, arguments: tuple[Any, ...], thread: CallThread, begin: Callable[[Any], Any]
+    ) -> Any:
         call = self.method.prepare(self._function, arguments)
         with contextlib.ExitStack() as stack:
             stack.callback(thread.close)
             blocking = functools.partial(_call_on_thread, call)
             result = await awaited(await thread.run(blocking) if self._is_blocking else call())
             if self.is_streaming and not hasattr(result, "__aiter__"):
-                result = ThreadIterator(await thread.run(functools.partial(iter, result)), thread)
+                result = ThreadIterator(await thread.run(functools.partial(begin, result)), thread)
                 stack.pop_all()
             return result
 
@@ -165,7 +173,7 @@ class SerialRoute(Route):
                 self._queue.warn(turn, asyncio.get_running_loop().time())
                 raise _QueuedTooLong(QUEUED_TOO_LONG) from None
             thread = CallThread(functools.partial(turn.submit, self._threads.start))
-            result = await self._run(arguments, thread)
+            result = await self._run(arguments, thread, ItemsOutsideTransactions)
             if self.is_streaming:
                 return ItemsInTurns(aiter(result), turn, self._freeze)
             return self._freeze(result)

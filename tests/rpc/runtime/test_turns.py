@@ -6,6 +6,7 @@ import operator
 import sqlite3
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol
 
 import httpx
@@ -17,6 +18,7 @@ from liferaft.rpc.runtime import streams
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.runtime.turns import Turn, TurnQueue, is_concurrent, queue_of
 from liferaft.rpc.schema.interface import Interface
+from tests.docs.pages import wait_until
 from tools.memory_network import MemoryNetwork
 
 LOOPTIME = pytest.mark.looptime(noop_cycles=0)
@@ -351,7 +353,7 @@ async def test_a_call_that_times_out_behind_another_says_so(
         await long
 
     assert ["+a", "-a"] == desk.events
-    assert 1 == caplog.text.count("Desk.note was given up while it waited behind Desk.work. The")
+    assert 1 == caplog.text.count("Desk.note was given up after it had waited behind Desk.work.")
 
 
 @LOOPTIME
@@ -525,6 +527,143 @@ def test_a_generator_is_not_closed_while_its_thread_waits_for_an_argument() -> N
     assert 1 == len(work)
     work.pop()()
     assert 1 == len(work)
+
+
+@LOOPTIME
+async def test_a_method_keeps_the_object_while_another_task_reads_its_argument() -> None:
+    class Batching(Desk):
+        async def batches(self, numbers: AsyncIterator[int]) -> AsyncIterator[int]:
+            reading = asyncio.ensure_future(anext(numbers, None))
+            await self.work("flush", 2)
+            yield await reading or 0
+
+    async def late() -> AsyncIterator[int]:
+        await asyncio.sleep(5)
+        yield 1
+
+    desk = Batching()
+    async with served(desk) as stub:
+        batches = stub.batches(late())
+        await asyncio.sleep(1)
+        await stub.work("other", 0)
+        assert [1] == [each async for each in batches]
+
+    assert ["+flush", "-flush", "+other", "-other"] == desk.events
+
+
+@LOOPTIME
+async def test_a_method_reads_its_own_stream_in_the_task_of_an_interceptor() -> None:
+    async def in_a_task(invocation: Invocation, proceed: Proceed) -> Any:
+        return await asyncio.ensure_future(proceed(invocation))
+
+    async with served(Desk(), interceptors=[in_a_task]) as stub:
+        assert 3 == await stub.total(stub.count(3, 1))
+
+
+async def test_a_method_keeps_the_object_while_another_thread_reads_its_argument() -> None:
+    class Forwarding(Table):
+        def forward(self, numbers: Iterator[int]) -> int:
+            self.begun.set()
+            with ThreadPoolExecutor(1) as pool:
+                return pool.submit(sum, numbers).result()
+
+    async def numbers() -> AsyncIterator[int]:
+        await asyncio.to_thread(table.begun.wait)
+        blocks.append(stub.blocks(1))
+        queue = queue_of(table, Table)
+        assert queue is not None
+        await asyncio.to_thread(wait_until, lambda: bool(queue.waiting) or queue.reader is not None)
+        yield 1
+
+    table = Forwarding()
+    blocks: list[AsyncIterator[bytes]] = []
+    async with served(table) as stub, asyncio.timeout(60):
+        assert 1 == await stub.forward(numbers())
+        assert 1 == len([each async for each in blocks[0]])
+
+
+class Full(Exception):
+    events: list[str]
+
+
+async def test_an_exception_is_encoded_before_the_next_call_changes_it() -> None:
+    class Failing(Table):
+        @liferaft.raises(Full)
+        def fail(self) -> None:
+            queue = queue_of(self, Table)
+            assert queue is not None
+            error = Full()
+            error.events = ["a"]
+            Turn(queue, Interface.of(Table).methods["echo"]).submit(
+                operator.call, error.events.clear
+            )
+            Turn(queue, Interface.of(Table).methods["echo"]).submit(operator.call, self.closed.set)
+            # This times out, unless the next calls run before the loop has the exception.
+            loop.call_soon_threadsafe(self.closed.wait, 0.1)
+            raise error
+
+    loop = asyncio.get_running_loop()
+    async with served(Failing()) as stub:
+        with pytest.raises(Full) as raised:
+            await stub.fail()
+
+    assert ["a"] == raised.value.events
+
+
+async def test_an_item_is_encoded_before_the_next_call_changes_it() -> None:
+    class Shelf:
+        async def books(self) -> AsyncIterator[list[str]]:
+            books, queue = ["a"], queue_of(self, Shelf)
+            assert queue is not None
+            Turn(queue, Interface.of(Table).methods["echo"]).submit(operator.call, books.clear)
+            yield books
+
+    async with served(Shelf()) as stub:
+        assert [["a"]] == [each async for each in stub.books()]
+
+
+@LOOPTIME
+async def test_a_reference_to_an_object_that_is_served_by_name_uses_its_queue() -> None:
+    desk = Desk()
+
+    class Office:
+        async def desk(self) -> Desk:
+            return desk
+
+    async with served(desk) as by_name, served(Office()) as office:
+        reference = await office.desk()
+        await asyncio.gather(by_name.work("a", 1), reference.work("b", 1))
+
+    assert ["+a", "-a", "+b", "-b"] == desk.events
+
+
+@LOOPTIME
+async def test_the_log_names_the_method_that_took_most_of_a_deadline(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with served(Desk()) as stub:
+        first = asyncio.ensure_future(stub.ask(lambda: asyncio.sleep(0.08)))
+        await asyncio.sleep(0.001)
+        with liferaft.deadline(0.1), pytest.raises(liferaft.DeadlineExceeded):
+            await stub.work("second", 1)
+        await first
+        await asyncio.sleep(0.1)
+
+    assert "Desk.work was given up after it had waited behind Desk.ask" in caplog.text
+
+
+async def test_the_gateway_closes_a_stream_whose_first_item_cannot_be_sent() -> None:
+    class Unfit(Desk):
+        async def items(self) -> AsyncIterator[Any]:
+            try:
+                yield object()
+            finally:
+                self.events.append("closed")
+
+    desk = Unfit()
+    async with over_http(desk) as client:
+        assert 500 == (await client.post("/items")).status_code
+        assert ["closed"] == desk.events
 
 
 async def test_the_gateway_encodes_a_result_before_the_next_call_changes_it() -> None:

@@ -334,11 +334,13 @@ def test_a_wrong_use_of_the_decorator_is_refused() -> None:
         "lambda f: lambda self, *args, _f=f: _f(self, *args)",
         "lambda f: (lambda held: lambda *args: held[0](*args))([functools.partial(f)])",
         "lambda f: (lambda cached: lambda *args: cached(*args))(functools.lru_cache(f))",
+        "lambda f: table.append(f) or (lambda n: lambda *args: table[n](*args))(len(table) - 1)",
     ],
 )
 def test_a_wrapper_without_a_signature_keeps_the_role_that_it_hides(decorator: str) -> None:
     own = module_of(f"""
         import functools
+        table = []
         hiding = {decorator}
         class Vault:
             @hiding

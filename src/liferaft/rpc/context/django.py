@@ -9,7 +9,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from liferaft.rpc.context.user_code import failed_to_load
 
@@ -42,12 +42,21 @@ def call_like_a_request(function: Callable[[], ResultT]) -> ResultT:
         close_old_connections()
 
 
-def close_old_connections() -> None:
-    """Close this thread's connections that are broken, or older than `CONN_MAX_AGE`."""
+def is_in_transaction() -> bool:
+    """Return whether this thread is inside a block of `transaction.atomic`."""
+    return "django.db" in sys.modules and any(each.in_atomic_block for each in _connections())
+
+
+def _connections() -> list[Any]:
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None or not sys.modules["django.conf"].settings.configured:
-        return
-    for connection in connections.all(initialized_only=True):
+        return []
+    return list(connections.all(initialized_only=True))
+
+
+def close_old_connections() -> None:
+    """Close this thread's connections that are broken, or older than `CONN_MAX_AGE`."""
+    for connection in _connections():
         if connection.in_atomic_block:
             continue  # That would end the transaction of the caller, such as a test case.
         try:

@@ -42,7 +42,7 @@ from liferaft.rpc.runtime.threads import (
     call_on_loop,
     close_iterator,
 )
-from liferaft.rpc.runtime.turns import ItemsInTurns, Turn
+from liferaft.rpc.runtime.turns import ItemsInTurns, ItemsOutsideTransactions, Turn
 from liferaft.rpc.runtime.workers import CALL, Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire import frames as wire
@@ -93,7 +93,9 @@ class StreamReader(AsyncIterator[Any]):
         unfit: Callable[[Exception], Exception],
         turn: Turn | None = None,
     ) -> None:
-        self._turn = turn
+        self.turn: Final = turn
+        self.is_read_by_method = False
+        """Whether a blocking method waits for the next item; see `Turn.may_pause_here`."""
         self._receiver = receiver
         self._decode = decode
         self._progress = progress
@@ -106,8 +108,12 @@ class StreamReader(AsyncIterator[Any]):
         while not self._receiver.is_ready:
             if self._receiver.is_closed or self._receiver.is_at_end or self._is_over():
                 raise StopAsyncIteration
-            wait = self._progress.wait
-            await (wait() if self._turn is None else self._turn.pause_during(wait))
+            turn = self.turn
+            # Keep the object if another task reads the stream, because the method may be running.
+            if turn is not None and (self.is_read_by_method or asyncio.current_task() is turn.task):
+                await turn.pause_during(self._progress.wait)
+            else:
+                await self._progress.wait()
         return self._take()
 
     async def some(self) -> list[Any]:
@@ -569,6 +575,12 @@ class ServedStreams:
 class BlockingReader(_BlockingItems):
     """The iterator that a blocking method gets for a stream argument; `next` blocks."""
 
+    def __next__(self) -> Any:
+        """See the base class."""
+        if not self._items and (turn := self._stream.turn) is not None:
+            self._stream.is_read_by_method = turn.may_pause_here
+        return super().__next__()
+
     def __aiter__(self) -> StreamReader:
         """Support `async for`, in case the method is an `async def` inside a plain decorator."""
         reader: StreamReader = self._stream
@@ -602,7 +614,8 @@ async def run_streaming(
             if job.turn is not None:
                 items = ItemsInTurns(items, job.turn, codec.encode)
         else:
-            iterator = await thread().run(functools.partial(iter, items))  # That may block too.
+            begin: Any = iter if job.turn is None else ItemsOutsideTransactions
+            iterator = await thread().run(functools.partial(begin, items))  # That may block too.
             items = _ReadAhead(iterator, codec, thread())
         if job.turn is not None:
             job.turn.release(CALL)  # From now on, each item takes its own turn.

@@ -15,14 +15,15 @@ import math
 import threading
 import weakref
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Hashable
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
-from liferaft.errors import InterfaceError
+from liferaft.errors import InterfaceError, UsageError
 from liferaft.operating_system import after_fork
+from liferaft.rpc.context.django import is_in_transaction
 from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
-from liferaft.rpc.runtime.threads import Start, call_on_loop, complete, do_nothing
+from liferaft.rpc.runtime.threads import Start, call_on_loop, close_iterator, complete, do_nothing
 from liferaft.rpc.schema.interface import MethodSignature
 
 logger = logging.getLogger("liferaft.rpc")
@@ -83,6 +84,11 @@ def queue_of(implementation: object, interface: type) -> "TurnQueue | None":
         return _queues.setdefault(id(implementation), TurnQueue(implementation))
 
 
+def hosted_queue(implementation: object) -> "TurnQueue | None":
+    """Return the queue of an object that a server or a gateway hosts as a serial one."""
+    return _queues.get(id(implementation))
+
+
 class TurnQueue:
     """The calls of one serial object. The turns change its attributes, while they hold `lock`.
 
@@ -102,6 +108,12 @@ class TurnQueue:
         self._implementation = implementation  # No other object must get its id.
         self._warned_at: dict[str, float] = {}
 
+    @property
+    def running(self) -> MethodSignature | None:
+        """The method for which the other calls wait."""
+        turn = self.reader or self.holder
+        return None if turn is None else turn.method
+
     def allows(self, turn: "Turn") -> bool:
         """Return whether a turn may take the object when there is no holder."""
         return self.reader is None or self.reader is turn or turn.gives_stream
@@ -116,12 +128,13 @@ class TurnQueue:
 
     def warn(self, waiting: "Turn", now: float) -> None:
         """Log that a call has waited in vain, once in a while for each method that held it up."""
-        if (running := self.reader or self.holder) is None or running is waiting:
+        method = self.running if waiting.is_waiting else waiting.blocker
+        if method is None:
             return
-        name = running.method.function.__qualname__
+        name = method.function.__qualname__
         if now - self._warned_at.get(name, -math.inf) >= WARN_INTERVAL:
             self._warned_at[name] = now
-            text = "a call of %s was given up while it waited behind %s. %s"
+            text = "a call of %s was given up after it had waited behind %s. %s"
             logger.warning(text, waiting.method.function.__qualname__, name, ADVICE)
 
 
@@ -146,13 +159,18 @@ class Turn:
     of them. So a function on a thread keeps the object after the call's task was cancelled.
     """
 
-    __slots__ = ("_keys", "_last", "method", "queue", "wait_count")
+    __slots__ = ("_keys", "_last", "blocker", "method", "queue", "task", "thread", "wait_count")
 
     def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
         self.queue: Final = queue
         self.method = method
         self.wait_count = 0
         """How often the turn has got the object after a wait."""
+        self.blocker: MethodSignature | None = None
+        """The method behind which this call was when its client was told that it waits."""
+        self.task: object = None
+        """The task in which the method runs. `thread` is the same for a method with a stream."""
+        self.thread: threading.Thread | None = None
         self._keys: set[Hashable] = set()
         self._last: Future[Any] | None = None
 
@@ -244,6 +262,8 @@ class Turn:
         """Hold the object for a function, which `start` passes to a thread when its turn comes."""
         future: Future[ResultT] = Future()
         future.add_done_callback(self.release)
+        if self.method.argument_items:
+            function = functools.partial(self._run_on_own_thread, function)
         begin = functools.partial(start, functools.partial(complete, function, future))
         previous = self._last
         if self.method.argument_items:
@@ -255,6 +275,45 @@ class Turn:
             # waiting generator must not be among them.
             self.hold(future, lambda: previous.add_done_callback(lambda _: begin()))
         return future
+
+    def _run_on_own_thread(self, function: Callable[[], ResultT]) -> ResultT:
+        self.thread = threading.current_thread()
+        return function()
+
+    @property
+    def may_pause_here(self) -> bool:
+        """Whether other calls may run while the current thread waits for an item of an argument.
+
+        If the method has passed its stream to another thread, the method itself may be running.
+        """
+        return threading.current_thread() is self.thread and not is_in_transaction()
+
+
+class ItemsOutsideTransactions(Iterator[Any]):
+    """Ends a blocking stream of a serial object that yields inside a transaction of Django.
+
+    Other calls use the same thread, and so the same connection. They would join the transaction,
+    and its rollback would undo writes that they have acknowledged.
+    """
+
+    def __init__(self, items: Any) -> None:
+        self._items: Iterator[Any] = iter(items)
+
+    def __next__(self) -> Any:
+        """Return the next item; raises `UsageError`."""
+        item = next(self._items)
+        if is_in_transaction():
+            self.close()
+            raise UsageError(
+                "a stream yielded inside a transaction, which other calls of the object would join."
+                " The transaction was rolled back. Yield outside of it, or decorate the class with"
+                " @liferaft.concurrent"
+            )
+        return item
+
+    def close(self) -> None:
+        """Close the iterator."""
+        close_iterator(self._items)
 
 
 class ItemsInTurns(AsyncIterator[Any]):
@@ -273,7 +332,12 @@ class ItemsInTurns(AsyncIterator[Any]):
         try:
             if not self._turn.hold(self):
                 await self._turn.take(self)
-            return self._encode(await anext(self._items))
+            item = await anext(self._items)
+            try:
+                return self._encode(item)
+            except Exception:
+                await self.aclose()  # The garbage collector would close it during another call.
+                raise
         finally:
             self._turn.release(self)
 

@@ -301,7 +301,8 @@ class Workers:
         if job.interruption is not None:
             return
         job.interruption = reason
-        if job.is_queued and job.turn is not None and isinstance(reason, DeadlineExceeded):
+        has_waited = job.is_queued or (job.turn is not None and job.turn.blocker is not None)
+        if has_waited and job.turn is not None and isinstance(reason, DeadlineExceeded):
             job.turn.queue.warn(job.turn, asyncio.get_running_loop().time())
         handle = job.handle
         if isinstance(handle, asyncio.Task):
@@ -338,6 +339,8 @@ class Workers:
         self, job: Job, context: contextvars.Context, loop: asyncio.AbstractEventLoop
     ) -> None:
         job.handle = loop.create_task(self._run_async(job, loop), context=context)
+        if job.turn is not None and job.turn.method.argument_items:
+            job.turn.task = job.handle
         deadline = job.deadline
         if deadline is not None and (self._timer is None or deadline < self._timer_at):
             self._watch(deadline, loop)
@@ -395,7 +398,7 @@ class Workers:
             if is_wanted or (renewed := exchange(job, outcome)) is None:
                 break
             context, outcome = renewed, renewed.run(_run_blocking, job, loop)
-        if turn is not None and isinstance(outcome, _Unfinished):
+        if turn is not None and isinstance(outcome, _Unfinished | BaseException):
             turn.hold(CALL)
         call_on_loop(loop, self._returned, job, context, outcome)
 
@@ -418,10 +421,25 @@ class Workers:
         if job.id:
             self._ids.remove(job.id)
             self._nested.discard(job)
-        if (turn := job.turn) is not None:
-            turn.release(CALL)
+        turn = job.turn
+        if turn is None:
+            job.done(outcome)
+        else:
             self._newly_queued.pop(job, None)
-        if turn is not None and turn.queue.waiting and job.interruption is None:
+            self._finish_turn(job, turn, outcome)
+        if self._idle is not None:
+            self._wake_stop()
+
+    def _finish_turn(self, job: Job, turn: Turn, outcome: CallFrame | BaseException) -> None:
+        if isinstance(outcome, BaseException):
+            self._send_replies()
+            try:
+                job.done(outcome)  # This encodes attributes that the next call may change.
+            finally:
+                turn.release(CALL)
+            return
+        turn.release(CALL)
+        if turn.queue.waiting:
             self._replies.append((job, outcome))
             if self._reply_timer is None:
                 loop = asyncio.get_running_loop()
@@ -430,8 +448,6 @@ class Workers:
             if self._replies:
                 self._send_replies()
             job.done(outcome)
-        if self._idle is not None:
-            self._wake_stop()
 
     def _send_replies(self) -> None:
         if self._reply_timer is not None:
@@ -505,8 +521,10 @@ class Workers:
     def _notify_queued(self, older: list[Job], loop: asyncio.AbstractEventLoop) -> None:
         """Notify the clients of the `older` jobs that still wait, and later those of the others."""
         for job in older:
-            if job.is_queued:
+            if job.is_queued and (turn := job.turn) is not None:
                 job.notify_queued()
+                if not turn.gives_stream:  # A client also gives up a stream when it has enough.
+                    turn.blocker = turn.queue.running
         newer, self._newly_queued = list(self._newly_queued), {}
         self._notice_timer = None
         if newer:

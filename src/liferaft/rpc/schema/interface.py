@@ -56,9 +56,9 @@ from liferaft.rpc.schema.reference_types import (
 )
 from liferaft.rpc.schema.roles import (
     ROLES,
-    Roles,
     class_of,
     common_roles,
+    mark_roles,
     refuse_private_roles,
     roles_in,
     roles_on,
@@ -117,7 +117,7 @@ def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
             raise InterfaceError("@overload would lose the role: put @liferaft.role below it")
         if ROLES in vars(decorated) and not hasattr(decorated, "__wrapped__"):
             raise InterfaceError(f"{decorated!r} has roles already: name all in one decorator")
-        setattr(decorated, ROLES, Roles(names))
+        mark_roles(decorated, names)
         return decorated
 
     return mark

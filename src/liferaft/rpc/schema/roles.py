@@ -9,6 +9,7 @@ import contextlib
 import functools
 import gc
 import inspect
+import weakref
 from collections.abc import Iterable
 from types import FunctionType, ModuleType
 from typing import Any, Final, cast
@@ -33,6 +34,17 @@ limit, a logger in a closure would lead to the roles of unrelated classes."""
 
 class Roles(frozenset[str]):
     """The value of `ROLES`. It has its own class, so that `_held_marks` recognizes it anywhere."""
+
+
+_marked: Final[list[weakref.ref[Any]]] = []
+"""The functions that have roles, for `_marks_by_name`."""
+
+
+def mark_roles(decorated: object, names: Iterable[str]) -> None:
+    """Put roles on a function or a class."""
+    setattr(decorated, ROLES, Roles(names))
+    if hasattr(decorated, "__qualname__") and type(decorated).__weakrefoffset__:
+        _marked.append(weakref.ref(decorated, _marked.remove))
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
@@ -60,7 +72,10 @@ def roles_in(cls: type, name: str) -> frozenset[str]:
     found += [roles for roles in inherited if roles]
     if cls in defining:
         member = _member_in(cls, name)
-        found += _held_marks(member) if _is_wrapper(member, attribute) else _hidden_marks(member)
+        if _is_defined_as(member, f"{cls.__qualname__}.{attribute}"):
+            found += _hidden_marks(member)
+        else:
+            found += _held_marks(member) or _marks_by_name(cls, member)
     if not found and name != attribute:
         return roles_in(cls, attribute)  # A client that may not read a property may not set it.
     return common_roles(f"{cls.__name__}.{attribute}", found)
@@ -172,11 +187,26 @@ def _hidden_marks(member: object) -> list[frozenset[str]]:
     return marks
 
 
-def _is_wrapper(member: object, name: str) -> bool:
-    """Return whether a member does not show a function of its name, as `functools.wraps` would."""
-    # Read the name from the code, because some decorators copy only `__name__`.
+def _is_defined_as(member: object, qualified_name: str) -> bool:
+    """Return whether a member shows the function of its `def`, as `functools.wraps` does."""
+    # Read the name from the code, because some decorators copy only the names.
     innermost = layers_of(member)[-1]
-    return type(innermost) is not FunctionType or innermost.__code__.co_name != name
+    return type(innermost) is FunctionType and innermost.__code__.co_qualname == qualified_name
+
+
+def _marks_by_name(owner: type, wrapper: object) -> list[frozenset[str]]:
+    """Return the roles of a function that its wrapper finds elsewhere, as in a global table."""
+    names = [
+        (owner.__module__, f"{owner.__qualname__}.{name}")
+        for name, member in vars(owner).items()
+        if member is wrapper or (type(member) is property and wrapper in (member.fget, member.fset))
+    ]
+    functions = (reference() for reference in _marked.copy())
+    return [
+        vars(each)[ROLES]
+        for each in functions
+        if each is not None and (each.__module__, each.__qualname__) in names
+    ]
 
 
 def _held_marks(wrapper: object) -> list[frozenset[str]]:
