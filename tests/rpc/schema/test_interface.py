@@ -226,7 +226,7 @@ FAULTS = [
     (Generates, r"Generates\.items is a generator"),
     (BlocksForAwaited, r"items -> return: this method is awaited: annotate it AsyncIterator"),
     (AwaitsForBlocking, r"add\(items\): this method blocks: annotate it Iterator"),
-    (OnewayStream, r"OnewayStream\.add is one-way: .* and take no stream"),
+    (OnewayStream, r"OnewayStream\.add is one-way, so it can take no stream"),
     (Open, r"Open\.add\(item\): ~T has an unbound type variable"),
     (LoudOneway, r"LoudOneway\.add is one-way: it must return None, not int"),
     (DefaultOfNothing, r"DefaultOfNothing\.add\(item\): the default cannot be sent"),

@@ -166,7 +166,8 @@ PUMP = """
             yield 1
 
         @liferaft.oneway
-        def poke(self): ...
+        def poke(self):
+            return self
 
         @property
         def level(self):
@@ -245,6 +246,17 @@ def test_generators_and_properties_need_no_annotations(connect: Connect, client:
     assert [1.5, (2, 3)] == list(pump.readings())
     assert [1] == list(pump.later())
     assert pump.poke() is None
+
+
+def test_the_result_of_a_one_way_method_is_dropped(
+    connect: Connect, caplog: pytest.LogCaptureFixture
+) -> None:
+    pump = connect(module_of(PUMP).Pump())
+
+    pump.poke()
+    pump.only()  # Calls run in order.
+
+    assert [] == caplog.messages
 
 
 def test_a_decorator_may_collect_the_items_of_a_generator(connect: Connect) -> None:
@@ -435,7 +447,7 @@ def test_plain_data_may_be_annotated_on_only_one_side(connect: Connect) -> None:
         class Camera:
             def echo(self, value: dict[str, Tree | None]) -> dict[str, Any]: ...
     """)
-    value = {"a": {"parts": [{"parts": []}]}, "b": None}
+    value: dict[str, Any] = {"a": {"parts": [{"parts": []}]}, "b": None}
 
     assert value == connect(camera_module().Camera(), typed.Camera).echo(value)
 

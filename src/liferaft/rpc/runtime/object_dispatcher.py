@@ -153,8 +153,9 @@ class _Notification(Job, eq=False, kw_only=True):
     name: str
 
     def encode(self, result: Any) -> CallFrame:
-        """See `Job`."""
-        return encode(result)
+        """Drop the result, which no client gets. Without an annotation, it may be any object."""
+        del result
+        return b""
 
     def done(self, outcome: CallFrame | BaseException) -> None:
         """See `Job`."""

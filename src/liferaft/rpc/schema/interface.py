@@ -321,10 +321,12 @@ class MethodSignature:
                 yield f"{items.where}: this method {how}: annotate it {wanted}[...]"
         if self.has_streams and self.has_references:
             yield f"{where} has both a stream and a reference: use two methods"
-        if self.is_oneway and (self.has_streams or self.has_references or result is not type(None)):
+        if self.is_oneway and result is not type(None):
+            yield f"{where} is one-way: it must return None, not {annotation_text(where, result)}"
+        if self.is_oneway and (self.argument_items or self.argument_walks):
             yield (
-                f"{where} is one-way: it must return None, not {annotation_text(where, result)},"
-                " and take no stream or reference"
+                f"{where} is one-way, so it can take no stream, callback or reference: remove the"
+                " decorator, and let the method start its work in a thread or a task"
             )
 
     def named_classes(self) -> Iterator[type]:
