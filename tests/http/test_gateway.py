@@ -173,12 +173,14 @@ async def test_a_class_without_annotations_is_hosted(gateway: Gateway, is_remote
         configured = await client.post("/Pump/configure", json=arguments)
         state = await client.post("/Pump/state")
         readings = await client.post("/Pump/readings")
+        poked = await client.post("/Pump/poke")
         checksum = await client.post("/Pump/checksum")
 
     assert [True, [2], True] == primed.json()
     assert [1, 2, [4, 5], 0, {"rate": 6}] == configured.json()
     assert {"mode": 2} == state.json()
     assert "1.5\n[2,3]\n" == readings.text
+    assert poked.json() is None
     assert 404 == checksum.status_code
     assert "because it is a static method" in checksum.json()["detail"]
     validate(gateway.openapi())

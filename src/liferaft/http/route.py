@@ -70,6 +70,8 @@ class Route:
         """Return a result, or an item of a stream, as JSON."""
         if type(result) is _Json:
             return result
+        if self.method.is_oneway:
+            return b"null"
         # JSON would take any dataclass under `Any`, such as a `self` with all its attributes. So a
         # local object's result must pass the check that a server makes.
         if not is_stub(self._implementation):

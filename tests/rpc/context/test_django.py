@@ -49,7 +49,17 @@ EXPORT = """
     try:
         next(shop.export())
     except liferaft.RemoteError as error:
-        print(error.remote_message)
+        print(error.remote_message[:37], *shop.order(), sep=", ")
+"""
+
+GATEWAY = """
+    import asyncio, httpx
+    from liferaft.http import Gateway
+
+    gateway = Gateway()
+    gateway.host(Shop(), Shop)
+    client = httpx.AsyncClient(transport=httpx.ASGITransport(gateway))
+    print(asyncio.run(client.post("http://localhost/Shop/export")).status_code)
 """
 
 UPLOAD = """
@@ -68,8 +78,12 @@ UPLOAD = """
 
 @pytest.mark.parametrize(
     ("program", "output"),
-    [(EXPORT, "a stream yielded inside a transaction"), (UPLOAD, "committed 1")],
-    ids=["a stream that yields", "a method that waits for an item"],
+    [
+        (EXPORT, "a stream yielded inside a transaction, committed"),
+        (GATEWAY, "500"),
+        (UPLOAD, "committed 1"),
+    ],
+    ids=["a stream that yields", "the same at the gateway", "a method that waits for an item"],
 )
 def test_a_transaction_is_not_shared(program: str, output: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", SHOP + program]

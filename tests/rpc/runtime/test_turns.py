@@ -623,21 +623,6 @@ async def test_an_item_is_encoded_before_the_next_call_changes_it() -> None:
 
 
 @LOOPTIME
-async def test_a_reference_to_an_object_that_is_served_by_name_uses_its_queue() -> None:
-    desk = Desk()
-
-    class Office:
-        async def desk(self) -> Desk:
-            return desk
-
-    async with served(desk) as by_name, served(Office()) as office:
-        reference = await office.desk()
-        await asyncio.gather(by_name.work("a", 1), reference.work("b", 1))
-
-    assert ["+a", "-a", "+b", "-b"] == desk.events
-
-
-@LOOPTIME
 async def test_the_log_names_the_method_that_took_most_of_a_deadline(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -53,7 +53,7 @@ from liferaft.rpc.runtime.references import ReferenceTable, Target
 from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.runtime.stuck_calls import Occupant, StuckCalls
 from liferaft.rpc.runtime.threads import ThreadPool
-from liferaft.rpc.runtime.turns import Turn, TurnQueue, hosted_queue
+from liferaft.rpc.runtime.turns import Turn, TurnQueue
 from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import Interface, MethodSignature
@@ -314,7 +314,7 @@ class ObjectDispatcher:
             return
         function, is_async = target.function(signature)
         job = _Notification(signature.prepare(function, values), None, name=method)
-        job.turn = self._turn_for(target, signature)
+        job.turn = self._turn_for(signature)
         if notification.metadata or target.contexts:
             # Use the call chain only to choose the context. `job.chain` stays empty, because the
             # sender does not wait for a one-way call and so cannot deadlock on it.
@@ -511,7 +511,7 @@ class ObjectDispatcher:
             number=number,
             size_bytes=len(request.frame),
             signature=signature,
-            turn=self._turn_for(target, signature),
+            turn=self._turn_for(signature),
         )
         if call.metadata or target.contexts:
             execution.chain = call_chain.take_from(call.metadata)
@@ -524,11 +524,8 @@ class ObjectDispatcher:
             is_async = self._prepare(execution, target, values)
         self.workers.start(execution, is_async=is_async)
 
-    def _turn_for(self, target: Target, signature: MethodSignature) -> Turn | None:
+    def _turn_for(self, signature: MethodSignature) -> Turn | None:
         queue = self.workers.queue
-        if target is not self._own and not self._is_called_back:
-            # A referenced object may also be served under its own name.
-            queue = hosted_queue(target.value) or queue
         return None if queue is None else Turn(queue, signature)
 
     def _decode(self, signature: MethodSignature, arguments: msgspec.Raw) -> tuple[Any, ...]:

@@ -84,11 +84,6 @@ def queue_of(implementation: object, interface: type) -> "TurnQueue | None":
         return _queues.setdefault(id(implementation), TurnQueue(implementation))
 
 
-def hosted_queue(implementation: object) -> "TurnQueue | None":
-    """Return the queue of an object that a server or a gateway hosts as a serial one."""
-    return _queues.get(id(implementation))
-
-
 class TurnQueue:
     """The calls of one serial object. The turns change its attributes, while they hold `lock`.
 

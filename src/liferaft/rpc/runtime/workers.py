@@ -398,8 +398,9 @@ class Workers:
             if is_wanted or (renewed := exchange(job, outcome)) is None:
                 break
             context, outcome = renewed, renewed.run(_run_blocking, job, loop)
-        if turn is not None and isinstance(outcome, _Unfinished | BaseException):
-            turn.hold(CALL)
+        needs_loop = isinstance(outcome, _Unfinished | BaseException)
+        if turn is not None and needs_loop and not loop.is_closed():
+            turn.hold(CALL)  # The loop releases it, in `_finish`.
         call_on_loop(loop, self._returned, job, context, outcome)
 
     def _returned(self, job: Job, context: contextvars.Context, outcome: "_Outcome") -> None:

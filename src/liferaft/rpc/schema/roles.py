@@ -72,10 +72,9 @@ def roles_in(cls: type, name: str) -> frozenset[str]:
     found += [roles for roles in inherited if roles]
     if cls in defining:
         member = _member_in(cls, name)
-        if _is_defined_as(member, f"{cls.__qualname__}.{attribute}"):
-            found += _hidden_marks(member)
-        else:
-            found += _held_marks(member) or _marks_by_name(cls, member)
+        found += _hidden_marks(member)
+        if not _is_defined_as(member, f"{cls.__qualname__}.{attribute}"):
+            found += _held_marks(layers_of(member)[-1]) + _marks_by_name(cls, member)
     if not found and name != attribute:
         return roles_in(cls, attribute)  # A client that may not read a property may not set it.
     return common_roles(f"{cls.__name__}.{attribute}", found)
