@@ -19,6 +19,9 @@ class ActorClassStatus(Struct, frozen=True):
     mail that is next in line for a worker or for its busy actor. `failures` counts the attempts
     that were undone, `crashes` the turns that lost their worker, and `raised` the declared
     exceptions of messages and timers.
+
+    `size_bytes` is all that the class counts for the two quotas: states, histories, timers, mail
+    and dead letters.
     """
 
     name: str
@@ -32,6 +35,7 @@ class ActorClassStatus(Struct, frozen=True):
     failures: int
     crashes: int
     raised: int
+    size_bytes: int = 0
 
 
 class WorkerStatus(Struct, frozen=True):

@@ -66,7 +66,7 @@ KEYS_PER_PAGE: Final = 1000
 class ActorStore:
     """Stores actors for `liferaft.Actors` and `liferaft.Worker`; programs use those classes."""
 
-    liferaft_version = 5
+    liferaft_version = 6
 
     # The simulator and `LocalActors` derive classes with other leases.
     WORKER_LEASE: ClassVar[float] = 5.0
@@ -232,6 +232,7 @@ class ActorStore:
                 " workers of this class first"
             )
         deleted = self._deletions.delete_slice(class_name)
+        self._pages.sweep()  # The class is in use until its last page is gone.
         self._end_command()
         return deleted
 

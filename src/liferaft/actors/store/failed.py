@@ -246,7 +246,7 @@ class FailedMail(StatePart):
         actor = failed.mail.actor
         figures = self._ledger.classes[class_of(actor)]
         table.store(self._table, failed)
-        self._ledger.quota.used_bytes += failed_bytes(failed)
+        self._ledger.count(actor, failed_bytes(failed))
         if isinstance(failed, Retry):
             figures.count_retrying(actor, 1)
             self._alarms.add(RetryAlarm(failed.due, actor, failed.id))
@@ -260,7 +260,7 @@ class FailedMail(StatePart):
         actor = failed.mail.actor
         figures = self._ledger.classes[class_of(actor)]
         table.remove(self._table, failed.key)
-        self._ledger.quota.used_bytes -= failed_bytes(failed)
+        self._ledger.count(actor, -failed_bytes(failed))
         if isinstance(failed, Retry):
             figures.count_retrying(actor, -1)
             self._alarms.cancel(RetryAlarm(failed.due, actor, failed.id))

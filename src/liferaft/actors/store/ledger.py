@@ -10,6 +10,7 @@ from liferaft.actors.mail import (
     MAIL_BYTES,
     Mail,
     StoreRoom,
+    class_of,
     space_of,
 )
 from liferaft.recipes.quota import MIB, Quota, text_bytes
@@ -49,11 +50,12 @@ class ClassFigures(Struct, gc=False):
     failures: int = 0
     crashes: int = 0
     raised: int = 0
+    size_bytes: int = 0
 
     @property
     def is_used(self) -> bool:
         """Whether any part of the store has an item of this class."""
-        return any((self.workers, self.actors, self.mails, self.retrying, self.dead_letters))
+        return any((self.workers, self.mails, self.size_bytes))
 
     def count_retrying(self, actor: str, change: int) -> None:
         """Change the number of an actor's failing mails, which wait or run again."""
@@ -121,22 +123,26 @@ class Ledger(StatePart):
         self.last_id = self.last_id + 1 if self.last_id >= lowest else lowest
         return self.last_id
 
-    def keep(self, data: bytes) -> bytes | Blob:
+    def count(self, actor: str, memory_bytes: int, disk_bytes: int = 0) -> None:
+        """Add bytes of an actor to the quotas and to its class. They may be negative."""
+        self.quota.used_bytes += memory_bytes
+        self.disk_quota.used_bytes += disk_bytes
+        self.classes[class_of(actor)].size_bytes += memory_bytes + disk_bytes
+
+    def keep(self, actor: str, data: bytes) -> bytes | Blob:
         """Count a value for the quotas, and return it in the form that a row holds.
 
         The part that holds it lists it in `kept_values`, and calls `release` when it drops it.
         """
         memory_bytes, disk_bytes = space_of(len(data), self.inline_bytes_max)
-        self.quota.used_bytes += memory_bytes
-        self.disk_quota.used_bytes += disk_bytes
+        self.count(actor, memory_bytes, disk_bytes)
         return store_blob(data) if disk_bytes else data
 
-    def release(self, value: bytes | Blob) -> None:
+    def release(self, actor: str, value: bytes | Blob) -> None:
         """Stop counting a value that `keep` has returned."""
         # The size decides, and not the type: without a node, a large value is also bytes.
         memory_bytes, disk_bytes = space_of(len(value), self.inline_bytes_max)
-        self.quota.used_bytes -= memory_bytes
-        self.disk_quota.used_bytes -= disk_bytes
+        self.count(actor, -memory_bytes, -disk_bytes)
 
     def room(self) -> StoreRoom:
         """Return the bytes that the commands of actors may still add."""

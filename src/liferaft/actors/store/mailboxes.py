@@ -150,7 +150,7 @@ class Mailboxes(StatePart):
         figures = self._ledger.classes[mailbox.class_name]
         figures.mails -= len(mailbox.mails)
         figures.count_retrying(mailbox.key.actor, -mailbox.failing)
-        self._ledger.quota.used_bytes -= mailbox.size_bytes
+        self._ledger.count(mailbox.key.actor, -mailbox.size_bytes)
         self._ledger.count_waiting(-mailbox.size_bytes)
         mailbox.mails = {}
         mailbox.size_bytes = 0
@@ -271,7 +271,7 @@ class Mailboxes(StatePart):
         if mail.kind == "query":
             figures.query_bytes += added_bytes
         else:
-            self._ledger.quota.used_bytes += added_bytes
+            self._ledger.count(mail.actor, added_bytes)
 
     def _list(self, mailbox: Mailbox) -> None:
         mailbox.is_listed = True

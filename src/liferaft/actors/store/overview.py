@@ -155,6 +155,7 @@ class Overview(StatePart):
             failures=figures.failures,
             crashes=figures.crashes,
             raised=figures.raised,
+            size_bytes=figures.size_bytes,
         )
 
     def _backlog_waits(self, name: str) -> Iterator[float]:

@@ -66,9 +66,9 @@ class Pages(StatePart):
             self.drop_all(actor)
             return
         for page in effects.pages:
-            body = self._ledger.keep(page.body)
+            body = self._ledger.keep(actor, page.body)
             table.store(self._table, PageRow(actor, page.history, page.first, page.last, body))
-            self._ledger.quota.used_bytes += page_row_bytes(actor)
+            self._ledger.count(actor, page_row_bytes(actor))
         for drop in effects.drops:
             self._drop((actor, drop.history, 0), (actor, drop.history, drop.before))
 
@@ -85,8 +85,8 @@ class Pages(StatePart):
             rows = list(islice(table.rows(self._table, start, end), SLICE - work))
             for row in rows:
                 table.remove(self._table, row.key)
-                self._ledger.release(row.body)
-                self._ledger.quota.used_bytes -= page_row_bytes(row.actor)
+                self._ledger.release(row.actor, row.body)
+                self._ledger.count(row.actor, -page_row_bytes(row.actor))
             self._drop(start, end)
             work += 1 + len(rows)
         if self._dropped:

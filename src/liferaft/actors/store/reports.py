@@ -198,7 +198,7 @@ class Reports(StatePart):
             self._mailboxes.write_row(Row(mail.actor), mailbox)
         elif report.state is not None and effects is None and not mailbox.has_timers:
             # Nothing of the old row remains, so most commands need not read it.
-            state = self._ledger.keep(report.state)
+            state = self._ledger.keep(mail.actor, report.state)
             new = Row(mail.actor, state, self._ledger.next_id(), version)
             self._mailboxes.write_row(new, mailbox)
         elif report.state is not None or effects is not None:
@@ -207,7 +207,7 @@ class Reports(StatePart):
             if report.state is None:
                 new = Row(mail.actor, old.state, old.revision, version, timers)
             else:
-                state = self._ledger.keep(report.state)
+                state = self._ledger.keep(mail.actor, report.state)
                 new = Row(mail.actor, state, self._ledger.next_id(), version, timers)
             self._mailboxes.write_row(new, mailbox)
         if effects is None:

@@ -94,7 +94,7 @@ class Rows(StatePart):
             self._track_size(new)
         if old.revision != new.revision:
             if old.state is not None:
-                self._ledger.release(old.state)
+                self._ledger.release(new.key, old.state)
             self._clients.wake(new.key)
 
     def names_from(self, first: str) -> Iterator[str]:
@@ -127,10 +127,10 @@ class Rows(StatePart):
         figures = self._ledger.classes[class_of(actor)]
         if old.exists:
             figures.actors -= 1
-            self._ledger.quota.used_bytes -= _row_bytes(old)
+            self._ledger.count(actor, -_row_bytes(old))
         if new.exists:
             figures.actors += 1
-            self._ledger.quota.used_bytes += _row_bytes(new)
+            self._ledger.count(actor, _row_bytes(new))
         if not (old.timers or new.timers):
             return
         if change := len(new.failed_timers()) - len(old.failed_timers()):
