@@ -261,3 +261,18 @@ def test_a_worker_in_fastapi_commits_its_methods_after_sigterm(site: Site) -> No
     server.wait(DEADLINE)
     assert "Application shutdown complete" in site.log()
     assert [] == site.benches.status().workers
+
+
+@pytest.mark.parametrize("options", [[], ["--log-level=info"]], ids=["default", "explicit"])
+def test_a_module_that_logs_at_import_does_not_hide_that_the_worker_is_ready(
+    site: Site, options: list[str]
+) -> None:
+    site.edit('EDITION = "first"', 'import logging\nlogging.info("imported")')
+    worker = site.worker(*options)
+    site.begin("hold")
+
+    worker.send_signal(signal.SIGINT)
+    site.wait_until_stopping()
+
+    assert [worker.pid] == site.registered()
+    assert bool(options) == ("finishing the running methods" in site.log())

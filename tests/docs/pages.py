@@ -117,7 +117,7 @@ class Shell:
         if command.startswith("liferaft worker") and note == "own terminal" and not shown:
             # On a busy machine, its start can take longer than the next call waits.
             command += " 2>&1"
-            shown = "... liferaft.actors: worker ... runs"
+            shown = "... liferaft.actors.ready: worker ... runs"
         expected = re.search(r"# exit status (\d+)$", command)
 
         def has_started() -> bool:

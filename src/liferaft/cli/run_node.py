@@ -50,6 +50,8 @@ def run(
     # that prints while it is imported must not come first.
     with redirect_stdout(sys.stderr):
         options = NodeOptions.of(settings, load_objects(settings.object or (), recipes))
+    # A module may have replaced the configuration of the log.
+    log_to_stderr(settings.log_level.upper(), settings.log_format, settings.id, overrides=True)
     # A parent process, such as `liferaft up`, says this once for all its nodes.
     if IS_WINDOWS and not stop_with_stdin:
         logging.getLogger("liferaft.node").warning(FOR_DEVELOPMENT)

@@ -55,7 +55,7 @@ def serve(
     reload: bool = False,
     drain: Annotated[float, Parameter(validator=Number(gte=0))] = 25.0,
     tokens: str = "",
-    log_level: Literal["debug", "info", "warning", "error"] = "warning",
+    log_level: Literal["debug", "info", "warning", "error"] | None = None,
     connection: ConnectionOptions = UNSET,
     json: Json = False,
     supervised: Annotated[bool, Parameter(show=False)] = False,
@@ -94,7 +94,8 @@ def serve(
         File with the digests of the accepted tokens, from `liferaft certs token --file`; by
         default the setting tokens.
     log_level
-        Lowest level of log messages on stderr.
+        Lowest level of log messages on stderr. It overrides a module's own configuration of
+        logging. Without either, the level is warning.
     """
     if advertise and not (register and listen):
         raise ConfigurationError("--advertise needs --register, and --listen such as 0.0.0.0:7600")
@@ -128,8 +129,9 @@ def serve(
         # The server enlarges the pool if the object turns out to be concurrent.
         pool = ThreadPool(1, "liferaft-worker")
         implementation = await _make(found, pool)
-        # This comes after the user's code, whose own configuration of the log has priority.
-        log_to_stderr(log_level.upper(), "text", "")
+        # This comes after the user's code, which may configure the log.
+        level = (log_level or "warning").upper()
+        log_to_stderr(level, "text", "", overrides=log_level is not None)
         try:
             server = await api.aserve(
                 WithThreads(implementation, pool),

@@ -9,13 +9,14 @@ from typing import Annotated, Literal
 from cyclopts import Parameter
 from cyclopts.validators import Number
 
+from liferaft.actors.worker.exchange import ready_log
 from liferaft.actors.worker.worker import CONCURRENCY, Worker
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.supervisor import StopRequest, Supervisor, supervised_command
 from liferaft.errors import ConfigurationError
 from liferaft.node.loader import find_named
-from liferaft.node.log_format import log_to_stderr
+from liferaft.node.log_format import always_print, log_to_stderr
 from liferaft.rpc.context.django import set_up_django
 
 
@@ -25,7 +26,7 @@ def worker(
     time_limit: float | None = None,
     processes: Annotated[int | None, Parameter(validator=Number(gte=1, lte=256))] = None,
     reload: bool = False,
-    log_level: Literal["debug", "info", "warning", "error"] = "info",
+    log_level: Literal["debug", "info", "warning", "error"] | None = None,
     connection: ConnectionOptions = UNSET,
     supervised: Annotated[bool, Parameter(show=False)] = False,
 ) -> int:
@@ -51,12 +52,14 @@ def worker(
         For development: when a Python file below the current directory changes, finish the running
         methods and start again.
     log_level
-        Lowest level of log messages on stderr.
+        Lowest level of log messages on stderr. It overrides a module's own configuration of
+        logging. Without either, the level is info.
     """
     if not classes:
         raise ConfigurationError("name a class, as in `liferaft worker shop:Cart`")
+    level = (log_level or "info").upper()
     if processes or reload:
-        log_to_stderr(log_level.upper(), "text", "")
+        log_to_stderr(level, "text", "")
         options = {"concurrency": concurrency, "time_limit": time_limit, "log_level": log_level}
         command = supervised_command(
             ["worker", *classes], options | asdict(connection), reload=reload
@@ -69,8 +72,9 @@ def worker(
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     set_up_django()
     found = [_find_class(each) for each in classes]
-    # This comes after the imports, so that a module's own configuration of the log has priority.
-    log_to_stderr(log_level.upper(), "text", "")
+    # This comes after the imports, because a module may configure the log.
+    log_to_stderr(level, "text", "", overrides=log_level is not None)
+    always_print(ready_log)
     running = Worker(
         found, cluster=connection.client(), concurrency=concurrency, time_limit=time_limit
     )

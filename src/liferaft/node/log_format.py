@@ -13,18 +13,52 @@ from liferaft.rpc.wire.exceptions import make_printable
 TEXT_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
-def log_to_stderr(level: int | str, log_format: str, node_id: str) -> None:
-    """Configure the root logger. `log_format` is "text" or "json"."""
+def log_to_stderr(
+    level: int | str, log_format: str, node_id: str, *, overrides: bool = False
+) -> None:
+    """Configure the root logger. `log_format` is "text" or "json"; see `log_to`."""
+    log_to(_stderr_handler(log_format, node_id), level, overrides=overrides)
+
+
+def always_print(logger: logging.Logger) -> None:
+    """Print the records of one logger on stderr, however the other loggers are configured."""
+    logger.setLevel(logging.INFO)
+    logger.handlers = [_stderr_handler("text", "")]
+    logger.propagate = False
+
+
+def log_to(handler: logging.Handler, level: int | str, *, overrides: bool) -> None:
+    """Give the root logger a handler and a level, unless a module has configured it.
+
+    With `overrides`, the level applies nevertheless, and the module's handlers stay.
+    """
+    root = logging.root
+    logging.basicConfig(level=level, handlers=[handler])
+    if overrides:
+        logging.disable(logging.NOTSET)
+        root.setLevel(level)
+        # A second handler for the same stream would print each line twice.
+        stream = getattr(handler, "stream", handler)
+        same = [each for each in root.handlers if getattr(each, "stream", each) is stream]
+        if same:
+            same[0].setLevel(logging.NOTSET)
+        else:
+            root.addHandler(handler)
+    for name, logger in list(root.manager.loggerDict.items()):
+        if name.partition(".")[0] == "liferaft" and isinstance(logger, logging.Logger):
+            # By default, `dictConfig` in a user's module disables all loggers that exist.
+            logger.disabled = False
+            if overrides:
+                logger.setLevel(logging.NOTSET)
+
+
+def _stderr_handler(log_format: str, node_id: str) -> logging.Handler:
     handler = logging.StreamHandler(sys.stderr)
     is_json = log_format == "json"
     handler.setFormatter(_JsonFormatter(node_id) if is_json else logging.Formatter(TEXT_FORMAT))
     if not is_json:
         handler.addFilter(make_printable)
-    logging.basicConfig(level=level, handlers=[handler])
-    # By default, `dictConfig` in a user's module disables all loggers that exist at that time.
-    for name, logger in list(logging.root.manager.loggerDict.items()):
-        if name.partition(".")[0] == "liferaft" and isinstance(logger, logging.Logger):
-            logger.disabled = False
+    return handler
 
 
 class _JsonFormatter(logging.Formatter):

@@ -5,6 +5,7 @@ one. Each commit also renews the lease.
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -20,6 +21,9 @@ from liferaft.errors import ClusterReplaced, PermissionDenied
 from liferaft.recipes.errors import Lost
 from liferaft.recipes.helpers.base import AsyncHelper, persist
 from liferaft.rpc.runtime.typed_calls import acall
+
+ready_log: Final = logging.getLogger("liferaft.actors.ready")
+"""Has only the line that says that a worker is ready, which `liferaft worker` always prints."""
 
 RENEWAL_INTERVAL: Final = 1.0
 GATHER_INTERVAL: Final = 0.001
@@ -52,7 +56,7 @@ class Exchange(AsyncHelper[ActorStore]):
             try:
                 worker_id: int = await persist(register)
                 self.worker_id = worker_id
-                log.info("worker %s runs %s", name, ", ".join(classes))
+                ready_log.info("worker %s runs %s", name, ", ".join(classes))
                 await run_together(
                     self._take_turns(store, worker_id), self._commit(store, worker_id)
                 )

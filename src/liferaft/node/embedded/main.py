@@ -37,6 +37,7 @@ from liferaft.node.embedded.messages import (
 )
 from liferaft.node.embedded.process import remove_socket
 from liferaft.node.loader import make_objects
+from liferaft.node.log_format import log_to
 from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.node.watchdog import Watchdog
 from liferaft.operating_system import end_descriptor
@@ -157,6 +158,7 @@ class _Program:
                 check_directory(Path(start.settings.data))
             classes = {name: load_class(source) for name, source in start.classes.items()}
             self._options = NodeOptions.of(start.settings, make_objects(classes))
+            log_to(self._reporter, level, overrides=True)  # A module may have configured the log.
             self._node.run_until_stopped()
         except Exception as error:  # noqa: BLE001 - the error is reported to the application
             self._reporter.report(_failed(error))

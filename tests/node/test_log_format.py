@@ -1,0 +1,58 @@
+"""The level of a command's log, after a module has configured `logging` at its import."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from liferaft.testing.processes import free_addresses
+from tests.cli.recipes import LIFERAFT
+from tests.running import output_of, running
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+PROGRAM = """
+import logging, logging.config
+from liferaft.node.log_format import log_to_stderr
+log = logging.getLogger("liferaft.actors")
+{configuration}
+log_to_stderr("INFO", "text", "", overrides={overrides})
+log.info("the line")
+"""
+
+
+def log_after(configuration: str, *, overrides: bool) -> str:
+    program = PROGRAM.format(configuration=configuration, overrides=overrides)
+    return subprocess.check_output(
+        [sys.executable, "-c", program], stderr=subprocess.STDOUT, text=True
+    )
+
+
+@pytest.mark.parametrize(
+    "configuration",
+    [
+        "logging.info('imported')",
+        "logging.basicConfig(handlers=[logging.NullHandler()])",
+        "logging.basicConfig(); logging.root.handlers[0].setLevel('ERROR')",
+        "logging.config.dictConfig({'version': 1, 'loggers': {'liferaft': {'level': 'ERROR'}}})",
+        "logging.disable()",
+    ],
+)
+def test_an_explicit_level_wins_and_each_line_is_printed_once(configuration: str) -> None:
+    assert 1 == log_after(configuration, overrides=True).count("the line")
+
+
+def test_a_default_level_does_not_replace_that_of_a_module() -> None:
+    assert "" == log_after("logging.basicConfig(level='ERROR')", overrides=False)
+
+
+def test_a_module_does_not_silence_a_node(tmp_path: Path) -> None:
+    (tmp_path / "quiet.py").write_text(
+        "import logging\nlogging.root.setLevel('ERROR')\n"
+        "class Quiet:\n    def do(self) -> None: ...\n"
+    )
+    options = ["--id=n1", f"--peers=n1={free_addresses(1)[0]}", "--object=quiet:Quiet"]
+    command = [*LIFERAFT, "node", *options, "--data=data"]
+    with running(*command, stderr=subprocess.STDOUT, cwd=tmp_path) as node:
+        assert any("INFO" in line and "leader" in line for line in output_of(node))
