@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
 from liferaft.actors.mail import VALUE_BYTES_MAX, VOLUME_IS_FULL
-from liferaft.actors.status import ActorClassStatus, ActorsStatus
+from liferaft.actors.status import ActorClassStatus, ActorsStatus, quota_bytes
 from liferaft.actors.store import ActorStore
 from liferaft.catalog import RECIPES
 from liferaft.cluster.status.report import NodeStatus, Problem
@@ -33,10 +33,11 @@ async def read_warnings(
     async def read(name: str) -> list[Problem]:
         try:
             stub = await stub_of(RECIPES[name])
-            warnings = list(quota_warnings(name, await acall(stub.quota)))
-            if RECIPES[name] is ActorStore:
-                warnings += quota_warnings(name, await acall(stub.disk_quota), "disk")
-                warnings += actor_warnings(await acall(stub.status))
+            status = await acall(stub.status) if RECIPES[name] is ActorStore else None
+            warnings = list(quota_warnings(name, await acall(stub.quota), "memory", status))
+            if status is not None:
+                warnings += quota_warnings(name, await acall(stub.disk_quota), "disk", status)
+                warnings += actor_warnings(status)
         except InterfaceMismatch:
             return []  # A user's class has the name of a recipe, such as Counter.
         except LiferaftError as error:
@@ -62,13 +63,26 @@ def backup_warnings(statuses: Iterable[NodeStatus]) -> Iterator[Problem]:
             )
 
 
-def quota_warnings(recipe: str, quota: Quota, kind: QuotaKind = "memory") -> Iterator[Problem]:
-    """Yield a warning if a quota of a recipe is full or nearly full."""
+def quota_warnings(
+    recipe: str, quota: Quota, kind: QuotaKind = "memory", actors: ActorsStatus | None = None
+) -> Iterator[Problem]:
+    """Yield a warning if a quota of a recipe is full or nearly full.
+
+    For a quota of the `actors`, it names the class that uses most.
+    """
     used_bytes = quota.used_bytes
     limit_bytes = quota.limit_bytes
     if used_bytes >= FULL_SHARE * limit_bytes:
         level = "full" if used_bytes >= limit_bytes else "nearly full"
         option = " --disk" if kind == "disk" else ""
+        cause = f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit"
+        action = "delete data, or raise the quota"
+        command = f"liferaft quota {recipe} SIZE{option}"
+        if actors is not None and actors.classes:
+            class_bytes, name = max((quota_bytes(each, kind), each.name) for each in actors.classes)
+            cause += f"; {name} uses {class_bytes:,} bytes"
+            action = f"shrink or delete the largest actors, or raise the quota with `{command}`"
+            command = f"{_command('keys', name)} --largest --by {kind}"
         yield Problem(
             "quota_full",
             facts={
@@ -78,9 +92,9 @@ def quota_warnings(recipe: str, quota: Quota, kind: QuotaKind = "memory") -> Ite
                 "limit_bytes": limit_bytes,
             },
             text=f"the {kind} quota of {recipe} is {level}",
-            cause=f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit",
-            action="delete data, or raise the quota",
-            command=f"liferaft quota {recipe} SIZE{option}",
+            cause=cause,
+            action=action,
+            command=command,
             section="a-quota-is-full",
         )
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from liferaft.actors.history_end import HistoryEnd as HistoryEnd
 from liferaft.actors.status import ActorClassStatus as ActorClassStatus
 from liferaft.actors.status import ActorCode as ActorCode
+from liferaft.actors.status import ActorSize as ActorSize
 from liferaft.actors.status import ActorsStatus as ActorsStatus
 from liferaft.actors.status import Deleted as Deleted
 from liferaft.actors.status import FailingMail as FailingMail

@@ -28,6 +28,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.store import admission, clients
 from liferaft.recipes import Lost
+from liferaft.replicated.hosted_object import GAUGES_MAX
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.checks.actors import check_store, unfinished_work
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report, sent, timer, wait
@@ -411,7 +412,7 @@ def test_a_bad_request_changes_nothing(bench: Bench, bad: MailRequest) -> None:
 def test_unused_classes_make_room_for_new_ones(bench: Bench) -> None:
     requests = [MailRequest(n, "message", f"C{n}/a", "m") for n in range(81)]
     assert ["limit"] == bench.submit(*requests)
-    assert len(bench.clock.gauges()) < 1000
+    assert len(bench.clock.gauges()) < GAUGES_MAX
     with pytest.raises(LimitReached):
         Hand(bench)
 

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, aclosing, closing
 from pathlib import Path
@@ -144,7 +145,8 @@ def test_actors_are_listed_in_pages_shown_and_deleted(run: Command) -> None:
         run(f"call Cart.add --key {key} tea")
 
     assert "page-a\npage-b" == run("actors keys Cart --prefix page- --limit 2")
-    assert '"page-c"' == run("actors keys Cart --prefix page- --after page-b --json")
+    last = json.loads(run("actors keys Cart --prefix page- --after page-b --json"))
+    assert "page-c" == last["key"]
     shown = run("actors show Cart page-a")
     assert "items = {'tea': 1}" in shown
     assert "fail(text='expired')" in shown
@@ -222,12 +224,36 @@ def test_dead_letters_are_listed_retried_and_dropped(run: Command) -> None:
     assert "dead letters dropped: 2" == run("actors drop Cart --all")
 
 
+def test_keys_have_sizes_in_a_terminal_and_the_largest_can_be_listed(
+    run: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run("call Cart.add --key size-a tea")
+    run(f"call Cart.add --key size-b {'x' * 50_000}")
+    run("call Cart.add --key size-b tea")
+    run(f"call Cart.add --key size-c {'x' * 900}")
+    run("call Cart.add --key size-c tea")
+
+    def rows(options: str) -> list[list[str]]:
+        output = run(f"actors keys Cart --prefix size- {options}")
+        return [line.split() for line in output.splitlines()]
+
+    assert [["size-a"], ["size-b"], ["size-c"]] == rows("")
+    assert ["KEY", "size-b", "size-c"] == [row[2] for row in rows("--largest --limit 2")]
+    assert "size-c" == rows("--by memory")[1][2]
+    assert rows("--largest")[1][1].startswith("50,")
+    with_sizes = rows("--sizes")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert with_sizes == rows("")
+
+
 def test_the_quota_of_actors_can_be_changed(run: Command) -> None:
     with ExitStack() as stack:
         stack.callback(run, "quota ActorStore 256MiB")
         run("quota ActorStore 0")
 
-        assert "liferaft quota ActorStore" in run("call Cart.add --key a tea", 5)
+        refusal = run("call Cart.add --key a tea", 5)
+        assert "liferaft quota ActorStore" in refusal
+        assert "liferaft actors keys CLASS --largest" in refusal
         status = json.loads(run("status --json"))
         assert ("healthy", []) == (status["health"], status["problems"])
         assert "quota_full" in [each["kind"] for each in status["warnings"]]
@@ -244,6 +270,9 @@ def test_the_disk_quota_is_shown_and_changed_beside_that_for_memory(run: Command
         assert (2**28, 0) == (changed["limit_bytes"], changed["disk"]["limit_bytes"])
         assert "liferaft quota ActorStore SIZE --disk" in run("status")
         assert "the disk quota of ActorStore is full" in run("actors status")
+        refusal = run(f"call Cart.add --key full {'x' * 2000}", 5)
+        assert "liferaft actors keys CLASS --largest" in refusal
+        assert "--largest --by disk" in run("status")
 
 
 def test_the_log_names_a_large_actor_once_and_the_status_while_it_is_large(

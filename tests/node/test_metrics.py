@@ -81,7 +81,7 @@ def test_wrong_gauges_of_one_object_are_logged_and_do_not_affect_the_others(
     objects = {"bad": Reporting("a-b"), "good": Reporting("a_b"), "many": Reporting("c", 5000)}
     machine = ReplicatedMachine(objects)
 
-    assert [0, 1, 1000] == [len(each) for each in machine.gauges().values()]
+    assert [0, 1, 2000] == [len(each) for each in machine.gauges().values()]
     assert "bad.liferaft_metrics raised UsageError" in caplog.text
     assert ["ping"] == list(machine.objects["good"].methods)
 

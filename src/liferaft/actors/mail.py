@@ -240,6 +240,10 @@ class StoreRoom(Struct, frozen=True, gc=False, array_like=True):
 
 
 VOLUME_IS_FULL: Final = "the volume of the leader, or those of most nodes, are low on disk space"
+SIZE_ADVICE: Final = (
+    "`liferaft actors status` shows the size of each class, and"
+    " `liferaft actors keys CLASS --largest` its largest actors"
+)
 VOLUME_ADVICE: Final = "Delete actors, or free space on the nodes that `liferaft status` names"
 
 

@@ -2,6 +2,8 @@
 
 from msgspec import Struct
 
+from liferaft.recipes.quota import QuotaKind
+
 
 class ActorCode(Struct, frozen=True):
     """The code of a class in a worker. Equal fingerprints can decode the same mails and states."""
@@ -21,7 +23,7 @@ class ActorClassStatus(Struct, frozen=True):
     exceptions of messages and timers.
 
     `size_bytes` is all that the class counts for the two quotas: states, histories, timers, mail
-    and dead letters.
+    and dead letters. `disk_bytes` of these count for the disk quota, and the others for memory.
     """
 
     name: str
@@ -36,6 +38,22 @@ class ActorClassStatus(Struct, frozen=True):
     crashes: int
     raised: int
     size_bytes: int = 0
+    disk_bytes: int = 0
+
+
+class ActorSize(Struct, frozen=True, order=True):
+    """All that one actor counts for the quotas, as in `ActorClassStatus`. It sorts by size."""
+
+    size_bytes: int
+    disk_bytes: int
+    key: str
+
+
+def quota_bytes(size: ActorClassStatus | ActorSize, quota: QuotaKind | None) -> int:
+    """Return the bytes that a class or an actor counts for one quota, or with None for both."""
+    if quota == "disk":
+        return size.disk_bytes
+    return size.size_bytes - size.disk_bytes if quota == "memory" else size.size_bytes
 
 
 class WorkerStatus(Struct, frozen=True):

@@ -34,7 +34,7 @@ from liferaft.actors.mail import (
     subject_of,
 )
 from liferaft.actors.session import client_of, default_clients
-from liferaft.actors.status import ActorsStatus, Deleted, FailingMail
+from liferaft.actors.status import ActorSize, ActorsStatus, Deleted, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import threads_for
 from liferaft.actors.tracing import current_trace
@@ -224,6 +224,29 @@ class Actors(Generic[ActorT]):
                 yield key
             after = page[-1]
 
+    def sizes(self, prefix: str = "", *, after: str = "") -> Iterator[ActorSize]:
+        """List the bytes that each key counts for the quotas, page by page.
+
+        `heapq.nlargest(10, carts.sizes())` returns the largest ones.
+
+        Args:
+            prefix: list only the keys that begin with this.
+            after: list only the keys that follow this one.
+
+        Yields:
+            The size of each key's state, histories, timers, mail and dead letters, ordered by key.
+        """
+        while page := self._runner.run(self._sizes(prefix, after)):
+            yield from page
+            after = page[-1].key
+
+    async def asizes(self, prefix: str = "", *, after: str = "") -> AsyncIterator[ActorSize]:
+        """See `sizes`."""
+        while page := await self._sizes(prefix, after):
+            for size in page:
+                yield size
+            after = page[-1].key
+
     def state(self, key: str) -> ActorState | None:
         """Read the committed state of an actor, without running its code.
 
@@ -386,6 +409,9 @@ class Actors(Generic[ActorT]):
         return await self._runner.use(
             lambda store: acall(store.keys, self.name, prefix, after, with_mail)
         )
+
+    async def _sizes(self, prefix: str, after: str) -> list[ActorSize]:
+        return await self._runner.use(lambda store: acall(store.sizes, self.name, prefix, after))
 
     async def _dead_letters(self, after: int) -> list[DeadLetter]:
         mails = await self._runner.use(lambda store: acall(store.dead_letters, self.name, after))

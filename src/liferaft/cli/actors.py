@@ -1,5 +1,7 @@
 """`liferaft actors`: inspect and delete actors, send messages, and handle dead letters."""
 
+import heapq
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from itertools import islice
@@ -12,7 +14,13 @@ from msgspec.structs import replace
 
 from liferaft.actors import stubs
 from liferaft.actors.history_end import HistoryEnd, indexed_items, summary_of
-from liferaft.actors.status import ActorsStatus, FailingMail
+from liferaft.actors.status import (
+    ActorClassStatus,
+    ActorSize,
+    ActorsStatus,
+    FailingMail,
+    quota_bytes,
+)
 from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, ActorState, DeadLetter, PendingTimer
 from liferaft.api import close
@@ -25,12 +33,13 @@ from liferaft.cli.remote import RemoteObject, check_arguments
 from liferaft.cli.status import problem_lines
 from liferaft.errors import BadInput
 from liferaft.recipe_warnings import actor_warnings, quota_warnings
-from liferaft.recipes.quota import Quota
+from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.rpc.runtime.stub import method_of_stub
 
 ATTRIBUTE_CHARACTERS_MAX: Final = 1000
 ITEM_CHARACTERS_MAX: Final = 200
 """For an item of a history, and for the call of a timer."""
+LARGEST_DEFAULT: Final = 20
 
 ClassName = Annotated[str, Parameter(name="CLASS", help="Name of the class, such as Cart.")]
 Key = Annotated[str, Parameter(help="Key of the actor.")]
@@ -47,7 +56,8 @@ def status(
     """Show the classes, their workers, and the methods that have run longest.
 
     TURNS are the actors and queries that a worker runs now, and SLOTS is its concurrency. MAILS
-    include due timers. The warnings are those that `liferaft status` has about actors.
+    include due timers. MEMORY and DISK are the bytes that count for the two quotas. The warnings
+    are those that `liferaft status` has about actors.
     """
     store = connection.client().connect(ActorStore)
     try:
@@ -67,10 +77,17 @@ def keys(
     prefix: str = "",
     after: str = "",
     limit: Annotated[int | None, Parameter(validator=Number(gte=1, lt=2**31))] = None,
+    sizes: Annotated[bool, Parameter(negative="")] = False,
+    largest: Annotated[bool, Parameter(negative="")] = False,
+    by: QuotaKind | None = None,
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
     """Print the keys that have an actor or mail in order, one on each line.
+
+    MEMORY and DISK are the bytes that a key counts for the two quotas: its state, histories,
+    timers, mail and dead letters. A pipe gets only the keys, except with --sizes, --largest or
+    --json.
 
     Parameters
     ----------
@@ -79,11 +96,31 @@ def keys(
     after
         Begin after this key, such as the last one of the previous page.
     limit
-        Maximum number of keys. By default all are printed.
+        Maximum number of keys. By default all are printed, and 20 with --largest.
+    sizes
+        Print the sizes before each key, also into a pipe.
+    largest
+        Print the largest keys, the largest first. This reads the sizes of all keys, page by page.
+    by
+        Like --largest, but compare only the bytes for this quota.
     """
+    is_ranked = largest or by is not None
     with _stored(name, connection) as stored:
-        for key in islice(stored.keys(prefix, after=after, with_mail=True), limit):
-            report(json, key, printable(key))
+        if not (sizes or json or is_ranked or sys.stdout.isatty()):
+            # Sizes would cost the leader many times as much.
+            for key in islice(stored.keys(prefix, after=after, with_mail=True), limit):
+                report(json, key, printable(key))
+            return ExitStatus.OK
+        found = stored.sizes(prefix, after=after)
+        if is_ranked:
+            count = limit or LARGEST_DEFAULT
+            found = iter(heapq.nlargest(count, found, key=lambda each: quota_bytes(each, by)))
+        # The columns have fixed widths, because a table would wait for the last key.
+        line = "{0:>13}  {1:>14}  {2}"
+        if not json:
+            print(line.format("MEMORY", "DISK", "KEY"))
+        for each in islice(found, limit):
+            report(json, each, line.format(*_size_cells(each), printable(each.key)))
     return ExitStatus.OK
 
 
@@ -247,7 +284,8 @@ def _stored(name: str, connection: ConnectionOptions) -> closing[Actors[object]]
 def status_text(found: ActorsStatus, quota: Quota, disk_quota: Quota) -> str:
     """Return the tables of classes, workers and running methods, and then the warnings."""
     classes = [
-        (c.name, c.actors, c.workers, c.mails, c.retrying, c.dead_letters) for c in found.classes
+        (c.name, c.actors, c.workers, c.mails, c.retrying, c.dead_letters, *_size_cells(c))
+        for c in found.classes
     ]
     workers = [
         (
@@ -263,7 +301,7 @@ def status_text(found: ActorsStatus, quota: Quota, disk_quota: Quota) -> str:
     ]
     large = [(f"{each.size_bytes:,} bytes", each.class_name, each.key) for each in found.large]
     tables: list[list[tuple[object, ...]]] = [
-        [("CLASS", "ACTORS", "WORKERS", "MAILS", "RETRYING", "DEAD"), *classes],
+        [("CLASS", "ACTORS", "WORKERS", "MAILS", "RETRYING", "DEAD", "MEMORY", "DISK"), *classes],
         [("WORKER", "TURNS", "SLOTS", "CLASSES"), *workers],
         [("RUNNING FOR", "CLASS", "KEY", "METHOD", "WORKER"), *running],
         [("SIZE", "CLASS", "KEY"), *large],
@@ -275,13 +313,17 @@ def status_text(found: ActorsStatus, quota: Quota, disk_quota: Quota) -> str:
             f"\nand {hidden:,} more; `liferaft actors show CLASS KEY` has those of an actor"
         )
     problems = [
-        *quota_warnings(ActorStore.__name__, quota),
-        *quota_warnings(ActorStore.__name__, disk_quota, "disk"),
+        *quota_warnings(ActorStore.__name__, quota, "memory", found),
+        *quota_warnings(ActorStore.__name__, disk_quota, "disk", found),
         *actor_warnings(found),
     ]
     warnings = "\n".join(problem_lines("warning", problems))
     text = "\n\n".join([*parts, warnings]).strip()
     return text or "there are no actors and no workers: run `liferaft worker MODULE:CLASS`"
+
+
+def _size_cells(size: ActorClassStatus | ActorSize) -> tuple[str, str]:
+    return f"{quota_bytes(size, 'memory'):,}", f"{size.disk_bytes:,}"
 
 
 def _failing_rows(failing: list[FailingMail]) -> list[tuple[object, ...]]:

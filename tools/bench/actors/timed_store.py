@@ -12,7 +12,7 @@ LOG_PREFIX: Final = "longest method: "
 
 _METHODS: Final = (
     *("submit", "answers", "turns", "commit", "delete", "remove_dead", "dead_letters", "keys"),
-    *("status", "_run_sweep", "_remove_client", "_remove_worker", "_expire_worker"),
+    *("sizes", "status", "_run_sweep", "_remove_client", "_remove_worker", "_expire_worker"),
 )
 
 longest: Final[dict[str, float]] = {}

@@ -4,7 +4,7 @@ A command that raises keeps its earlier changes, so each command checks all of i
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import ClassVar, Final, TypeVar
 
 from msgspec.structs import replace
@@ -29,7 +29,7 @@ from liferaft.actors.mail import (
     check_request,
     key_of,
 )
-from liferaft.actors.status import ActorsStatus, Deleted
+from liferaft.actors.status import ActorSize, ActorsStatus, Deleted, quota_bytes
 from liferaft.actors.store.admission import MailAdmission
 from liferaft.actors.store.alarms import Alarms, RetryAlarm
 from liferaft.actors.store.clients import CLIENTS_MAX, Clients, response_bytes
@@ -91,6 +91,12 @@ class ActorStore:
         self._admission = MailAdmission(ledger, keys, clients, rows, mailboxes, placement, reports)
         overview = self._overview = Overview(ledger, rows, mailboxes, failed, placement)
         self._deletions = Deletions(clients, rows, pages, mailboxes, failed, placement, overview)
+
+    def liferaft_upgrade(self, version: int) -> None:
+        """Add the counts that the state of an earlier version lacks."""
+        if version == 6:
+            items = chain(self._rows.spaces(), self._mailboxes.spaces())
+            self._ledger.recount(items, chain(self._pages.spaces(), self._failed.spaces()))
 
     @raises(LimitReached)
     def add_client(self) -> int:
@@ -232,7 +238,6 @@ class ActorStore:
                 " workers of this class first"
             )
         deleted = self._deletions.delete_slice(class_name)
-        self._pages.sweep()  # The class is in use until its last page is gone.
         self._end_command()
         return deleted
 
@@ -266,6 +271,14 @@ class ActorStore:
             f"{class_name}/{prefix}", after=f"{class_name}/{after_key}", with_mail=with_mail
         )
         return list(map(key_of, islice(names, KEYS_PER_PAGE)))
+
+    @query
+    def sizes(self, class_name: str, prefix: str = "", after_key: str = "") -> list[ActorSize]:
+        """Return a page of the sizes of `keys`, also of those with only mail."""
+        keys = self.keys(class_name, prefix, after_key, with_mail=True)
+        sizes = (self._overview.size_of(f"{class_name}/{key}") for key in keys)
+        # Each timer must be measured, so the limit in bytes also limits the work.
+        return _page(sizes, lambda each: quota_bytes(each, "memory"))
 
     @query
     @raises(InvalidState)

@@ -3,6 +3,7 @@
 from typing import Final
 
 from liferaft.actors.mail import (
+    SIZE_ADVICE,
     VOLUME_ADVICE,
     VOLUME_IS_FULL,
     Answer,
@@ -139,7 +140,7 @@ class MailAdmission(StatePart):
             try:
                 self._ledger.quota.check("ActorStore", added_bytes, "delete actors or dead letters")
             except QuotaExceeded as error:
-                return MailError("quota", str(error))
+                return MailError("quota", f"{error}. {SIZE_ADVICE}")
         if not self._ledger.has_volume_for_mail(mail, size_bytes + key_bytes):
             text = f"{VOLUME_IS_FULL}, and too much mail waits. Nothing was stored or executed"
             return MailError("quota", f"{text}. Start the missing workers. {VOLUME_ADVICE}")

@@ -28,7 +28,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.store.alarms import Alarms, RetryAlarm
 from liferaft.actors.store.clients import Clients
-from liferaft.actors.store.ledger import Ledger, mail_bytes
+from liferaft.actors.store.ledger import Ledger, Space, mail_bytes
 from liferaft.actors.store.mailboxes import Mailbox, Mailboxes
 from liferaft.actors.store.sweep import SLICE, Sweep, due_after
 from liferaft.recipes import table
@@ -212,9 +212,9 @@ class FailedMail(StatePart):
             self._purge(next(iter(self._deleted)))
             self._sweep.plan_now()
 
-    def item_sizes(self) -> Iterator[int]:
-        """Yield the sizes that this part counts for the quota."""
-        return map(failed_bytes, table.rows(self._table, ()))
+    def spaces(self) -> Iterator[Space]:
+        """Yield all that this part counts for the quotas."""
+        return (Space(each.mail.actor, failed_bytes(each)) for each in table.rows(self._table, ()))
 
     def _letter(self, actor: str, letter_id: int) -> DeadMail:
         letter = table.find(self._table, (actor, letter_id))
@@ -247,6 +247,7 @@ class FailedMail(StatePart):
         figures = self._ledger.classes[class_of(actor)]
         table.store(self._table, failed)
         self._ledger.count(actor, failed_bytes(failed))
+        self._ledger.add_to_sum(Space(actor, failed_bytes(failed)), 1)
         if isinstance(failed, Retry):
             figures.count_retrying(actor, 1)
             self._alarms.add(RetryAlarm(failed.due, actor, failed.id))
@@ -261,6 +262,7 @@ class FailedMail(StatePart):
         figures = self._ledger.classes[class_of(actor)]
         table.remove(self._table, failed.key)
         self._ledger.count(actor, -failed_bytes(failed))
+        self._ledger.add_to_sum(Space(actor, failed_bytes(failed)), -1)
         if isinstance(failed, Retry):
             figures.count_retrying(actor, -1)
             self._alarms.cancel(RetryAlarm(failed.due, actor, failed.id))

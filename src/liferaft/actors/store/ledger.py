@@ -1,7 +1,8 @@
 """`Ledger`: the totals to which all parts of the store contribute."""
 
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
@@ -13,6 +14,7 @@ from liferaft.actors.mail import (
     class_of,
     space_of,
 )
+from liferaft.recipes import table
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.blob import Blob, store_blob, volume_room
 from liferaft.replicated.object_api import generation
@@ -51,10 +53,11 @@ class ClassFigures(Struct, gc=False):
     crashes: int = 0
     raised: int = 0
     size_bytes: int = 0
+    disk_bytes: int = 0
 
     @property
     def is_used(self) -> bool:
-        """Whether any part of the store has an item of this class."""
+        """Whether any part of the store has an item of this class, even a dropped page."""
         return any((self.workers, self.mails, self.size_bytes))
 
     def count_retrying(self, actor: str, change: int) -> None:
@@ -62,6 +65,14 @@ class ClassFigures(Struct, gc=False):
         self.retrying += change
         if count := self.retrying_by_actor.pop(actor, 0) + change:
             self.retrying_by_actor[actor] = count
+
+
+class Space(Struct, frozen=True, gc=False, array_like=True):
+    """Bytes that the actor "Class/key" counts for the two quotas. A change may be negative."""
+
+    key: str
+    memory_bytes: int
+    disk_bytes: int = 0
 
 
 class Ledger(StatePart):
@@ -76,6 +87,9 @@ class Ledger(StatePart):
         self.quota: Quota = Quota(QUOTA_BYTES)
         self.disk_quota: Quota = Quota(DISK_QUOTA_BYTES)
         self.classes: dict[str, ClassFigures] = {}
+        # The sum of the pages and the failed mail of each actor that has any. Their number is
+        # unbounded, so a query must not add them up.
+        self.sums: table.Table[Space] = []
         self.last_id: int = 0
         self.volume_bytes: int | None = None
         # While the volumes have no room, the use of the memory quota at which mail is refused.
@@ -127,12 +141,40 @@ class Ledger(StatePart):
         """Add bytes of an actor to the quotas and to its class. They may be negative."""
         self.quota.used_bytes += memory_bytes
         self.disk_quota.used_bytes += disk_bytes
-        self.classes[class_of(actor)].size_bytes += memory_bytes + disk_bytes
+        self._count_for_class(actor, memory_bytes, disk_bytes)
+
+    def sum_of(self, actor: str) -> Space:
+        """Return the bytes of an actor's pages and failed mail."""
+        return table.find(self.sums, actor) or Space(actor, 0)
+
+    def add_to_sum(self, item: Space, sign: int) -> None:
+        """Add a page or a failed mail to the sum of its actor, or subtract it."""
+        old = self.sum_of(item.key)
+        if memory_bytes := old.memory_bytes + sign * item.memory_bytes:
+            disk_bytes = old.disk_bytes + sign * item.disk_bytes
+            table.store(self.sums, Space(item.key, memory_bytes, disk_bytes))
+        else:
+            table.remove(self.sums, item.key)
+
+    def recount(self, items: Iterable[Space], summed: Iterable[Space]) -> None:
+        """Compute the bytes of the classes and the sums, which an earlier version did not store."""
+        self.sums = []
+        for figures in self.classes.values():
+            figures.size_bytes = figures.disk_bytes = 0
+        for item in summed:
+            self.add_to_sum(item, 1)
+        for item in chain(items, table.rows(self.sums, "")):
+            self._count_for_class(item.key, item.memory_bytes, item.disk_bytes)
+
+    def space(self, actor: str, row_bytes: int, value: bytes | Blob) -> Space:
+        """Return the space of a row together with its value from `keep`."""
+        memory_bytes, disk_bytes = space_of(len(value), self.inline_bytes_max)
+        return Space(actor, row_bytes + memory_bytes, disk_bytes)
 
     def keep(self, actor: str, data: bytes) -> bytes | Blob:
         """Count a value for the quotas, and return it in the form that a row holds.
 
-        The part that holds it lists it in `kept_values`, and calls `release` when it drops it.
+        The part that holds it includes it in `spaces`, and calls `release` when it drops it.
         """
         memory_bytes, disk_bytes = space_of(len(data), self.inline_bytes_max)
         self.count(actor, memory_bytes, disk_bytes)
@@ -165,6 +207,11 @@ class Ledger(StatePart):
             self.classes = {name: each for name, each in self.classes.items() if each.is_used}
         new = set(names) - self.classes.keys()
         return not new or len(self.classes) + len(new) <= CLASSES_MAX
+
+    def _count_for_class(self, actor: str, memory_bytes: int, disk_bytes: int) -> None:
+        figures = self.figures(class_of(actor))
+        figures.size_bytes += memory_bytes + disk_bytes
+        figures.disk_bytes += disk_bytes
 
 
 def mail_bytes(mail: Mail) -> int:

@@ -27,7 +27,7 @@ from liferaft.actors.mail import (
     class_of,
 )
 from liferaft.actors.store.alarms import ALARMS_WAITING_MAX, Alarms, TimerAlarm
-from liferaft.actors.store.ledger import Ledger, mail_bytes
+from liferaft.actors.store.ledger import Ledger, Space, mail_bytes
 from liferaft.actors.store.rows import Row, Rows, in_order
 from liferaft.recipes import table
 from liferaft.replicated.object_api import monotonic, now
@@ -241,11 +241,11 @@ class Mailboxes(StatePart):
         mailbox.turn = None
         self._line_up(mailbox)
 
-    def item_sizes(self) -> Iterator[int]:
-        """Yield the sizes that this part counts for the quota."""
+    def spaces(self) -> Iterator[Space]:
+        """Yield all that this part counts for the quotas."""
         for mailbox in self.by_key.values():
             if mailbox.key.query_id is None:
-                yield from map(mail_bytes, mailbox.mails.values())
+                yield Space(mailbox.key.actor, sum(map(mail_bytes, mailbox.mails.values())))
 
     def _create(self, key: MailboxKey) -> Mailbox:
         row, near = self._rows.look_up(key.actor)

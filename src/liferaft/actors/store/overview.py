@@ -15,11 +15,13 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.status import (
     ActorClassStatus,
+    ActorSize,
     ActorsStatus,
     FailingMail,
     LargeActor,
     RunningMethod,
     WorkerStatus,
+    quota_bytes,
 )
 from liferaft.actors.store.failed import FailedMail, Retry
 from liferaft.actors.store.ledger import ClassFigures, Ledger
@@ -71,6 +73,16 @@ class Overview(StatePart):
             raise InvalidState(f"{subject}: {STATE_IS_MISSING}") from error
         return StoredActor(state, row.version, list(row.timers), mails, failing)
 
+    def size_of(self, actor: str) -> ActorSize:
+        """Return all that an actor counts for the quotas."""
+        row = self._rows.space(self._rows.read(actor))
+        others = self._ledger.sum_of(actor)
+        mailbox = self._mailboxes.of_actor(actor)
+        memory_bytes = row.memory_bytes + others.memory_bytes
+        memory_bytes += mailbox.size_bytes if mailbox else 0
+        disk_bytes = row.disk_bytes + others.disk_bytes
+        return ActorSize(memory_bytes + disk_bytes, disk_bytes, key_of(actor))
+
     def actor_names(self, prefix: str, *, after: str, with_mail: bool) -> Iterator[str]:
         """Yield the names "Class/key" with a prefix in order; `with_mail` also without a row."""
         first = max(prefix, f"{after}\0")
@@ -120,6 +132,8 @@ class Overview(StatePart):
             each = self._class_status(name)
             for metric, description, value in (
                 ("instances", "Actors that have a state.", each.actors),
+                ("memory_bytes", "Use of the memory quota.", quota_bytes(each, "memory")),
+                ("disk_bytes", "Use of the disk quota.", each.disk_bytes),
                 ("workers", "Workers that run a class.", each.workers),
                 ("mails", "Mails that wait or run.", each.mails),
                 ("retrying_mails", "Failed mails that wait or run again.", each.retrying),
@@ -156,6 +170,7 @@ class Overview(StatePart):
             crashes=figures.crashes,
             raised=figures.raised,
             size_bytes=figures.size_bytes,
+            disk_bytes=figures.disk_bytes,
         )
 
     def _backlog_waits(self, name: str) -> Iterator[float]:

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from liferaft.actors.mail import BATCH_ITEMS_MAX, HistoryId, MailEffects, Page, page_row_bytes
-from liferaft.actors.store.ledger import Ledger
+from liferaft.actors.store.ledger import Ledger, Space
 from liferaft.actors.store.sweep import SLICE, Sweep
 from liferaft.errors import BadInput, InvalidState, NotYet
 from liferaft.recipes import table
@@ -67,7 +67,9 @@ class Pages(StatePart):
             return
         for page in effects.pages:
             body = self._ledger.keep(actor, page.body)
-            table.store(self._table, PageRow(actor, page.history, page.first, page.last, body))
+            row = PageRow(actor, page.history, page.first, page.last, body)
+            table.store(self._table, row)
+            self._ledger.add_to_sum(self._space(row), 1)
             self._ledger.count(actor, page_row_bytes(actor))
         for drop in effects.drops:
             self._drop((actor, drop.history, 0), (actor, drop.history, drop.before))
@@ -85,6 +87,7 @@ class Pages(StatePart):
             rows = list(islice(table.rows(self._table, start, end), SLICE - work))
             for row in rows:
                 table.remove(self._table, row.key)
+                self._ledger.add_to_sum(self._space(row), -1)
                 self._ledger.release(row.actor, row.body)
                 self._ledger.count(row.actor, -page_row_bytes(row.actor))
             self._drop(start, end)
@@ -116,13 +119,12 @@ class Pages(StatePart):
             raise NotYet
         return pages
 
-    def item_sizes(self) -> Iterator[int]:
-        """Yield the sizes that this part counts for the quota, besides its `kept_values`."""
-        return (page_row_bytes(row.actor) for row in table.rows(self._table, ()))
+    def spaces(self) -> Iterator[Space]:
+        """Yield all that this part counts for the quotas."""
+        return map(self._space, table.rows(self._table, ()))
 
-    def kept_values(self) -> Iterator[bytes | Blob]:
-        """Yield the values that this part has from `Ledger.keep`."""
-        return (row.body for row in table.rows(self._table, ()))
+    def _space(self, row: PageRow) -> Space:
+        return self._ledger.space(row.actor, page_row_bytes(row.actor), row.body)
 
     def _batch(self, actor: str, history: HistoryId, start: int, stop: int) -> Iterator[PageRow]:
         size_bytes = 0

@@ -13,7 +13,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.store.alarms import Alarms, TimerAlarm
 from liferaft.actors.store.clients import Clients
-from liferaft.actors.store.ledger import Ledger, mail_bytes
+from liferaft.actors.store.ledger import Ledger, Space, mail_bytes
 from liferaft.recipes import table
 from liferaft.recipes.quota import text_bytes
 from liferaft.replicated.blob import Blob
@@ -106,13 +106,13 @@ class Rows(StatePart):
         found = [(actor, size) for actor, size in self._sizes.items() if size >= LARGE_ACTOR_BYTES]
         return sorted(found, key=itemgetter(1), reverse=True)
 
-    def item_sizes(self) -> Iterator[int]:
-        """Yield the sizes that this part counts for the memory quota, besides `kept_values`."""
-        return map(_row_bytes, table.rows(self._table, ""))
+    def space(self, row: Row) -> Space:
+        """Return the bytes that a row counts for the quotas, with its state and its timers."""
+        return self._ledger.space(row.key, _row_bytes(row) if row.exists else 0, row.state or b"")
 
-    def kept_values(self) -> Iterator[bytes | Blob]:
-        """Yield the values that this part has from `Ledger.keep`."""
-        return (row.state for row in table.rows(self._table, "") if row.state is not None)
+    def spaces(self) -> Iterator[Space]:
+        """Yield all that this part counts for the quotas."""
+        return map(self.space, table.rows(self._table, ""))
 
     def _track_size(self, row: Row) -> None:
         state_bytes = len(row.state or b"")

@@ -33,6 +33,7 @@ from liferaft.actors.mail import (
     MESSAGES_MAX,
     PAGES_BYTES_MAX,
     PAGES_MAX,
+    SIZE_ADVICE,
     STATE_IS_MISSING,
     TIMERS_MAX,
     VALUE_BYTES_MAX,
@@ -478,7 +479,7 @@ class RunningTurn:
             text = (
                 f"the {full} quota of ActorStore is full, and this command would add to it."
                 f" {_UNDONE}. Delete data in a command that adds none, or raise the quota: see"
-                " `liferaft quota ActorStore`"
+                f" `liferaft quota ActorStore`. {SIZE_ADVICE}"
             )
             raise _Rejected(Failed, "limit", text)
 

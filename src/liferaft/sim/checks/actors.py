@@ -1,20 +1,21 @@
 """Checks the invariants that the parts of an `ActorStore` state in their docstrings."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, pairwise
 from typing import Any
 
-from liferaft.actors.mail import DeadMail, class_of, space_of
+from liferaft.actors.mail import DeadMail, class_of
 from liferaft.actors.store.alarms import RetryAlarm, TimerAlarm
 from liferaft.actors.store.clients import response_bytes
 from liferaft.actors.store.failed import Retry
-from liferaft.actors.store.ledger import mail_bytes
+from liferaft.actors.store.ledger import Space, mail_bytes
 from liferaft.actors.store.mailboxes import MailboxKey
 from liferaft.replicated.state.parts import parts_of, state_attributes
 from liferaft.sim.checks.violation import PropertyViolated
 
 _COUNTERS = ("workers", "actors", "mails", "retrying", "dead_letters", "query_bytes")
+_SIZES = ("size_bytes", "disk_bytes")
 
 
 def check_store(node_id: str, store: object) -> None:
@@ -42,17 +43,17 @@ def unfinished_work(store: object) -> dict[str, object]:
 
 def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     state = state_attributes(store)
-    parts = parts_of(store).values()
-    sizes = chain(*(each.item_sizes() for each in parts if hasattr(each, "item_sizes")))
-    values = chain(*(each.kept_values() for each in parts if hasattr(each, "kept_values")))
-    spaces = [space_of(len(each), state["_ledger.inline_bytes_max"]) for each in values]
-    memory_bytes = sum(sizes) + sum(in_memory for in_memory, _ in spaces)
-    disk_bytes = sum(on_disk for _, on_disk in spaces)
+    parts: Mapping[str, Any] = parts_of(store)
+    summed = [*parts["_pages"].spaces(), *parts["_failed"].spaces()]
+    spaces = [*parts["_rows"].spaces(), *parts["_mailboxes"].spaces(), *summed]
+    memory_bytes = sum(parts["_keys"].item_sizes()) + sum(each.memory_bytes for each in spaces)
+    disk_bytes = sum(each.disk_bytes for each in spaces)
     yield "the used bytes", state["_ledger.quota"].used_bytes, memory_bytes
     yield "the used bytes on disk", state["_ledger.disk_quota"].used_bytes, disk_bytes
     classes = state["_ledger.classes"]
-    counts = {(name, each): getattr(classes[name], each) for name in classes for each in _COUNTERS}
-    yield "the counts", Counter(counts), _recount(state)
+    counts = {(n, each): getattr(classes[n], each) for n in classes for each in _COUNTERS + _SIZES}
+    yield "the counts", Counter(counts), _recount(state) + _bytes_by(class_of, spaces)
+    yield "the sums", _bytes_by(str, chain(*state["_ledger.sums"])), _bytes_by(str, summed)
 
     yield from _page_comparisons(state)
 
@@ -120,6 +121,14 @@ def _page_comparisons(state: Mapping[str, Any]) -> Iterator[tuple[str, object, o
         if not any(start <= page.key < end for start, end in state["_pages._dropped"].items())
     ]
     yield "the pages without an actor", orphans, []
+
+
+def _bytes_by(group_of: Callable[[str], str], spaces: Iterable[Space]) -> Counter[tuple[str, str]]:
+    counts = Counter[tuple[str, str]]()
+    for each in spaces:
+        counts[group_of(each.key), "size_bytes"] += each.memory_bytes + each.disk_bytes
+        counts[group_of(each.key), "disk_bytes"] += each.disk_bytes
+    return counts
 
 
 def _recount(state: Mapping[str, Any]) -> Counter[tuple[str, str]]:
