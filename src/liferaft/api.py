@@ -203,9 +203,10 @@ def _tls_for_name(client: "Client", tls: Tls | None, network: Network | None) ->
 
 
 def _client_of(cluster: "str | Client") -> "Client":
-    from liferaft.client.client import Client  # noqa: PLC0415 - see the module's docstring
+    from liferaft.client.client import client_of, refuse_in_test  # noqa: PLC0415 - as above
 
-    return Client(cluster) if isinstance(cluster, str) else cluster
+    refuse_in_test(cluster)
+    return client_of(cluster)
 
 
 def _configured(

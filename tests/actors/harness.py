@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import liferaft
-from liferaft.actors.session import default_clients
 from liferaft.actors.store import ActorStore
+from liferaft.client.client import default_clients
 from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
 

@@ -20,13 +20,13 @@ from liferaft.actors.classes import ActorClass, history_heads
 from liferaft.actors.histories import UnfitPage
 from liferaft.actors.history_end import HistoryEnd, summary_of
 from liferaft.actors.mail import Done, MailEffects, Page, PageDrop, Result
-from liferaft.actors.session import default_clients
 from liferaft.actors.store import ActorStore, report_check
 from liferaft.actors.store import pages as store_pages
 from liferaft.actors.threads import threads_for
 from liferaft.actors.worker.outbox import Outbox
 from liferaft.actors.worker.pages import PageCache
 from liferaft.actors.worker.room import Room as WorkerRoom
+from liferaft.client.client import default_clients
 from liferaft.replicated.blob import BlobMissing
 from liferaft.sim.checks.actors import check_store
 from liferaft.sim.restore import restore, take_backup

@@ -69,16 +69,6 @@ rest is needed to tell its caller that it has not begun."""
 _sessions: Final[dict[tuple[int, asyncio.AbstractEventLoop, Hashable], "MailSession"]] = {}
 """The key has the id of the process, because a forked child must be a new client."""
 
-default_clients: Final[list[Client]] = []
-"""The last one takes the place of the configured cluster. Test fixtures add theirs."""
-
-
-def client_of(cluster: str | Client) -> Client:
-    """Return the client for the parameter `cluster`."""
-    if not isinstance(cluster, str):
-        return cluster
-    return default_clients[-1] if default_clients and not cluster else Client(cluster)
-
 
 def session_for(client: Client) -> "MailSession":
     """Return the session of the running event loop, and begin it if necessary."""

@@ -33,12 +33,11 @@ from liferaft.actors.mail import (
     key_of,
     subject_of,
 )
-from liferaft.actors.session import client_of, default_clients
 from liferaft.actors.status import ActorSize, ActorsStatus, Deleted, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import threads_for
 from liferaft.actors.tracing import current_trace
-from liferaft.client.client import Client
+from liferaft.client.client import Client, client_of, stand_in_for
 from liferaft.errors import (
     BadInput,
     CommandTimedOut,
@@ -473,12 +472,9 @@ class _Runner(LoopRunner):
 
     @property
     def client(self) -> Client:
-        if self._cluster == "":
-            if (attempt := current_attempt()) and attempt.owner:
-                return attempt.owner.client
-            if default_clients:
-                return default_clients[-1]
-        return self._configured
+        if self._cluster == "" and (attempt := current_attempt()) and attempt.owner:
+            return attempt.owner.client
+        return stand_in_for(self._cluster) or self._configured
 
     @cached_property
     def _configured(self) -> Client:

@@ -5,11 +5,12 @@ import os
 from collections.abc import Hashable
 from contextlib import closing
 from dataclasses import asdict
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from typing_extensions import TypeForm
 
 from liferaft.client.process import Process
+from liferaft.errors import UsageError
 from liferaft.rpc.client.stub_creator import (
     CallerStubCreator,
     accept_only_nodes,
@@ -49,12 +50,16 @@ class Client:
         settings: the connection options of the commands, such as `timeout` or `tls_authority`.
     """
 
-    _is_cluster = False  # The clients of tests do not read a configuration.
+    # The clients of tests do not read a configuration.
+    _is_cluster = False
+    _is_default = False
+    _is_simulated = False
 
     def __init__(
         self, address: str = "", *, config: ConfigPath = None, token: str = "", **settings: object
     ) -> None:
         replica.check_outside()  # first, because the settings may differ between nodes
+        self._is_default = not (address or config)
         config = find_config(config)
         found = read_client_settings(config, address=address or None, **settings)
         chosen = ClientSettings(**found)
@@ -71,6 +76,14 @@ class Client:
         self._is_cluster = names_a_peer(config, chosen.address)
         self._settings = repr(chosen), self._options["token"]
 
+    @property
+    def stand_in(self) -> "Client | None":
+        """The client that a running test puts in the place of this one, or None.
+
+        It serves only the recipes and actors. A client with `address` or `config` never has one.
+        """
+        return default_clients[-1] if default_clients and self._is_default else None
+
     def connect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
         """Return a blocking stub, as `liferaft.connect` does."""
         return self._own_creator(interface, name).connect(self.address)
@@ -83,6 +96,7 @@ class Client:
         self, interface: TypeForm[InterfaceT], name: str = "", *, reads: Reads = "linearizable"
     ) -> CallerStubCreator[InterfaceT]:
         """Return a creator of stubs with these credentials, for any address and kind of reads."""
+        refuse_in_test(self)
         is_cluster = is_hosted_by_nodes(Interface.of(interface).cls)
         return CallerStubCreator(
             interface, name=name, is_cluster=is_cluster, reads=reads, **self._options
@@ -115,6 +129,38 @@ class Client:
     async def aclose(self, stub: object) -> None:
         """Close a stub from `aconnect`."""
         await core_of(stub).aclose()
+
+
+default_clients: Final[list[Client]] = []
+"""The last one takes the place of the configured cluster. Test fixtures add theirs."""
+
+
+def stand_in_for(cluster: str | Client) -> Client | None:
+    """Return the client of a running test, unless `cluster` names an address or a file."""
+    if not isinstance(cluster, str):
+        return cluster.stand_in
+    return default_clients[-1] if default_clients and not cluster else None
+
+
+def client_of(cluster: str | Client) -> Client:
+    """Return the client for the parameter `cluster`. A later test does not replace the result."""
+    if stand_in := stand_in_for(cluster):
+        return stand_in
+    client = Client(cluster) if isinstance(cluster, str) else cluster
+    if client._is_default:  # noqa: SLF001 - not a public attribute
+        client = copy.copy(client)
+        client._is_default = False  # noqa: SLF001 - as above
+    return client
+
+
+def refuse_in_test(cluster: str | Client) -> None:
+    """Raise `UsageError` if a connection to `cluster` would take a test to the configured one."""
+    if stand_in_for(cluster):
+        raise UsageError(
+            "this test has its own actors and recipes, and must not reach the configured cluster."
+            " Nothing was sent. Use `Actors` or a helper such as `Store`, replace this call by a"
+            " mock, or pass an address"
+        )
 
 
 def identity_of(client: Client) -> Hashable:

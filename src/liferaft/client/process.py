@@ -8,7 +8,7 @@ import secrets
 import socket
 import time
 import traceback
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager
 from itertools import dropwhile
 from pathlib import Path
@@ -40,6 +40,14 @@ class Process:
     def now(self) -> float:
         """Return the wall time in seconds since 1970."""
         return time.time()
+
+    def sleep(self, seconds: float) -> Awaitable[None]:
+        """Return an awaitable that ends when the clocks have advanced by `seconds`."""
+        return asyncio.sleep(seconds)
+
+    def lease_seconds(self, seconds: float) -> float:
+        """Return the duration to request for a lease of `seconds` that this process renews."""
+        return seconds
 
     def new_name(self) -> str:
         """Return a unique name that shows the host and the process, such as web-1:4711:9f3a1c07."""

@@ -26,6 +26,8 @@ class SimulatedClient(Client):
     It has its own wall clock. Tasks that run in `machine.context` stop while the machine is paused.
     """
 
+    _is_simulated = True
+
     def __init__(self, world: World, name: str, timeout: float = 10.0) -> None:
         # The base class would read the real configuration.
         self.address = ",".join(world.node_ids)

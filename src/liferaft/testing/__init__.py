@@ -3,12 +3,13 @@
     module      class              fixture             use
     simulated   SimulatedCluster   simulated_cluster   a cluster on a virtual clock and network
     local       RunningCluster     local_cluster       a cluster of real processes on loopback
-    actors      LocalActors        local_actors        actors and their timers, without a cluster
+    actors      LocalActors        local_actors        actors and recipes, without a cluster
     clock       ManualClock                            a class with timers, without a cluster
 
 `SimulatedCluster` checks Raft's safety properties while the test runs. See
 docs/guides/testing/cluster-tests-with-pytest.md.
 `processes` starts and stops the nodes of a real cluster, and `fixtures` has the fixtures.
+`direct_stub`, `handlers` and `django` are parts of `LocalActors`.
 
 pytest imports this module in every run. `liferaft up` imports it too, and must not load pytest. So
 each name is imported only when it is used. Without pytest this module has no fixtures.

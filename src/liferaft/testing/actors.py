@@ -1,20 +1,22 @@
-"""`LocalActors`: actors in the test's process, on a clock that the test advances.
+"""`LocalActors`: actors and recipes in the test's process, on a clock that the test advances.
 
-The stubs, the worker and the store are the real ones. Only the cluster is missing: `_LocalClient`
-calls the store directly, on a `ManualClock` and under a lock.
+The stubs, the helpers, the worker and the replicated classes are the real ones. Only the cluster is
+missing: `_LocalClient` calls each object directly, on a `ManualClock` and under a lock.
 """
 
 import asyncio
+import math
 import threading
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Hashable, Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, NoReturn, Self, TypeVar, overload
 
 from typing_extensions import override
 
+from liferaft.actors.context import current_attempt
 from liferaft.actors.mail import (
     Done,
     MailError,
@@ -30,45 +32,56 @@ from liferaft.actors.mail import (
     class_of,
     subject_of,
 )
-from liferaft.actors.session import default_clients
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Threads, threads_for
 from liferaft.actors.worker.worker import Worker
-from liferaft.client.client import Client
+from liferaft.client.client import Client, default_clients
 from liferaft.client.process import Process
-from liferaft.errors import NotYet, UsageError
-from liferaft.recipes.errors import check_seconds
+from liferaft.errors import NotYet, StubClosed, UsageError
+from liferaft.recipes.errors import SECONDS_MAX, check_seconds
+from liferaft.recipes.helpers.base import describe
+from liferaft.recipes.helpers.cron import AsyncCron, Cron, Firing
+from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
+from liferaft.recipes.queue import JobQueue
 from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.replicated.timers import TIMER_SECONDS_MAX
 from liferaft.rpc.runtime.threads import complete
 from liferaft.rpc.schema.interface import Interface
 from liferaft.settings import ClientSettings
 from liferaft.testing.clock import ManualClock
+from liferaft.testing.direct_stub import direct_stub
+from liferaft.testing.django import TURN_WAIT, SharedDatabase
+from liferaft.testing.handlers import Handler, JobHandler, ScheduleHandler
 
 ResultT = TypeVar("ResultT")
+ValueT = TypeVar("ValueT")
 
 START_WALL: Final = 1_700_000_000.0
 MAILS_MAX: Final = 10_000
 
 
 class LocalActors:
-    """Runs actors without a cluster during a block: `with LocalActors(Cart, Mailer) as world:`.
+    """Runs actors and recipes without a cluster: `with LocalActors(Cart, Mailer) as world:`.
 
-    Each `liferaft.Actors` without `cluster=` then uses these actors, on any thread and event loop.
-    Calls and messages run at once. Timers, repetitions and `liferaft.now()` wait for `advance`. The
-    end of the block calls `advance(0)`. Raises the errors of `liferaft.Worker`.
+    During the block, each `liferaft.Actors` and each helper for the configured cluster uses them,
+    on any thread and event loop. Other ways to that cluster raise `UsageError`. With Django, all
+    threads use the database connections of the thread that has entered the block.
+
+    Calls and messages run at once. Timers, delays, leases and `liferaft.now()` wait for `advance`.
+    The end of the block calls `advance(0)`. Raises the errors of `liferaft.Worker`.
 
     Args:
         classes: the classes to run. Messages to other classes wait, and calls raise `NotStarted`.
         start_wall: the first value of `liferaft.now()`.
-        allow_failures: if a message or timer fails, only add it to `failures`.
+        allow_failures: if a message, timer or job fails, only add it to `failures`.
     """
 
     def __init__(
         self, *classes: type, start_wall: float = START_WALL, allow_failures: bool = False
     ) -> None:
         self._client = _LocalClient(start_wall)
-        self._worker = Worker(classes, cluster=self._client)
+        self._worker = Worker(classes, cluster=self._client) if classes else None
+        self._handlers: list[Handler] = []
         self._allow_failures = allow_failures
         self._reported = 0
         self._is_endless = False
@@ -78,11 +91,14 @@ class LocalActors:
         client, threads = self._client, Threads()
         with ExitStack() as stack:
             stack.enter_context(threads.background_loop())
-            stack.callback(lambda: threads.wait(client.process.end_tasks()))
+            stack.enter_context(client.process.database.lent())
             default_clients.append(client)
             stack.callback(default_clients.remove, client)
-            stack.enter_context(self._worker)
-            threads.wait(client.wait_for(client.store.check_worker))
+            # The tasks end before the client is removed, so that none continues in a real cluster.
+            stack.callback(lambda: threads.wait(client.end()))
+            if self._worker is not None:
+                stack.enter_context(self._worker)
+                threads.wait(client.wait_for(client.store.check_worker))
             self._stack = stack.pop_all()
         return self
 
@@ -102,11 +118,37 @@ class LocalActors:
 
     @property
     def failures(self) -> list[str]:
-        """The failed attempts of messages and timers, such as "Cart['a'].pay: OSError: down"."""
+        """The failed attempts of messages, timers and jobs: "Cart['a'].pay: OSError: down"."""
         return [summary for summary, _ in self._client.store.failures]
 
+    @overload
+    def work(
+        self, source: Jobs[ValueT] | AsyncJobs[ValueT], handler: Callable[[Task[ValueT]], object]
+    ) -> None: ...
+
+    @overload
+    def work(self, source: Cron | AsyncCron, handler: Callable[[Firing], object]) -> None: ...
+
+    def work(
+        self, source: Jobs[Any] | AsyncJobs[Any] | Cron | AsyncCron, handler: Callable[[Any], Any]
+    ) -> None:
+        """Run the ready jobs of a queue now, and let `advance` run the later ones at their times.
+
+        `handler` is the function for `Jobs.work`. With a schedule, it is that for `Cron.run`, and
+        `advance` calls it at each run time. Raises the errors of `advance`.
+        """
+        __tracebackhide__ = True
+        self._check_running()
+        self._handlers = [each for each in self._handlers if each.source is not source]
+        if isinstance(source, Cron | AsyncCron):
+            self._handlers.append(ScheduleHandler(source, handler, self._client.process))
+        else:
+            queues = self._client.clock_of(JobQueue).stub
+            self._handlers.append(JobHandler(source, handler, queues))
+        self.advance(0)
+
     def advance(self, seconds: float, *, mails_max: int = MAILS_MAX) -> None:
-        """Let time pass, run each timer and repetition at its time, and wait until all is idle.
+        """Let time pass, run each timer, repetition and job at its time, and wait until idle.
 
         `advance(0)` waits for the messages that were sent, and for those that they send.
 
@@ -114,29 +156,63 @@ class LocalActors:
         Also raises it after `mails_max` messages and timers, because a loop may be endless.
         """
         __tracebackhide__ = True
-        if problem := Threads().wait(self._advance(seconds, mails_max)):
-            raise AssertionError(problem)
+        step = self._stepper(seconds, mails_max)
+        while isinstance(found := Threads().wait(self._client.wait_for(step)), Handler):
+            with self._recording(found):
+                found.run()
+        if found:
+            raise AssertionError(found)
 
     async def aadvance(self, seconds: float, *, mails_max: int = MAILS_MAX) -> None:
         """Do the same as `advance`, without blocking the event loop."""
         __tracebackhide__ = True
-        if problem := await self._advance(seconds, mails_max):
-            raise AssertionError(problem)
+        step = self._stepper(seconds, mails_max)
+        while isinstance(found := await self._client.wait_for(step), Handler):
+            with self._recording(found):
+                await found.arun()
+        if found:
+            raise AssertionError(found)
 
-    async def _advance(self, seconds: float, mails_max: int) -> str:
-        """Return a problem as text, so that its traceback has no frames of the event loop."""
+    def _check_running(self) -> None:
         if self._stack is None:
             raise UsageError("these actors do not run: use `with LocalActors(...) as world:`")
+
+    @contextmanager
+    def _recording(self, handler: Handler) -> Iterator[None]:
+        """Count the run of a handler like that of a message."""
+        store = self._client.store
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - the next step reports it
+            traceback = self._client.process.format_traceback(error)
+            store.failures.append((f"{handler.subject}: {describe(error)}", traceback))
+        store.completed += 1
+        store.last_completed = handler.subject
+
+    def _stepper(self, seconds: float, mails_max: int) -> Callable[[], Handler | str]:
+        """Return a function that moves the clock until a handler is due, or to the end.
+
+        It returns a problem as text, so that its traceback has no frames of the event loop.
+        """
+        self._check_running()
         check_seconds("the time to advance", seconds)
         client, store = self._client, self._client.store
         end, before = round(client.process.monotonic() + seconds, 6), store.completed
 
-        def step() -> str:
+        def step() -> Handler | str:
+            is_endless = store.completed - before > mails_max
             while not store.is_busy():
-                if (problem := self._new_failures()) or client.process.monotonic() >= end:
+                if problem := self._new_failures():
                     return problem
-                client.move_clock(end)
-            if store.completed - before <= mails_max:
+                delays = {each: each.delay() for each in self._handlers}
+                if due := [each for each, delay in delays.items() if delay <= 0]:
+                    if is_endless:
+                        break
+                    return due[0]
+                if (left := round(end - client.process.monotonic(), 6)) <= 0:
+                    return ""
+                client.move_clock(min([left, *delays.values()]))
+            if not is_endless:
                 raise NotYet
             self._is_endless = True
             return (
@@ -144,7 +220,7 @@ class LocalActors:
                 f" {store.last_completed}. If that is no endless loop, pass a greater `mails_max`"
             )
 
-        return await client.wait_for(step)
+        return step
 
     def _new_failures(self) -> str:
         new = self._client.store.failures[self._reported :]
@@ -154,8 +230,8 @@ class LocalActors:
         summary, traceback = new[0]
         others = f" So did {len(new) - 1:,} more." if new[1:] else ""
         return (
-            f"{summary}\nThis message or timer failed, and was undone.{others} If the test expects"
-            f" that, pass allow_failures=True.\n\n{traceback}"
+            f"{summary}\nThis message, timer or job failed.{others} If the test expects that,"
+            f" pass allow_failures=True.\n\n{traceback}"
         )
 
 
@@ -164,13 +240,29 @@ class LocalActorsFactory:
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
+        # A test may use a helper before it calls the fixture, or forget to call it.
+        default_clients.append(guard := _RefusingClient())
+        stack.callback(default_clients.remove, guard)
 
     def __call__(
         self, *classes: type, start_wall: float = START_WALL, allow_failures: bool = False
     ) -> LocalActors:
-        """Run actors until the end of the test; see `LocalActors`."""
+        """Run actors and recipes until the end of the test; see `LocalActors`."""
         world = LocalActors(*classes, start_wall=start_wall, allow_failures=allow_failures)
         return self._stack.enter_context(world)
+
+
+class _RefusingClient(Client):
+    def __init__(self) -> None:
+        self.address, self.timeout = "local_actors", ClientSettings.timeout
+        self.process = Process()
+
+    @override
+    async def aconnect(self, interface: object, name: str = "") -> NoReturn:
+        raise UsageError(
+            "this test has the fixture `local_actors`, but has not called it yet. Nothing was sent."
+            " Begin with `world = local_actors()`, and pass the classes of its actors"
+        )
 
 
 class _LocalStore(ActorStore):
@@ -196,6 +288,10 @@ class _ObservedStore:
 
     def check_worker(self) -> None:
         if not self._has_slots:
+            raise NotYet
+
+    def check_idle(self) -> None:
+        if self.is_busy():
             raise NotYet
 
     def is_busy(self) -> bool:
@@ -253,7 +349,9 @@ class _ObservedStore:
 class _LocalProcess(Process):
     """The test's process, with clocks that the test advances and tasks that end with the test."""
 
-    def __init__(self, start_wall: float) -> None:
+    def __init__(self, client: "_LocalClient", start_wall: float) -> None:
+        self.client: Final = client
+        self.database: Final = SharedDatabase()
         self.microseconds = 0
         self._start_wall = start_wall
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -265,6 +363,30 @@ class _LocalProcess(Process):
     @override
     def now(self) -> float:
         return self._start_wall + self.monotonic()
+
+    @override
+    async def sleep(self, seconds: float) -> None:
+        """Wait for `advance`. If the seconds pass in real time first, move the clock by them."""
+        end = self.microseconds + math.ceil(seconds * MICROSECONDS)
+
+        def check() -> None:
+            if self.microseconds < end:
+                raise NotYet
+
+        def move() -> None:
+            while self.microseconds < end:
+                self.client.move_clock((end - self.microseconds) / MICROSECONDS)
+
+        try:
+            await asyncio.wait_for(self.client.wait_for(check), seconds)
+        except TimeoutError:
+            # A job that waits for a rate limit would otherwise keep `advance` waiting for ever.
+            await self.client.wait_for(move)
+
+    @override
+    def lease_seconds(self, seconds: float) -> float:
+        # A living holder keeps its grants, but cannot renew them during a jump of the clock.
+        return SECONDS_MAX
 
     @override
     def start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
@@ -284,19 +406,23 @@ class _LocalProcess(Process):
 
 
 class _LocalClient(Client):
-    """A client whose cluster is one `_LocalStore`."""
+    """A client whose cluster is one `_LocalStore`, and one object of each recipe that is used."""
 
     def __init__(self, start_wall: float) -> None:
         # The base class would read the configuration, which describes another cluster.
         self.address, self.timeout = "local_actors", ClientSettings.timeout
-        self.process: _LocalProcess = _LocalProcess(start_wall)
-        self._clock = ManualClock(_LocalStore(), start_wall=start_wall)
-        self.store: Final = _ObservedStore(self._clock.stub)
+        self.process: _LocalProcess = _LocalProcess(self, start_wall)
+        store = ManualClock(_LocalStore(), start_wall=start_wall)
+        self._clocks: dict[type, ManualClock[Any]] = {ActorStore: store}
+        self.store: Final = _ObservedStore(store.stub)
         self._lock = threading.Lock()
+        self._has_ended = False
         self._waiters: list[Future[None]] = []
 
     @override
-    async def aconnect(self, interface: object, name: str = "") -> Any:
+    async def aconnect(self, interface: Any, name: str = "") -> Any:
+        if interface is not ActorStore:
+            return direct_stub(interface, self.clock_of(interface).stub, self._execute)
         methods = Interface.of(ActorStore).methods.values()
         calls = {each.name: partial(self._call, each.name, each.is_query) for each in methods}
         return SimpleNamespace(**calls)
@@ -305,26 +431,46 @@ class _LocalClient(Client):
     async def aclose(self, stub: object) -> None:
         pass
 
+    def clock_of(self, recipe: type[ResultT]) -> ManualClock[ResultT]:
+        """Return the clock with the object of a recipe. A test pays only for those that it uses."""
+        with self._lock:
+            if recipe not in self._clocks:
+                self._clocks[recipe] = ManualClock(recipe(), start_wall=self.process.now())
+            return self._clocks[recipe]
+
+    async def end(self) -> None:
+        """End the background tasks, and fail the calls that wait and all later ones."""
+        await self.process.end_tasks()
+        with self._lock:
+            self._has_ended = True
+            self._note_change()
+
     async def wait_for(self, function: Callable[[], ResultT]) -> ResultT:
         """Call a function under the lock, and again after each change while it raises `NotYet`."""
         while True:
             with self._lock:
+                if self._has_ended:
+                    raise StubClosed("the test of this call has ended; nothing was executed")
                 with suppress(NotYet):
                     return function()
                 self._waiters.append(change := Future[None]())
             await asyncio.wrap_future(change)
 
-    def move_clock(self, end: float) -> None:
-        """Move to the store's next timer, but at most to `end`. The caller holds the lock."""
-        seconds = min(end - self.process.monotonic(), self._clock.next_timer_delay)
+    def move_clock(self, seconds: float) -> None:
+        """Move to the next timer, but at most by `seconds`. The caller holds the lock."""
+        seconds = min(seconds, *(clock.next_timer_delay for clock in self._clocks.values()))
         microseconds = round(seconds * MICROSECONDS)
         self.process.microseconds += microseconds
-        self._clock.advance(microseconds / MICROSECONDS)
+        for clock in self._clocks.values():
+            clock.advance(microseconds / MICROSECONDS)
         self._note_change()
 
     async def _call(self, name: str, is_query: bool, *arguments: object) -> object:
+        return await self._execute(partial(getattr(self.store, name), *arguments), is_query)
+
+    async def _execute(self, method: Callable[[], object], is_query: bool) -> object:
         def call() -> object:
-            result = getattr(self.store, name)(*arguments)
+            result = method()
             if not is_query:
                 self._note_change()
             return result
@@ -332,15 +478,37 @@ class _LocalClient(Client):
         return await self.wait_for(call)
 
     def _note_change(self) -> None:
-        # The store leaves a part of its work to timers without a delay.
-        while self._clock.next_timer_delay == 0:
-            self._clock.advance(0)
+        # The objects leave a part of their work to timers without a delay.
+        for interface, clock in self._clocks.items():
+            while clock.next_timer_delay == 0:
+                # A queue's times are floats, so it can wait for a part of a microsecond.
+                clock.advance(1 / MICROSECONDS if interface is JobQueue else 0)
         while self._waiters:
             complete(lambda: None, self._waiters.pop())
 
 
 class _JoinedThreads(Threads):
-    """Threads that do not outlive their test."""
+    """Threads that do not outlive their test, and take turns with its database connections."""
+
+    def __init__(self, process: _LocalProcess) -> None:
+        super().__init__()
+        self._client = process.client
+        self._database = process.database
+
+    @override
+    def start(self, method: Hashable, function: Callable[[], None]) -> None:
+        super().start(method, partial(self._database.run_alone, function))
+
+    @override
+    def wait(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+        with self._database.released():
+            result = super().wait(work)
+        if self._database.is_open and current_attempt() is None:
+            # The test must not use its connection while the messages that it has caused do.
+            with suppress(TimeoutError):
+                idle = self._client.wait_for(self._client.store.check_idle)
+                super().wait(asyncio.wait_for(idle, TURN_WAIT))
+        return result
 
     @override
     def close(self) -> None:
@@ -348,4 +516,4 @@ class _JoinedThreads(Threads):
         self._pool.join()
 
 
-threads_for.register(_LocalProcess, lambda _: _JoinedThreads())
+threads_for.register(_LocalProcess, _JoinedThreads)

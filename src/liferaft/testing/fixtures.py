@@ -62,10 +62,11 @@ def local_cluster(
 
 @pytest.fixture
 def local_actors() -> "Iterator[LocalActorsFactory]":
-    """Return a function that runs actors in the test's process, without a cluster.
+    """Return a function that runs actors and recipes in the test's process, without a cluster.
 
-    After `world = local_actors(Cart, Mailer)`, each `liferaft.Actors(Cart)` uses these actors.
-    `world.advance(seconds)` runs their messages and timers. The test fails if one of those fails.
+    After `world = local_actors(Cart, Mailer)`, each `liferaft.Actors(Cart)` and each helper such
+    as `Store()` uses them. `world.work(jobs, handler)` runs a queue, and `world.advance(seconds)`
+    runs messages, timers and jobs. The test fails if one of those fails.
     """
     from liferaft.testing.actors import LocalActorsFactory  # noqa: PLC0415 - not at load
 

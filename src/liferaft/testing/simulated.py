@@ -12,8 +12,8 @@ from typing import Any, Final, Self, TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.actors.session import default_clients
 from liferaft.actors.worker.worker import CONCURRENCY
+from liferaft.client.client import default_clients
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, UsageError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
@@ -238,8 +238,8 @@ class SimulatedCluster:
     ) -> SimulatedWorker:
         """Start a `liferaft.Worker` on a new machine. The cluster must host `liferaft.RECIPES`.
 
-        From the first worker until the end of the cluster, each `liferaft.Actors` without
-        `cluster=` uses this cluster.
+        From the first worker until the end of the cluster, each `liferaft.Actors` and each async
+        helper without `cluster=` uses this cluster.
 
         Args:
             classes: the classes of the actors.

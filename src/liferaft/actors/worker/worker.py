@@ -9,13 +9,12 @@ from typing import Final
 
 from liferaft.actors.classes import ActorClass
 from liferaft.actors.context import Attempt
-from liferaft.actors.session import client_of
 from liferaft.actors.threads import Inbox, threads_for
 from liferaft.actors.worker.held_turns import CONCURRENCY_MAX
 from liferaft.actors.worker.life_cycle import LifeCycle
 from liferaft.actors.worker.runner import WorkerSetup
 from liferaft.actors.worker.turn import log
-from liferaft.client.client import Client
+from liferaft.client.client import Client, client_of
 from liferaft.errors import (
     ConfigurationError,
     UsageError,

@@ -5,7 +5,7 @@ import logging
 import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
 
 from liferaft.client.client import Client
@@ -18,7 +18,7 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.recipes.errors import Lost, NotGranted, check_seconds
-from liferaft.recipes.helpers.grant import Renewal
+from liferaft.recipes.helpers.grant import RENEWALS_PER_LEASE, Renewal
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline, time_left
 
@@ -55,11 +55,14 @@ class AsyncHelper(Generic[ObjectT]):
     """Base class of the async helpers. It connects at the first call.
 
     A helper serves one event loop at a time. In a later `asyncio.run` or in a forked process it
-    begins anew, even if it was closed, and holds nothing from before.
+    begins anew, even if it was closed, and holds nothing from before. A helper for the configured
+    cluster also begins anew when a test replaces that cluster, and after the test.
     """
 
     def __init__(self, interface: type[ObjectT], cluster: Cluster) -> None:
-        self._client: Final = Client(cluster) if isinstance(cluster, str) else cluster
+        self._given: Final = Client(cluster) if isinstance(cluster, str) else cluster
+        self._stand_in = self._given.stand_in
+        self._client = self._stand_in or self._given
         self._interface = interface
         self._stub: ObjectT | None = None
         self._connecting: asyncio.Task[Exception | None] | None = None
@@ -87,26 +90,48 @@ class AsyncHelper(Generic[ObjectT]):
         # until the lease runs out.
         if self._reports:
             await asyncio.wait(list(self._reports), timeout=RELEASE_WAIT)
-        for task in self._tasks:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(list(self._tasks))
+        if own := self._cancel_tasks():
+            await asyncio.wait(own)
         if self._stub is not None:
             await self._client.aclose(self._stub)
+
+    def _cancel_tasks(self) -> list[asyncio.Task[Any]]:
+        """Cancel the background tasks, and return those of the running loop."""
+        own = []
+        for task in list(self._tasks):
+            if task.get_loop() is asyncio.get_running_loop():
+                task.cancel()
+                own.append(task)
+            else:
+                with suppress(RuntimeError):  # Its loop is closed.
+                    task.get_loop().call_soon_threadsafe(task.cancel)
+        return own
 
     def _adopt_loop(self) -> None:
         """Move to the running event loop. Call this before using state that belongs to a loop."""
         loop, is_forked = asyncio.get_running_loop(), self._pid != os.getpid()
-        if self._loop is not None and (is_forked or self._loop is not loop):
-            if is_forked:
-                inherited.append(dict(vars(self)))
-            elif not (self._loop.is_closed() or self._is_closed):
+        if self._loop is not None and is_forked:
+            inherited.append(dict(vars(self)))
+            self._reset()
+        elif self._loop is not None and self._loop is not loop:
+            if self._loop.is_closed() or self._is_closed:
+                self._reset()
+            # A test and its actors have different loops, where a deployment has two processes.
+            elif not (self._stand_in or self._given.stand_in):
                 raise UsageError(
                     f"this {type(self).__name__} is in use on another event loop; nothing was sent."
                     " Create one for each loop, or share the blocking form between threads"
                 )
-            self._reset()
+        if self._given.stand_in is not self._stand_in:
+            self._change_cluster()
         self._loop, self._pid = loop, os.getpid()
+
+    def _change_cluster(self) -> None:
+        """Follow the beginning or the end of a test. The grants from before are lost."""
+        self._stand_in = self._given.stand_in
+        self._client = self._stand_in or self._given
+        self._cancel_tasks()
+        self._reset()  # A stub closes its connection when it is collected.
 
     def _reset(self) -> None:
         """Drop the state that belongs to the previous event loop or to the parent process."""
@@ -130,7 +155,8 @@ class AsyncHelper(Generic[ObjectT]):
         return self._stub
 
     async def _wait_for_cluster(self, timeout: float | None) -> None:
-        clock, ambient = asyncio.get_running_loop().time, time_left()
+        loop = asyncio.get_running_loop()
+        clock, ambient = loop.time, time_left()
         limits = [each for each in (timeout or None, ambient) if each is not None]
         end = clock() + min(limits, default=math.inf if timeout is None else self._client.timeout)
         error: Exception = Unreachable(
@@ -140,7 +166,8 @@ class AsyncHelper(Generic[ObjectT]):
         while True:
             left, is_quiet = end - clock(), timeout != 0 and not self._has_warned
             # Concurrent calls share one attempt, but each leaves at its own time.
-            if (attempt := self._connecting) is None or attempt.done():
+            attempt = self._connecting
+            if attempt is None or attempt.done() or attempt.get_loop() is not loop:
                 seconds = min(left, self._client.timeout, QUIET_WAIT if is_quiet else math.inf)
                 attempt = self._connecting = self._start(self._connect(seconds))
                 await asyncio.wait([attempt])
@@ -164,9 +191,11 @@ class AsyncHelper(Generic[ObjectT]):
         """Try to connect for `seconds`. Return the error, because its callers may have left."""
         try:
             with deadline(seconds):
-                self._stub = await self._client.aconnect(self._interface, self._interface.__name__)
+                stub = await self._client.aconnect(self._interface, self._interface.__name__)
         except Exception as error:  # noqa: BLE001 - `_wait_for_cluster` raises it
             return error
+        if self._stub is None:  # In a test, another loop may have connected meanwhile.
+            self._stub = stub
         return None
 
     @asynccontextmanager
@@ -218,8 +247,10 @@ class AsyncHelper(Generic[ObjectT]):
         self, seconds: float, began: float, renew: Callable[[], Awaitable[object]]
     ) -> Renewal:
         """Start to renew a lease that was requested at the time `began`."""
-        renewal = Renewal(self._client.process.monotonic, seconds, began, lambda: persist(renew))
-        renewal.task = self._start(renewal.run())
+        process = self._client.process
+        granted = process.lease_seconds(seconds)
+        renewal = Renewal(process.monotonic, granted, began, lambda: persist(renew))
+        renewal.task = self._start(renewal.run(seconds / RENEWALS_PER_LEASE))
         return renewal
 
 

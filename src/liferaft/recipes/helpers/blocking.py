@@ -94,6 +94,13 @@ class Blocking(Generic[HelperT]):
                 loop.run(close())
 
     def _started(self) -> BackgroundLoop:
+        stand_in = self._helper._given.stand_in  # noqa: SLF001 - the same helper
+        if stand_in is not None and stand_in._is_simulated:  # noqa: SLF001 - not public
+            name = type(self).__name__
+            raise UsageError(
+                f"{name} cannot block in a simulation. Nothing was sent. Use Async{name}, or the"
+                " fixture `local_actors`"
+            )
         with self._starting:
             if self._is_closed:
                 raise StubClosed(_CLOSED)

@@ -141,7 +141,8 @@ class AsyncCron(AsyncWorker[Schedule]):
             BadInput: if `count` is out of range.
         """
         check_range("count", count, 0, 100_000)
-        times = islice(self._times(self._client.process.now()), count)
+        client = self._given.stand_in or self._given
+        times = islice(self._times(client.process.now()), count)
         return [datetime.fromtimestamp(each, self._zone) for each in times]
 
     async def run(
@@ -238,7 +239,7 @@ class AsyncCron(AsyncWorker[Schedule]):
                 continue
             now, last = self._client.process.now(), worker.last_wall
             if (first := next(self._times(last))) > now:
-                await asyncio.sleep(min(first - now, CLOCK_INTERVAL))
+                await self._client.process.sleep(min(first - now, CLOCK_INTERVAL))
                 continue
             skipped, due = self._apply_policy(worker, now, "no worker could claim it in time")
             following = next(self._times(due or now))

@@ -66,9 +66,8 @@ class Renewal:
         """The state, which is "lost" after a pause even before `run` has noticed that."""
         return self._state if self.seconds_left else "lost"
 
-    async def run(self) -> None:
-        """Renew the lease until it is lost. Cancelling this counts as a loss."""
-        interval = self._seconds / RENEWALS_PER_LEASE
+    async def run(self, interval: float) -> None:
+        """Renew the lease every `interval` seconds until it is lost, or this is cancelled."""
         try:
             while self.seconds_left:
                 await asyncio.sleep(self._began + interval - self._clock())

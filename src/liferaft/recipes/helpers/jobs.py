@@ -403,7 +403,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
     async def _holding(self, job: Job, began: float) -> AsyncIterator[_Attempt[ValueT]]:
         """Renew a job during the block, and report the block's outcome."""
         stub = await self._connected()
-        extend = partial(acall, stub.extend, job.id, job.token, self._visibility)
+        seconds = self._client.process.lease_seconds(self._visibility)
+        extend = partial(acall, stub.extend, job.id, job.token, seconds)
         renewal = self._keep(self._visibility, began, extend)
         task = Task(job, renewal, self._values)
         attempt = self._attempts[job.id] = _Attempt(job, task, renewal, job.token)
@@ -472,12 +473,13 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
     ) -> AsyncIterator[_Attempt[ValueT]]:
         """Wait for a job, and hold it."""
         check_seconds("timeout", timeout or 0)
-        end = self._client.process.monotonic() + (math.inf if timeout is None else timeout)
+        clock = asyncio.get_running_loop().time  # A test stops the clock of the process.
+        end = clock() + (math.inf if timeout is None else timeout)
         stub = await self._connected(timeout)
         while True:
             async with isolation.sharing():
                 began = self._client.process.monotonic()
-                wait = max(0.0, min(TICKET_SECONDS, end - began))
+                wait = max(0.0, min(TICKET_SECONDS, end - clock()))
                 try:
                     answer = await self._take(stub, wait)
                 except TEMPORARY as error:
@@ -525,7 +527,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                 await acall(stub.give_back, job.id, job.token)
 
         began = self._client.process.monotonic()
-        taking = asyncio.ensure_future(acall(stub.take, self._queue, self._visibility, wait))
+        seconds = self._client.process.lease_seconds(self._visibility)
+        taking = asyncio.ensure_future(acall(stub.take, self._queue, seconds, wait))
         # After `close` nothing awaits the call, and asyncio would log its `StubClosed`.
         taking.add_done_callback(lambda _: taking.cancelled() or taking.exception())
         try:
@@ -537,7 +540,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             raise
         answer = taking.result()
         # The lease counts from `began`, so this job would be lost before its handler starts.
-        if self._client.process.monotonic() >= began + VALID_PART * self._visibility:
+        if self._client.process.monotonic() >= began + VALID_PART * seconds:
             await self._deliver(give_back)
             raise DeadlineExceeded("the cluster answered after the visibility timeout")
         return answer

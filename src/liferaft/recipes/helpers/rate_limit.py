@@ -115,7 +115,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
             ):
                 if timeout == 0:
                     raise NotGranted(f"{self._name!r} has no permit for the next {wait:.3g} s")
-                await asyncio.sleep(wait)
+                await self._client.process.sleep(wait)
 
     async def _try(self, key: str) -> float:
         """Use a permit and return 0, or return the seconds after which to try again."""

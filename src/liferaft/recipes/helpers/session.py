@@ -107,6 +107,11 @@ class AsyncSession(AsyncHelper[Coordination]):
         self._session, self._opening = None, asyncio.Lock()
         self._reentrant, self._registrations = {}, {}
 
+    @override
+    def _change_cluster(self) -> None:
+        super()._change_cluster()
+        self._abandoned = None  # In this cluster, its id may be that of another client's session.
+
     @property
     def state(self) -> State:
         """The state of the session, which is "lost" before the first claim.
@@ -267,6 +272,7 @@ class AsyncSession(AsyncHelper[Coordination]):
                 size.
             LimitReached: if the session, the name or the quota has no room for another claim.
         """
+        stand_in = self._given.stand_in
         while True:
             async with self._claimed(name, "lock", 1, value, timeout) as grant:
                 try:
@@ -275,6 +281,8 @@ class AsyncSession(AsyncHelper[Coordination]):
                 except LockLost:
                     if not grant.is_lost:
                         raise  # The function has lost another lock.
+                    if self._given.stand_in is not stand_in:
+                        raise  # A test has begun or ended: this would be another cluster.
                     log.warning("lost the leadership of %r; standing for election again", name)
 
     async def leader(self, name: str) -> Claim | None:
@@ -553,8 +561,10 @@ class AsyncSession(AsyncHelper[Coordination]):
                     # After a pause, the old renewal may not have noticed its end yet. Its loss must
                     # be reported before the new session is "connected".
                     self._session.renewal.set_state("lost")
-                began = self._client.process.monotonic()
-                opened = await acall(stub.open, self._client.process.new_name(), self._ttl)
+                process = self._client.process
+                began = process.monotonic()
+                ttl = process.lease_seconds(self._ttl)
+                opened = await acall(stub.open, process.new_name(), ttl)
                 session = _Open(opened, stub)
                 session.renewal = self._keep(self._ttl, began, partial(self._renew, stub, session))
                 session.renewal.on_state = partial(self._report, session)

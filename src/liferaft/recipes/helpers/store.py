@@ -7,12 +7,13 @@ from functools import partial
 from typing import AnyStr, Generic
 
 from liferaft.errors import BadInput, ClusterReplaced
-from liferaft.recipes.errors import Compacted, LeaseLost, NoSuchLease
+from liferaft.recipes.errors import Compacted, LeaseLost, NoSuchLease, check_seconds
 from liferaft.recipes.helpers.base import TEMPORARY, AsyncHelper, Cluster, pause_after, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking, blocking_context
 from liferaft.recipes.helpers.grant import Grant, guarded_by
 from liferaft.recipes.kv import (
     KEYS_MAX,
+    TTL_MIN,
     Compare,
     Entry,
     KeyValue,
@@ -296,8 +297,9 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 # A background task may end with `Lost`. Any other error is logged as a failure.
                 raise LeaseLost(str(error)) from error
 
+        check_seconds("ttl", ttl, TTL_MIN)
         stub, began = await self._connected(), self._client.process.monotonic()
-        lease = await acall(stub.grant, ttl)
+        lease = await acall(stub.grant, self._client.process.lease_seconds(ttl))
         renewal = self._keep(ttl, began, partial(call, stub.renew))
         grant = Grant(lease, renewal, f"lease {lease}", LeaseLost)
         try:

@@ -21,6 +21,7 @@ from msgspec import Struct
 from typing_extensions import override
 
 from liferaft.client.process import Process
+from liferaft.errors import UsageError
 from liferaft.recipes.errors import TimeLimitExceeded, check_seconds
 from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, Cluster, ObjectT, log
 from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread
@@ -311,6 +312,16 @@ class AsyncWorker(AsyncHelper[ObjectT]):
     def _reset(self) -> None:
         super()._reset()
         self._pools, self._is_stopped = [], False
+
+    @override
+    def _change_cluster(self) -> None:
+        # The worker of a test would go on to take the jobs of the configured cluster.
+        if self._pools:
+            raise UsageError(
+                f"this {type(self).__name__} still works for {self._client.address}; nothing was"
+                " sent. Stop its worker before a test with `LocalActors` begins or ends"
+            )
+        super()._change_cluster()
 
     async def stop(self) -> None:
         """Begin no more work. `work` or `run` returns when its running handlers have ended."""

@@ -47,11 +47,19 @@ def is_in_transaction() -> bool:
     return "django.db" in sys.modules and any(each.in_atomic_block for each in _connections())
 
 
-def _connections() -> list[Any]:
+def connection_handler() -> Any:
+    """Return `django.db.connections`, or None if the program has not configured Django."""
     connections = getattr(sys.modules.get("django.db"), "connections", None)
-    if connections is None or not sys.modules["django.conf"].settings.configured:
+    is_used = connections is not None and sys.modules["django.conf"].settings.configured
+    return connections if is_used else None
+
+
+def _connections() -> list[Any]:
+    if (connections := connection_handler()) is None:
         return []
-    return list(connections.all(initialized_only=True))
+    # A shared connection is that of a test, which alone decides when it and its transaction end.
+    opened = connections.all(initialized_only=True)
+    return [each for each in opened if not each.allow_thread_sharing]
 
 
 def close_old_connections() -> None:

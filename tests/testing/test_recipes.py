@@ -1,0 +1,310 @@
+"""The fixture `local_actors`, with the global helpers that an application has."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+
+import pytest
+
+import liferaft
+from liferaft.recipes import (
+    AsyncCounters,
+    AsyncJobs,
+    AsyncSession,
+    AsyncStore,
+    Counters,
+    Cron,
+    Firing,
+    Jobs,
+    LockLost,
+    NotGranted,
+    RateLimit,
+    Session,
+    Store,
+    Task,
+)
+from liferaft.recipes.counter import Counter
+from liferaft.testing import (
+    LocalActors,
+    LocalActorsFactory,
+    LocalClusterFactory,
+    SimulatedClusterFactory,
+)
+
+HOUR = 3600
+DAY = 24 * HOUR
+
+async_store = AsyncStore()
+
+
+class Order:
+    def ship(self) -> None:
+        with Jobs("mails") as mails:
+            mails.put(liferaft.key(), delay=HOUR)
+
+    async def note(self) -> None:
+        await async_store.put("note", liferaft.key())
+
+
+orders = liferaft.Actors(Order)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cluster", ["", liferaft.Client(timeout=1)], ids=["none", "client"])
+def test_each_test_begins_with_empty_recipes(cluster: str | liferaft.Client) -> None:
+    counters, session = Counters(cluster), Session(cluster)
+    limit = RateLimit("api", 1, per=HOUR, cluster=cluster)
+    with counters, session, limit:
+        for _ in range(2):
+            with LocalActors(Order):
+                liferaft.Actors(Order, cluster=cluster)["a"].ship()
+                assert 1 == counters.add("visits")
+                assert session.lock("report").acquire(timeout=0)
+                assert [True, False] == [limit.allow(), limit.allow()]
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_connected_helper_leaves_its_cluster_for_the_test(
+    local_cluster: LocalClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = local_cluster(liferaft.RECIPES, size=1)
+    monkeypatch.setenv("LIFERAFT_ADDRESS", cluster.address)
+    with Store() as store, Store(cluster.address) as named, Session() as session:
+        store.put("key", "real")
+        with Session(cluster.address) as other, other.lock("real") as grant:
+            with LocalActors():
+                assert store.get("key") is None
+                store.put("key", "local")
+                assert "real" == named.get("key")
+                assert session.lock("local").acquire()  # Both sessions have the same id.
+
+            assert "real" == store.get("key")
+            with session.lock("local", timeout=0):
+                assert session.is_held("real", grant.token)
+
+
+@pytest.mark.parametrize(
+    "reach",
+    [
+        lambda: liferaft.connect(Counter),
+        lambda: liferaft.connect(Counter, "name:counter"),
+        lambda: asyncio.run(liferaft.aconnect(Counter)),
+        lambda: liferaft.serve(Order(), "127.0.0.1:0", register="orders"),
+        lambda: liferaft.Client().connect(Counter),
+        lambda: liferaft.Admin().members(),
+    ],
+)
+def test_other_ways_to_the_configured_cluster_are_refused(reach: Callable[[], object]) -> None:
+    with LocalActors(), pytest.raises(liferaft.UsageError, match="must not reach"):
+        reach()
+
+
+def test_a_test_that_has_not_called_the_fixture_reaches_no_cluster(
+    local_actors: LocalActorsFactory,
+) -> None:
+    with Store() as store:
+        with pytest.raises(liferaft.UsageError, match="has not called it"):
+            store.put("key", "value")
+        with pytest.raises(liferaft.UsageError, match="has not called it"):
+            orders["a"].ship()
+        local_actors()
+        assert store.get("key") is None
+
+
+@pytest.mark.slow
+def test_a_simulation_with_a_worker_takes_async_helpers_and_refuses_blocking_ones(
+    simulated_cluster: SimulatedClusterFactory,
+) -> None:
+    cluster = simulated_cluster(liferaft.RECIPES, size=1)
+    cluster.worker([Order])
+
+    assert 1 == cluster.run(AsyncCounters().add("visits"))
+    with pytest.raises(liferaft.UsageError, match="Use AsyncCounters"):
+        Counters().add("visits")
+
+
+def test_one_clock_runs_messages_delays_and_leases(local_actors: LocalActorsFactory) -> None:
+    world = local_actors(Order, start_wall=0)
+    with Jobs("mails") as mails, Store() as store:
+        world.work(mails, lambda task: store.put(task.value, str(world.now), ttl=60))
+        liferaft.send(orders["a"].ship)
+
+        world.advance(HOUR + 59)
+        assert "3600.0" == store.get("a")
+        world.advance(1)
+        assert store.get("a") is None
+
+
+def test_a_job_runs_after_exactly_its_delay() -> None:
+    done: list[Task] = []
+    with LocalActors() as world, Jobs("mails") as mails:
+        world.work(mails, done.append)
+        world.advance(0.2)
+        mails.put("ann", delay=0.1)  # As floats, 0.2 + 0.1 is more than 0.3.
+        world.advance(0.1)
+
+        assert 1 == len(done)
+
+
+def test_work_runs_the_ready_jobs_on_the_thread_of_the_test() -> None:
+    threads = []
+    with LocalActors() as world, Jobs("mails") as mails:
+        mails.put("ann")
+        world.work(mails, lambda _: threads.append(threading.current_thread()))
+
+        assert [threading.current_thread()] == threads
+
+
+def fail(_: object) -> None:
+    raise OSError("down")
+
+
+def test_a_failed_job_fails_the_test() -> None:
+    with LocalActors() as world, Jobs("mails") as mails:
+        mails.put("ann")
+        with pytest.raises(AssertionError, match=r"(?s)^a job of 'mails': OSError: down.*in fail"):
+            world.work(mails, fail)
+
+
+def test_an_allowed_failure_of_a_job_ends_as_a_dead_letter() -> None:
+    with LocalActors(allow_failures=True) as world, Jobs("mails") as mails:
+        world.work(mails, fail)
+        mails.put("ann", attempts=3)
+        world.advance(DAY)
+
+        assert 3 == len(world.failures)
+        assert 1 == mails.counts().dead
+
+
+def test_a_job_that_puts_itself_is_an_error() -> None:
+    with LocalActors() as world, Jobs("mails") as mails:
+        world.work(mails, lambda task: mails.put(task.value))
+        mails.put("ann")
+        with pytest.raises(AssertionError, match="the last was a job of 'mails'"):
+            world.advance(0, mails_max=5)
+
+
+def test_work_refuses_a_real_cluster_and_a_function_that_nothing_awaits() -> None:
+    with LocalActors() as world:
+        with pytest.raises(liferaft.UsageError, match="real cluster"):
+            world.work(Jobs("mails", cluster="127.0.0.1:1"), fail)
+        with pytest.raises(liferaft.UsageError, match="use AsyncJobs"):
+            world.work(Jobs("mails"), asyncio.sleep)  # type: ignore[arg-type] # the mistake
+
+
+def test_a_schedule_runs_at_each_of_its_times() -> None:
+    times: list[datetime] = []
+    cron = Cron("report", "0 3 * * *")
+    with LocalActors(start_wall=0) as world:
+        world.work(cron, lambda firing: times.append(firing.time))
+        world.advance(2 * DAY)
+
+    assert [3 * HOUR, DAY + 3 * HOUR] == [each.timestamp() for each in times]
+
+
+def test_the_worker_of_a_schedule_follows_the_clock() -> None:
+    def note(firing: Firing) -> None:
+        times.append(firing.time.timestamp())
+        cron.stop()
+
+    times: list[float] = []
+    cron = Cron("report", "0 3 * * *", missed="all")
+    with LocalActors(start_wall=0) as world, cron, ThreadPoolExecutor() as pool:
+        running = pool.submit(cron.run, note)
+        while not running.done():
+            world.advance(HOUR)
+
+    assert 3 * HOUR == times[0] % DAY
+
+
+def test_a_holder_keeps_its_grants_while_the_clock_jumps() -> None:
+    with LocalActors() as world, Session() as session, Store() as store, Jobs("mails") as mails:
+        mails.put("ann")
+        with session.lock("report") as grant, store.lease() as lease, mails.take():
+            store.put("alive", "yes", lease=lease)
+            world.advance(30 * DAY)
+
+            assert session.is_held("report", grant.token)
+            assert "yes" == store.get("alive")
+            assert 1 == mails.counts().running
+
+
+def test_timeouts_pass_although_the_clock_stands_still() -> None:
+    with LocalActors(), Jobs("mails") as mails, Store() as store:
+        with pytest.raises(NotGranted), mails.take(timeout=0.01):
+            pass
+        with pytest.raises(liferaft.DeadlineExceeded), liferaft.deadline(0.01):
+            next(store.watch("nothing"))
+
+
+def test_a_wait_for_a_permit_moves_the_clock() -> None:
+    with LocalActors(start_wall=0) as world, RateLimit("api", 1, per=0.01) as limit:
+        limit.acquire()
+        limit.acquire()
+
+        assert world.now >= 0.01
+
+
+async def test_a_test_and_its_actors_share_an_async_helper() -> None:
+    for key in "ab":
+        with LocalActors(Order):
+            assert await async_store.get("note") is None
+            await orders[key].note()
+            assert key == await async_store.get("note")
+
+
+async def test_an_async_handler_runs_on_the_loop_of_the_test() -> None:
+    async def handle(task: Task[str]) -> None:
+        loops.append(asyncio.get_running_loop())
+
+    loops: list[asyncio.AbstractEventLoop] = []
+    with LocalActors() as world:
+        mails = AsyncJobs("mails", str)
+        world.work(mails, handle)
+        await mails.put("ann", delay=1)
+        await world.aadvance(1)
+
+    assert [asyncio.get_running_loop()] == loops
+
+
+async def test_a_watch_waits_for_the_next_change() -> None:
+    with LocalActors():
+        async with AsyncSession() as session:
+            members = session.watch("web")
+            assert [] == await anext(members)
+            change = asyncio.ensure_future(anext(members))
+            await session.register("web", "host")
+
+            assert ["host"] == [each.value for each in await change]
+
+
+async def test_a_call_that_waits_ends_with_its_test() -> None:
+    with LocalActors():
+        members = AsyncSession().watch("web")
+        await anext(members)
+        change = asyncio.ensure_future(anext(members))
+
+    with pytest.raises(liferaft.StubClosed, match="has ended"):
+        await change
+
+
+async def test_a_worker_and_a_leader_do_not_continue_in_the_configured_cluster() -> None:
+    async def hang(_: object) -> None:
+        await all_run.wait()
+        await asyncio.Event().wait()
+
+    all_run = asyncio.Barrier(3)
+    with LocalActors():
+        mails = AsyncJobs("mails")
+        await mails.put("ann")
+        working = asyncio.create_task(mails.work(hang))
+        leading = asyncio.create_task(AsyncSession().lead("web", hang))
+        await all_run.wait()
+
+    with pytest.raises(liferaft.UsageError, match="still works for local_actors"):
+        await working
+    with pytest.raises(LockLost):
+        await leading
