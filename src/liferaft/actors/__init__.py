@@ -14,5 +14,5 @@ messages. `classes` checks a class, and encodes its arguments and its state. `th
 code runs; the simulator replaces it. `status` has the figures that operators see, and `tracing`
 passes traces on. `histories` moves the older items of a `History` out of the state, into pages.
 `first_defaults` refuses pages that a new default would change.
-`history_end` reads the last items for operators.
+`history_end` reads the last items for operators, and `dump` decodes the actors in a backup.
 """

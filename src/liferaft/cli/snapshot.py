@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 from cyclopts import App, Parameter
 
+from liferaft.actors.dump import readable
 from liferaft.cli.check import parse_memory
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
@@ -111,8 +112,9 @@ def status(file: Path, /, *, memory: Memory = MEMORY_DEFAULT, json: Json = False
 def dump(file: Path, /, *, memory: Memory = MEMORY_DEFAULT) -> int:
     """Print the state in a backup, or in a snapshot of a node, as JSON.
 
-    It needs no classes. Bytes appear as text, or after "base64:" if they are not UTF-8, and all
-    keys become text. So the output is for reading and searching; it cannot be restored.
+    It needs no classes, and decodes the states, histories and mail of actors. Bytes appear as text,
+    or after "base64:" if they are not UTF-8, and all keys become text. So the output is for reading
+    and searching; it cannot be restored.
 
     Parameters
     ----------
@@ -123,7 +125,8 @@ def dump(file: Path, /, *, memory: Memory = MEMORY_DEFAULT) -> int:
         with progress_line() as show:
             backup.verify(show)
         with progress_line() as show, _decoding(backup, memory):
-            sys.stdout.writelines(dump_backup(backup, None if sys.stdout.isatty() else show))
+            on_progress = None if sys.stdout.isatty() else show
+            sys.stdout.writelines(dump_backup(backup, readable, on_progress))
     print()
     _warn_of_lost_values(backup.summary())
     return ExitStatus.OK

@@ -4,9 +4,9 @@ import base64
 import datetime as dt
 import json
 import math
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -30,8 +30,18 @@ _DECODING_ERRORS: Final = (
     StopIteration,
 )
 
+View: TypeAlias = Callable[[str, str, Any], Any]
+"""Gets the names of an object and of its attribute, and the value. Returns the value to print."""
 
-def dump_backup(backup: Backup, on_progress: OnProgress) -> Iterator[str]:
+
+class Encoded(msgspec.Struct, frozen=True, gc=False):
+    """Bytes or a blob that a `View` knows how to decode. They are decoded when they are printed."""
+
+    value: object
+    decode: Callable[[bytes], object]
+
+
+def dump_backup(backup: Backup, view: View, on_progress: OnProgress) -> Iterator[str]:
     """Yield the JSON of a verified backup in pieces. Only one large value is in memory at a time.
 
     Raises `DamagedSnapshot` and `OSError`.
@@ -41,12 +51,24 @@ def dump_backup(backup: Backup, on_progress: OnProgress) -> Iterator[str]:
     def load(blob: Blob) -> object:
         value = backup.value(blob.id)
         progress.add(size_of(blob.id))
-        return {"lost_bytes": size_of(blob.id)} if value is None else _text(value)
+        return {"lost_bytes": size_of(blob.id)} if value is None else value
+
+    def expand(value: Encoded | Blob | bytes) -> object:
+        if isinstance(value, bytes):
+            return _text(value)
+        if isinstance(value, Blob):
+            return load(value)
+        data = load(value.value) if isinstance(value.value, Blob) else value.value
+        if isinstance(data, bytes):
+            # Any client can store bytes that do not decode. They must not hide all other values.
+            with suppress(*_DECODING_ERRORS, RecursionError):
+                return _plain(value.decode(data), NO_BLOBS)
+        return data
 
     # msgspec would build the whole text, and crashes if that exceeds a limit on memory.
-    encoder = json.JSONEncoder(ensure_ascii=False, indent=2, default=load)
+    encoder = json.JSONEncoder(ensure_ascii=False, indent=2, default=expand)
     with _refusing_malformed_values():
-        yield from encoder.iterencode(_outline(backup))
+        yield from encoder.iterencode(_outline(backup, view))
 
 
 @contextmanager
@@ -87,7 +109,7 @@ def _keys(value: Any, blobs: Container[BlobId], key: str) -> Iterator[str]:
             yield from _keys(list(value.items()), blobs, key)
 
 
-def _outline(backup: Backup) -> dict[str, Any]:
+def _outline(backup: Backup, view: View) -> dict[str, Any]:
     """Return the attributes of each object and the pending timers, with a `Blob` for each blob."""
     manifest = backup.content.manifest
     head = backup.content.head
@@ -113,7 +135,7 @@ def _outline(backup: Backup) -> dict[str, Any]:
                     Piece(part.name, bytes(value), part.depth)
                 )
     states = {
-        name: {attribute: _decoded(pieces, manifest) for attribute, pieces in each.items()}
+        name: {key: view(name, key, _decoded(pieces, manifest)) for key, pieces in each.items()}
         for name, each in objects.items()
     }
     return found | {"sessions": sessions, "timers": timers, "objects": states}
@@ -138,7 +160,7 @@ def _decoded(pieces: list[Piece], blobs: Manifest) -> Any:
 
 
 def _plain(value: Any, blobs: Manifest) -> Any:
-    """Return the value with only those types and keys that JSON has."""
+    """Return the value with only the types and keys that JSON has, besides bytes and blobs."""
     match value:
         case dict():
             return {_key(key): _plain(each, blobs) for key, each in value.items()}
@@ -146,8 +168,6 @@ def _plain(value: Any, blobs: Manifest) -> Any:
             return Blob(blob)
         case list() | tuple():
             return [_plain(each, blobs) for each in value]
-        case bytes():
-            return _text(value)
         case msgspec.msgpack.Ext():
             return _text(bytes(value.data))  # a time with its zone, or the name of a class
         case dt.datetime():
@@ -169,4 +189,6 @@ def _key(value: Any) -> str:
     key = _plain(value, NO_BLOBS)
     if isinstance(key, str):
         return key
-    return json.dumps(key, ensure_ascii=False, separators=(",", ":"))
+    if isinstance(key, bytes):
+        return _text(key)
+    return json.dumps(key, ensure_ascii=False, separators=(",", ":"), default=_text)
