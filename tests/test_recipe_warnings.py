@@ -1,4 +1,4 @@
-"""The warnings about actors and quotas, and the figures of the store from which they come."""
+"""The warnings about actors, queues and quotas, and the figures from which they come."""
 
 from typing import Any
 
@@ -6,12 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 import liferaft
-from liferaft.actors.mail import Failed, MailEffects, Slots, WorkerClass
+from liferaft.actors.mail import Done, Failed, MailEffects, Raised, Slots, WorkerClass
 from liferaft.actors.status import ActorCode
-from liferaft.recipe_warnings import actor_warnings, quota_warnings, read_warnings
+from liferaft.recipe_warnings import actor_warnings, queue_warnings, quota_warnings, read_warnings
 from liferaft.recipes.quota import Quota
 from tests.actors.store_bench import OUTLINE, Bench, Hand, mail, report, sent, timer
 from tests.docs.pages import PAGES
+from tests.recipes.test_queue import Lab, kill_ready_jobs
 
 
 def warnings(bench: Bench) -> list[str]:
@@ -24,6 +25,108 @@ def warnings(bench: Bench) -> list[str]:
 
 def large(bench: Bench) -> list[tuple[str, int]]:
     return [(each.key, each.size_bytes) for each in bench.store.status().large]
+
+
+def call(worker: Hand, outcomes: str, kind: str = "call") -> None:
+    """End one mail for each letter: it succeeds, fails, or raises a declared exception."""
+    for letter in outcomes:
+        worker.bench.submit(mail("a", kind))
+        answer: dict[str, Any] = {"answer": Raised(b"")} if letter == "d" else {}
+        outcome = Failed if letter == "f" else Done
+        worker.commit(report(worker.turn(), outcome, error="KeyError", **answer))
+        worker.bench.answers()
+
+
+@pytest.mark.parametrize("kind", ["call", "query"])
+@pytest.mark.parametrize(
+    ("outcomes", "is_failing"),
+    [
+        ("fff", True),
+        ("ff", False),
+        ("ddd", False),
+        ("sfsfsf", False),
+        ("fsfsf", True),
+        (100 * "s" + 26 * "f", True),
+        (100 * "f" + 25 * "s", False),
+    ],
+    ids=lambda each: str(each)[-6:],
+)
+def test_a_class_is_a_warning_while_most_of_its_last_calls_fail(
+    outcomes: str, is_failing: bool, kind: str
+) -> None:
+    bench = Bench()
+    call(Hand(bench), outcomes, kind)
+
+    assert is_failing == ("calls_failing" in warnings(bench))
+
+
+def test_the_warning_of_failed_calls_ends_without_further_commands_but_the_error_stays() -> None:
+    bench = Bench()
+    call(Hand(bench), "sfff")
+    bench.clock.advance(59)
+    assert (4, 3) == (bench.figures.recent_calls, bench.figures.recent_failures)
+
+    bench.clock.advance(2)
+    assert (0, 0) == (bench.figures.recent_calls, bench.figures.recent_failures)
+    assert bench.figures.last_failure is not None
+    assert "KeyError" == bench.figures.last_failure.error
+
+
+def test_a_clock_that_is_set_back_does_not_prolong_the_warning_of_failed_calls() -> None:
+    bench = Bench()
+    call(Hand(bench), "fff")
+    bench.clock._commands.wall_now -= 3600
+
+    assert [] == warnings(bench)
+
+
+def test_neither_old_calls_nor_messages_hide_failing_calls() -> None:
+    bench = Bench()
+    worker = Hand(bench)
+    call(worker, 10 * "s")
+    bench.advance(61)
+    call(worker, "fff")
+    call(worker, 10 * "s", "message")
+
+    assert ["calls_failing"] == warnings(bench)
+
+
+def test_failed_messages_are_not_also_failing_calls() -> None:
+    bench = Bench()
+    call(Hand(bench), "fff", "message")
+
+    assert ["actors_failing"] == warnings(bench)
+
+
+def test_a_queue_is_a_warning_until_its_last_dead_letter_is_gone_also_among_many() -> None:
+    lab = Lab()
+    for number in range(150):
+        lab.stub.put(f"+{number}", "")
+    lab.stub.put("-q", "", attempts=1)
+    kill_ready_jobs(lab, "-q")
+    lab.clock.advance(100)
+    (warning,) = queue_warnings(lab.stub.status())
+    assert {"queue": "-q", "count": 1} == warning.facts
+    assert "liferaft queue dead -- -q" == warning.command
+    assert f"`{warning.kind}`" in PAGES["docs/reference/status.md"]
+
+    lab.stub.retry_dead("-q")
+    assert [] == list(queue_warnings(lab.stub.status()))
+
+
+async def test_warnings_of_the_whole_cluster_come_before_those_of_classes_and_queues() -> None:
+    lab = Lab()
+    lab.stub.put("q", "", attempts=1)
+    kill_ready_jobs(lab, "q")
+    bench = Bench()
+    call(Hand(bench), "fff")
+    bench.store.set_disk_quota(0)
+
+    async def stub_of(recipe: type) -> Any:
+        return lab.stub if recipe.__name__ == "JobQueue" else bench.store
+
+    found = await read_warnings(["JobQueue", "ActorStore"], stub_of)
+    assert ["quota_full", "calls_failing", "dead_jobs"] == [each.kind for each in found]
 
 
 def test_a_class_without_a_worker_has_a_warning_only_once_a_timer_is_due() -> None:

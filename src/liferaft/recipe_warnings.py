@@ -1,4 +1,4 @@
-"""Warnings about actors, quotas and backups, for the status commands and the dashboard.
+"""Warnings about actors, queues, quotas and backups, for the status commands and the dashboard.
 
 A warning is a `Problem` of an application. It does not change the health of the nodes. It has names
 and counts, but no text of a method's error, because that can contain data.
@@ -15,6 +15,7 @@ from liferaft.actors.store import ActorStore
 from liferaft.catalog import RECIPES
 from liferaft.cluster.status.report import NodeStatus, Problem
 from liferaft.errors import InterfaceMismatch, LiferaftError
+from liferaft.recipes.queue import JobQueue, QueueStatus
 from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.rpc.runtime.typed_calls import acall
 
@@ -23,6 +24,9 @@ STUCK_SECONDS: Final = 60.0
 
 FULL_SHARE: Final = 0.9
 """A quota refuses a call that does not fit, so the use of a full one stays below its limit."""
+
+FAILURES_MIN: Final = 3
+"""Fewer failed calls say too little about a class, even if it has had no others."""
 
 
 async def read_warnings(
@@ -38,6 +42,8 @@ async def read_warnings(
             if status is not None:
                 warnings += quota_warnings(name, await acall(stub.disk_quota), "disk", status)
                 warnings += actor_warnings(status)
+            elif RECIPES[name] is JobQueue:
+                warnings += queue_warnings(await acall(stub.status))
         except InterfaceMismatch:
             return []  # A user's class has the name of a recipe, such as Counter.
         except LiferaftError as error:
@@ -46,7 +52,9 @@ async def read_warnings(
         return warnings
 
     names = [name for name, each in RECIPES.items() if name in hosted and hasattr(each, "quota")]
-    return [each for found in await asyncio.gather(*map(read, names)) for each in found]
+    warnings = [each for found in await asyncio.gather(*map(read, names)) for each in found]
+    # The dashboard shows the first few, so those that concern all classes or queues come first.
+    return sorted(warnings, key=lambda each: ("queue" in each.facts, "class" in each.facts))
 
 
 def backup_warnings(statuses: Iterable[NodeStatus]) -> Iterator[Problem]:
@@ -99,6 +107,23 @@ def quota_warnings(
         )
 
 
+def queue_warnings(queues: Iterable[QueueStatus]) -> Iterator[Problem]:
+    """Yield a warning for each queue that has dead letters."""
+    for each in queues:
+        name = each.counts.queue
+        if count := each.counts.dead:
+            # Without "--", the command would take such a name for an option.
+            arguments = ["--", name] if name.startswith("-") else [name]
+            yield Problem(
+                "dead_jobs",
+                facts={"queue": name, "count": count},
+                text=f"the queue {name} has {_letters(count)}",
+                action="correct the cause, and then retry or drop each letter",
+                command=shlex.join(["liferaft", "queue", "dead", *arguments]),
+                section="jobs-fail-or-a-schedule-is-overdue",
+            )
+
+
 def actor_warnings(status: ActorsStatus) -> Iterator[Problem]:
     """Yield at most one warning of each kind for each class."""
     if status.is_volume_full:
@@ -112,9 +137,33 @@ def actor_warnings(status: ActorsStatus) -> Iterator[Problem]:
             ),
             section="actors-cannot-grow",
         )
-    for check in (_waiting_mail, _dead_letters, _failing_actors, _stuck_method, _large_actor):
+    for check in (
+        _failing_calls,
+        _waiting_mail,
+        _dead_letters,
+        _failing_actors,
+        _stuck_method,
+        _large_actor,
+    ):
         for figures in status.classes:
             yield from check(figures, status)
+
+
+def _failing_calls(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    count = figures.recent_failures
+    calls = figures.recent_calls
+    if count >= FAILURES_MIN and count > calls / 2:
+        yield Problem(
+            "calls_failing",
+            facts={"class": figures.name, "count": count, "calls": calls},
+            text=f"calls of {figures.name} are failing: {count} of the last {calls}",
+            action=(
+                "read the error, and correct its cause or undo the last deployment."
+                " If callers expect the exception, declare it with @liferaft.raises"
+            ),
+            command=_command("status", figures.name),
+            section="calls-of-actors-fail",
+        )
 
 
 def _waiting_mail(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
@@ -144,7 +193,7 @@ def _dead_letters(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Proble
         yield Problem(
             "dead_letters",
             facts={"class": figures.name, "count": count},
-            text=f"{figures.name} has {count:,} dead {'letter' if count == 1 else 'letters'}",
+            text=f"{figures.name} has {_letters(count)}",
             action="correct the cause, and then retry or drop each letter",
             command=_command("dead", figures.name),
             section="actors-have-dead-letters",
@@ -193,6 +242,10 @@ def _large_actor(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[Pr
             command=_command("status", name),
             section="an-actor-is-near-its-size-limit",
         )
+
+
+def _letters(count: int) -> str:
+    return f"{count:,} dead {'letter' if count == 1 else 'letters'}"
 
 
 def _command(action: str, class_name: str) -> str:

@@ -12,6 +12,7 @@ from liferaft.actors.status import ActorCode as ActorCode
 from liferaft.actors.status import ActorSize as ActorSize
 from liferaft.actors.status import ActorsStatus as ActorsStatus
 from liferaft.actors.status import Deleted as Deleted
+from liferaft.actors.status import FailedCall as FailedCall
 from liferaft.actors.status import FailingMail as FailingMail
 from liferaft.actors.status import LargeActor as LargeActor
 from liferaft.actors.status import RunningMethod as RunningMethod

@@ -15,7 +15,7 @@ from openapi_spec_validator import validate
 
 import liferaft
 from liferaft.actors.mail import Failed
-from liferaft.actors.status import ActorsStatus, RunningMethod
+from liferaft.actors.status import ActorsStatus, FailedCall, RunningMethod
 from liferaft.cli import main
 from liferaft.cli.actors import status_text
 from liferaft.http import Gateway
@@ -190,6 +190,14 @@ def test_a_class_that_no_worker_has_described_can_be_managed(run: Command) -> No
     assert "a worker runs Cart" in run("actors delete Cart --all", 2)
     assert "waiting calls and messages: 1" in " ".join(run("actors delete Orphan --all").split())
     assert "Orphan" not in run("actors status")
+
+
+def test_the_status_has_the_last_failed_call_of_a_class() -> None:
+    failure = FailedCall("ann", "pay", 0, "KeyError: 'tax'", "")
+    status = ActorsStatus([replace(Bench().figures, last_failure=failure)], [], [], [], [])
+    text = status_text(status, Quota(100), Quota(100))
+
+    assert "A ann pay KeyError: 'tax'" in " ".join(text.split())
 
 
 def test_the_status_warns_of_a_stuck_method() -> None:

@@ -140,6 +140,7 @@ def test_a_key_adds_a_job_once_and_keys_and_dead_letters_expire(lab: Lab) -> Non
     lab.clock.advance(DEAD_SECONDS + 11)
 
     lab.object._last_id = lab.object._last_number = 0
+    lab.object._activity.clear()  # It has a limit of its own.
     assert encoded_state("", JobQueue()) == encoded_state("", lab.object)
 
 
@@ -175,6 +176,7 @@ def test_a_put_that_met_a_unique_key_can_be_repeated_with_its_key(lab: Lab) -> N
     assert (first, False) == lab.stub.put("q", "a", key="two", unique="u")
     lab.clock.advance(KEY_SECONDS + 1)
     lab.object._last_id = lab.object._last_number = 0
+    lab.object._activity.clear()
     assert encoded_state("", JobQueue()) == encoded_state("", lab.object)
 
 
@@ -205,6 +207,53 @@ def test_deleting_all_dead_letters_leaves_other_jobs_and_other_queues(lab: Lab) 
     assert [1, 0] == [lab.stub.drop_dead("q")[0] for _ in range(2)]
     assert [(0, 1), (1, 0), (0, 1)] == [(each.ready, each.dead) for each in lab.stub.queues()]
     assert [True, False] == [lab.stub.job(queue, alive) is not None for queue in ("q", "p")]
+
+
+def test_the_status_has_the_size_and_the_retried_jobs_of_each_queue(lab: Lab) -> None:
+    def figures() -> tuple[int, int]:
+        (found,) = (each for each in lab.stub.status() if each.counts.queue == "q")
+        return found.retrying, found.attempts
+
+    lab.stub.put("other", "x" * 5000)
+    job_id, _ = lab.stub.put("q", "a", attempts=2)
+    token = lab.take().token
+    assert (0, 1) == figures()
+    lab.stub.fail(job_id, token, "error")
+    assert (1, 1) == figures()
+    lab.clock.advance(2)
+    token = lab.take().token
+    assert (1, 2) == figures()
+    lab.stub.fail(job_id, token, "error", "traceback")
+    assert (0, 2) == figures()
+    assert lab.stub.quota().used_bytes == sum(each.size_bytes for each in lab.stub.status())
+
+    lab.stub.drop_dead("q")
+    assert 0 == lab.stub.status()[0].size_bytes
+
+
+def test_an_empty_queue_is_in_the_status_while_it_has_workers(lab: Lab) -> None:
+    job_id, _ = lab.stub.put("q", "a")
+    lab.stub.complete(job_id, lab.take().token)
+    assert [1] == [each.workers for each in lab.stub.status()]
+    lab.clock.advance(59)
+    assert [0] == [each.workers for each in lab.stub.status()]
+    lab.clock.advance(2)
+    assert [] == lab.stub.status()
+
+    lab.ticket()
+    lab.ticket()
+    assert [2] == [each.workers for each in lab.stub.status()]
+
+
+def test_the_figures_of_empty_queues_need_limited_memory(lab: Lab) -> None:
+    for number in range(150):
+        job_id, _ = lab.stub.put(str(number), "")
+        job = lab.stub.take(str(number), 10)
+        assert isinstance(job, Job)
+        lab.stub.complete(job_id, job.token)
+
+    assert 100 == len(lab.object._activity)
+    assert [] == lab.object._totals
 
 
 def test_a_job_calls_one_ticket_and_more_only_if_that_worker_does_not_come(lab: Lab) -> None:

@@ -383,7 +383,7 @@ class Done(Struct, frozen=True, gc=False, array_like=True, tag=1):
 class Undone(Struct, frozen=True, gc=False, array_like=True):
     """The base of the reports on an attempt that has failed, and has changed nothing.
 
-    A caller gets `answer`. A message or a timer keeps `error`, and as a dead letter `traceback`.
+    A caller gets `answer`. `error` and `traceback` are for operators.
     """
 
     turn: int

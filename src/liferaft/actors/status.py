@@ -12,6 +12,16 @@ class ActorCode(Struct, frozen=True):
     fingerprint: str
 
 
+class FailedCall(Struct, frozen=True):
+    """A call or query that was undone, usually because it has raised an undeclared exception."""
+
+    key: str
+    method: str
+    failed_wall: float
+    error: str
+    traceback: str
+
+
 class ActorClassStatus(Struct, frozen=True):
     """The figures of one class of actors.
 
@@ -24,6 +34,9 @@ class ActorClassStatus(Struct, frozen=True):
 
     `size_bytes` is all that the class counts for the two quotas: states, histories, timers, mail
     and dead letters. `disk_bytes` of these count for the disk quota, and the others for memory.
+
+    `recent_calls` counts the calls and queries of the last minute, up to the last 50, and
+    `recent_failures` those of them that were undone. `last_failure` can be older.
     """
 
     name: str
@@ -39,6 +52,9 @@ class ActorClassStatus(Struct, frozen=True):
     raised: int
     size_bytes: int = 0
     disk_bytes: int = 0
+    recent_calls: int = 0
+    recent_failures: int = 0
+    last_failure: FailedCall | None = None
 
 
 class ActorSize(Struct, frozen=True, order=True):

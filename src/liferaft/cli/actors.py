@@ -300,11 +300,17 @@ def status_text(found: ActorsStatus, quota: Quota, disk_quota: Quota) -> str:
         (f"{m.seconds:,.1f} s", m.class_name, m.key, m.method, m.worker) for m in found.running
     ]
     large = [(f"{each.size_bytes:,} bytes", each.class_name, each.key) for each in found.large]
+    failed = [
+        (local_time(last.failed_wall), each.name, last.key, last.method, shortened(last.error))
+        for each in found.classes
+        if (last := each.last_failure)
+    ]
     tables: list[list[tuple[object, ...]]] = [
         [("CLASS", "ACTORS", "WORKERS", "MAILS", "RETRYING", "DEAD", "MEMORY", "DISK"), *classes],
         [("WORKER", "TURNS", "SLOTS", "CLASSES"), *workers],
         [("RUNNING FOR", "CLASS", "KEY", "METHOD", "WORKER"), *running],
         [("SIZE", "CLASS", "KEY"), *large],
+        [("LAST FAILED CALL", "CLASS", "KEY", "METHOD", "ERROR"), *failed],
         _failing_rows([replace(each, error=shortened(each.error)) for each in found.failing]),
     ]
     parts = [table(rows) for rows in tables if rows[1:]]

@@ -17,8 +17,8 @@ million jobs that are due together would stop the cluster for seconds.
 """
 
 from collections.abc import Callable, Iterator
-from itertools import islice
-from typing import Final, Literal, get_args
+from itertools import chain, islice
+from typing import Final, Literal, TypeVar, get_args
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -56,12 +56,19 @@ BACKOFF_MAX: Final = 3600.0
 KEY_SECONDS: Final = 24 * 3600.0
 DEAD_SECONDS: Final = 7 * 24 * 3600.0
 JOBS_PER_PAGE: Final = 100
+QUEUES_MAX: Final = 100
+"""The queues that `status` lists, and whose attempts are counted."""
+ACTIVE_SECONDS: Final = 60.0
+"""`status` lists an empty queue for this long after an attempt: its workers may just keep up."""
 
 _SLICE: Final = 100
 """The jobs and keys that one run of the timer, or one command for all dead letters, handles."""
 
 _CALL_SECONDS: Final = 0.25
 """If a job is still ready this long after a ticket was called, that worker may have died."""
+
+_BETWEEN_JOBS_SECONDS: Final = 5.0
+"""A worker between two jobs has neither a job nor a ticket. It counts this long after `take`."""
 
 _JOB_BYTES: Final = 1000
 _KEY_BYTES: Final = 450
@@ -118,6 +125,40 @@ class Counts(Struct, frozen=True):
     running: int
     dead: int
     idle_workers: int
+
+
+class QueueStatus(Struct, frozen=True):
+    """The figures of a queue for operators.
+
+    A queue knows its `workers` only by the jobs that they run or wait for.
+    `retrying` counts the jobs that have failed, and wait or run again. Only differences of
+    `attempts` have a meaning: it begins again at 0 once `QUEUES_MAX` other queues were active.
+    """
+
+    counts: Counts
+    workers: int
+    retrying: int
+    size_bytes: int
+    attempts: int
+
+
+class _Totals(Struct, frozen=True, gc=False, array_like=True):
+    """The sums over the jobs of the queue `key`."""
+
+    key: str
+    size_bytes: int = 0
+    retrying: int = 0
+
+
+class _Activity(Struct, frozen=True, gc=False, array_like=True):
+    """How often workers have taken a job of a queue, and when they last did."""
+
+    attempts: int = 0
+    last_wall: float = 0.0
+
+    @property
+    def age(self) -> float:
+        return abs(now() - self.last_wall)
 
 
 class _Place(Struct, frozen=True, gc=False, array_like=True):
@@ -180,10 +221,13 @@ class _Due(Struct, frozen=True, gc=False, array_like=True):
         return self.at, self.id, self.name
 
 
+_RowT = TypeVar("_RowT", _Place, _Letter)
+
+
 class JobQueue:
     """Queues with priorities, delays, retries and dead letters. A queue needs no creation."""
 
-    liferaft_version = 3
+    liferaft_version = 4
 
     def __init__(self) -> None:
         self._jobs: table.Table[Job] = []
@@ -194,6 +238,8 @@ class JobQueue:
         self._letters: table.Table[_Letter] = []
         self._due: table.Table[_Due] = []
         self._tickets: dict[str, dict[int, None]] = {}
+        self._totals: table.Table[_Totals] = []
+        self._activity: dict[str, _Activity] = {}  # The queue that was active last is the last.
         self._quota: Quota = Quota(QUOTA_BYTES)
         self._last_id: int = 0
         self._last_number: int = 0
@@ -259,6 +305,7 @@ class JobQueue:
         check_range("wait", wait, 0, WAIT_MAX)
         if job := self._first_ready(queue):
             self._leave(job)
+            self._count_attempt(queue)
             # The unique key stays free even if the job returns. It may then be near its last
             # attempt or in a long back-off, so it cannot stand in for a new job.
             job = replace(job, attempt=job.attempt + 1, token=self._next_number(), unique="")
@@ -382,14 +429,16 @@ class JobQueue:
     @query
     def queues(self, after_name: str = "") -> list[Counts]:
         """Return a page of the queues that have jobs, in order. The last page is empty."""
-        page: list[Counts] = []
-        while len(page) < JOBS_PER_PAGE:
-            first = next(table.rows(self._places, (after_name + "\0",)), None)
-            if first is None:
-                break
-            after_name = first.queue
-            page.append(self.counts(after_name))
-        return page
+        names = islice(_queues_in(self._places, after_name), JOBS_PER_PAGE)
+        return list(map(self.counts, names))
+
+    @query
+    def status(self) -> list[QueueStatus]:
+        """Return up to `QUEUES_MAX` queues that are in use, first those with dead letters."""
+        active = [queue for queue, each in self._activity.items() if each.age < ACTIVE_SECONDS]
+        sources = _queues_in(self._letters), active, _queues_in(self._places), self._tickets
+        names = dict.fromkeys(chain.from_iterable(islice(each, QUEUES_MAX) for each in sources))
+        return list(map(self._status_of, islice(names, QUEUES_MAX)))
 
     @query
     def quota(self) -> Quota:
@@ -418,6 +467,15 @@ class JobQueue:
         others = table.count(self._places, (page[-1].queue + "\0",)) if page else 0
         yield Gauge("liferaft_queue_unlisted_jobs", "Jobs of queues without metrics.", others)
 
+    def _status_of(self, queue: str) -> QueueStatus:
+        counts = self.counts(queue)
+        totals = table.find(self._totals, queue) or _Totals(queue)
+        activity = self._activity.get(queue, _Activity())
+        workers = counts.running + counts.idle_workers
+        if not workers and activity.age < _BETWEEN_JOBS_SECONDS:
+            workers = 1
+        return QueueStatus(counts, workers, totals.retrying, totals.size_bytes, activity.attempts)
+
     def _check_quota(self, added_bytes: int) -> None:
         if not self._quota.has_room(added_bytes):
             # Keys outlive their jobs, so the quota can be full while all queues are empty.
@@ -426,6 +484,26 @@ class JobQueue:
             if keys:
                 advice += f", wait until the {keys:,} keys of the last 24 hours expire"
             self._quota.check("JobQueue", added_bytes, advice)
+
+    def _count_attempt(self, queue: str) -> None:
+        old = self._activity.pop(queue, _Activity())
+        self._activity[queue] = _Activity(old.attempts + 1, now())
+        if len(self._activity) > QUEUES_MAX:
+            del self._activity[next(iter(self._activity))]
+
+    def _count_job(self, job: Job, sign: int) -> None:
+        """Add a job to the quota and to the totals of its queue, or with -1 subtract it."""
+        added_bytes = sign * job_bytes(job)
+        self._quota.used_bytes += added_bytes
+        failed_attempts = job.attempt - 1 if job.state == "running" else job.attempt
+        is_retrying = failed_attempts > 0 and job.state != "dead"
+        old = table.find(self._totals, job.queue) or _Totals(job.queue)
+        new = _Totals(job.queue, old.size_bytes + added_bytes, old.retrying + sign * is_retrying)
+        # The totals lack the jobs that an earlier version has stored, so they can fall below 0.
+        if new.size_bytes > 0:
+            table.store(self._totals, replace(new, retrying=max(new.retrying, 0)))
+        else:
+            table.remove(self._totals, job.queue)
 
     def _keep_key(self, queue: str, key: str, job_id: int) -> None:
         self._quota.used_bytes += bytes_of_key(queue, key)
@@ -486,7 +564,7 @@ class JobQueue:
             table.store(self._ready, _Ready(job.queue, job.ready_wall, job.id))
         else:
             job = replace(job, state=state, due=monotonic() + seconds)
-        self._quota.used_bytes += job_bytes(job)
+        self._count_job(job, 1)
         table.store(self._jobs, job)
         table.store(self._places, _Place(job.queue, state, -job.priority, job.id))
         if job.unique:
@@ -511,7 +589,7 @@ class JobQueue:
             table.remove(self._ready, (job.queue, job.ready_wall, job.id))
         else:
             table.remove(self._due, (job.due, job.id, ""))
-        self._quota.used_bytes -= job_bytes(job)
+        self._count_job(job, -1)
 
     def _call(self, queue: str, ticket: int) -> None:
         cancel_timer(self._call, queue, ticket)
@@ -558,6 +636,13 @@ class JobQueue:
                 self._leave(job)
                 self._enter(job, "ready")
         self._arm()
+
+
+def _queues_in(rows: table.Table[_RowT], name: str = "") -> Iterator[str]:
+    """Yield the names of the queues after `name` that have such rows, without visiting the rows."""
+    while first := next(table.rows(rows, (name + "\0",)), None):
+        name = first.queue
+        yield name
 
 
 def job_bytes(job: Job) -> int:

@@ -22,6 +22,7 @@ changes only its own data and the totals in the ledger, and calls only parts bel
     clients       the clients, with their unread answers and their waits for a change
     alarms        the times at which timers and repetitions are due
     ledger        the totals of all parts: the quotas, the figures of each class, and the last id
+    recent        how the last calls of a class have ended
 
 Clients and workers have `leases`. Each command does a bounded amount of work, and leaves the rest
 to the `sweep`. docs/development/actors.md lists the rules, each with the failure that it prevents.

@@ -25,7 +25,9 @@ from liferaft.actors.mail import (
     Undone,
     Unfit,
     class_of,
+    key_of,
 )
+from liferaft.actors.status import FailedCall
 from liferaft.actors.store.alarms import Alarms, RetryAlarm
 from liferaft.actors.store.clients import Clients
 from liferaft.actors.store.ledger import Ledger, Space, mail_bytes
@@ -111,7 +113,14 @@ class FailedMail(StatePart):
         The next attempt avoids the worker with this number.
         """
         mail = self._mailboxes.take(mailbox, report.call_id)
-        self._ledger.classes[mailbox.class_name].failures += 1
+        error = report.error[:_ERROR_CHARACTERS_MAX]
+        traceback = report.traceback[-TRACEBACK_CHARACTERS_MAX:]
+        figures = self._ledger.classes[mailbox.class_name]
+        figures.failures += 1
+        if mail.sender is not None:
+            # A message or a timer keeps its own error, and counts as retrying.
+            failure = FailedCall(key_of(mail.actor), mail.method, now(), error, traceback)
+            figures.recent.note(failure.failed_wall, failure)
         if mail.attempts and mail.kind == "call" and isinstance(report, (Unfit, NoState)):
             # The report says that nothing was executed, but knows only of its own attempt.
             text = "its worker was lost, and no other has a class that fits it"
@@ -122,10 +131,9 @@ class FailedMail(StatePart):
         if mail.sender is not None:
             self._clients.respond(mail, report.answer)
             return
-        error = report.error[:_ERROR_CHARACTERS_MAX]
         mail = replace(mail, failures=mail.failures + 1, unfit=(), error=error, isolation=None)
         if mail.failures >= ATTEMPTS_MAX:
-            self._give_up(mail, report.traceback[-TRACEBACK_CHARACTERS_MAX:])
+            self._give_up(mail, traceback)
             return
         pause = 2.0 ** (mail.failures - 1) * (1 + _JITTER * random())
         mail = self._ready_after(pause, replace(mail, failed_on=worker_number))

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from liferaft.actors.mail import (
     MAIL_BYTES,
@@ -14,6 +14,7 @@ from liferaft.actors.mail import (
     class_of,
     space_of,
 )
+from liferaft.actors.store.recent import RecentCalls
 from liferaft.recipes import table
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.blob import Blob, store_blob, volume_room
@@ -54,6 +55,7 @@ class ClassFigures(Struct, gc=False):
     raised: int = 0
     size_bytes: int = 0
     disk_bytes: int = 0
+    recent: RecentCalls = field(default_factory=RecentCalls)
 
     @property
     def is_used(self) -> bool:

@@ -157,6 +157,7 @@ class Overview(StatePart):
             for line, waiting in self._mailboxes.lines.items()
             if line.class_name == name
         ]
+        recent_calls, recent_failures = figures.recent.count(now())
         return ActorClassStatus(
             name=name,
             actors=figures.actors,
@@ -171,6 +172,9 @@ class Overview(StatePart):
             raised=figures.raised,
             size_bytes=figures.size_bytes,
             disk_bytes=figures.disk_bytes,
+            recent_calls=recent_calls,
+            recent_failures=recent_failures,
+            last_failure=figures.recent.last_failure,
         )
 
     def _backlog_waits(self, name: str) -> Iterator[float]:

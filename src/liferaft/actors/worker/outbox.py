@@ -76,7 +76,7 @@ def _work_of(turn: RunningTurn, report: Report) -> int:
         work += len(report.effects.messages) + len(report.effects.timers)
         work += len(report.effects.pages) + len(report.effects.drops)
     if turn.timers or (isinstance(report, Undone) and report.error):
-        work += 2  # It moves an alarm.
+        work += 2  # It moves an alarm, or stores an error.
     return work
 
 
@@ -88,5 +88,5 @@ def _report_bytes(report: Report) -> int:
             size_bytes += sum(len(each.body) for each in effects.pages)
         return size_bytes
     if isinstance(report, Undone):
-        return answer_bytes(report.answer) + len(report.traceback)
+        return answer_bytes(report.answer) + len(report.error) + len(report.traceback)
     return 0

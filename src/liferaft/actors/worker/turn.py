@@ -550,15 +550,15 @@ class RunningTurn:
         )
         traceback = self.client.process.format_traceback(error)[-TRACEBACK_CHARACTERS_MAX:]
         if mail.kind in ("message", "timer"):
-            return outcome(self.number, mail.call_id, Raised(b""), describe(error), traceback)
-        if mail.kind == "query" and isinstance(error, DeadlineExceeded):
+            body = b""
+        elif mail.kind == "query" and isinstance(error, DeadlineExceeded):
             # The client gets the same error whether it or the worker notices the deadline first.
             body = encode_failure(0, DeadlineExceeded(describe(error)))
-            return outcome(self.number, mail.call_id, Raised(body))
-        failure = failure_of(0, error, (), has_traceback=False)
-        message = failure.message[:TRACEBACK_CHARACTERS_MAX]
-        body = encode(replace(failure, message=message, traceback=traceback))
-        return outcome(self.number, mail.call_id, Raised(body))
+        else:
+            failure = failure_of(0, error, (), has_traceback=False)
+            message = failure.message[:TRACEBACK_CHARACTERS_MAX]
+            body = encode(replace(failure, message=message, traceback=traceback))
+        return outcome(self.number, mail.call_id, Raised(body), describe(error), traceback)
 
 
 async def _wait_despite_cancellation(has_ended: asyncio.Event) -> None:
