@@ -24,11 +24,13 @@ from typing import Any, Final
 from playwright.async_api import Page, async_playwright, expect
 
 import liferaft
+from liferaft.actors.store import ActorStore
 from liferaft.cli.dashboard import for_local_cluster
 from liferaft.cli.http_server import serving
 from liferaft.playground.app import playground_app
 from liferaft.playground.lessons import LESSONS
-from liferaft.recipes import KeyValue
+from liferaft.recipes import AsyncJobs, KeyValue
+from liferaft.recipes.queue import JobQueue
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.processes import LocalCluster
 from liferaft.transport.exposure import Exposure
@@ -58,13 +60,36 @@ async def _work(address: str) -> None:
         await asyncio.sleep(0.005 + 0.003 * math.sin(time.monotonic() / 4))
 
 
+class Cart:
+    """An actor for the table of the application."""
+
+    def __init__(self) -> None:
+        self.items: int = 0
+
+    def add(self) -> None:
+        """Add an item."""
+        self.items += 1
+
+
+async def _shop(address: str) -> None:
+    carts = liferaft.Actors(Cart, cluster=address)
+    async with liferaft.Worker([Cart], cluster=address), AsyncJobs("mail", cluster=address) as jobs:
+        for number in itertools.count():
+            with liferaft.deadline(60):
+                await liferaft.asend(carts[str(number % 100)].add)
+                await jobs.put(number)
+                async with jobs.take():
+                    await asyncio.sleep(0.1)
+
+
 async def _dashboard(picture: Path) -> None:
+    objects = [f"{each.__module__}:{each.__name__}" for each in (KeyValue, JobQueue, ActorStore)]
     async with (
-        LocalCluster(objects=["liferaft.recipes:KeyValue"], directory=Path("data")) as cluster,
+        LocalCluster(objects=objects, directory=Path("data")) as cluster,
         for_local_cluster(cluster.address) as url,
         _browser(url) as page,
     ):
-        working = asyncio.create_task(_work(cluster.address))
+        working = asyncio.gather(_work(cluster.address), _shop(cluster.address))
         await asyncio.sleep(PAUSE)
         for number in range(KILLS):
             await expect(page.locator(".health.good")).to_be_visible(timeout=60_000)

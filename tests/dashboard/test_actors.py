@@ -1,10 +1,10 @@
-"""The view Actors, with a real node and a real worker."""
+"""The first screen and the view Actors, with a real node and a real worker."""
 
 import json
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -12,6 +12,7 @@ from playwright.sync_api import Route, expect
 
 import liferaft
 from liferaft.dashboard import Dashboard
+from liferaft.recipes import Jobs
 from liferaft.testing.processes import free_addresses
 from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
 from tests.cli.harness import DEADLINE
@@ -56,6 +57,11 @@ class Idle(Cart):
     """It has an actor, but neither mail nor a worker."""
 
 
+class Invoice:
+    def total(self) -> int:
+        raise KeyError("tax rate")
+
+
 @pytest.fixture
 def address(tmp_path: Path) -> Iterator[str]:
     """Yield a node with 61 carts, three dead letters, a stuck method and mail without a worker."""
@@ -74,6 +80,8 @@ def address(tmp_path: Path) -> Iterator[str]:
             liferaft.send(carts[KEY].pay, SECRET)
         with liferaft.Worker([Idle], cluster=address), liferaft.deadline(DEADLINE):
             liferaft.Actors(Idle, cluster=address)["a"].add("tea")
+        with pytest.raises(liferaft.RemoteError), liferaft.deadline(DEADLINE):
+            carts[KEY].pay(SECRET)
         liferaft.send(carts[MARKUP].hang)
         liferaft.send(liferaft.Actors(Cart, cluster=address, name="Order")["a"].hang)
         assert wait_until(lambda: len(list(carts.dead_letters())) == 3)
@@ -91,6 +99,52 @@ async def test_without_show_data_no_value_no_argument_and_no_error_leaves(addres
     assert not any("secret" in each.raise_for_status().text for each in pages)
     assert [["items", None], ["log", "History of length 1"]] == pages[0].json()["attributes"]
     assert [3, 50] == [len(each.json()["rows"]) for each in pages[1:3]]
+
+
+def test_a_warning_leads_from_the_first_screen_to_the_error(address: str) -> None:
+    with ExitStack() as stack:
+        hiding, showing = (
+            stack.enter_context(
+                running(*LIFERAFT, "dashboard", address, "--listen=127.0.0.1:0", "--json", *more)
+            )
+            for more in ([], ["--show-data"])
+        )
+        jobs = stack.enter_context(Jobs(KEY, cluster=address))
+        for attempts in (1, 2):
+            jobs.put("a", attempts=attempts, backoff=3600)
+            with suppress(OSError), jobs.take():
+                raise OSError(f"refused with {attempts}")
+        stack.enter_context(liferaft.Worker([Invoice], cluster=address))
+        page = stack.enter_context(open_page())
+        main, health = page.get_by_role("main"), page.get_by_role("region", name="Health")
+        rows = page.get_by_label("Table of the application").get_by_role("row")
+
+        def follow(warning: str) -> None:
+            line = page.locator(".warnings > div", has_text=warning)
+            line.get_by_role("link", name="Show the error").click()
+
+        page.goto(json.loads(line_of(hiding))["url"])
+        expect(rows.filter(has_text="Invoice").get_by_role("cell").nth(2)).to_have_text("0")
+        for _ in range(3):
+            with pytest.raises(liferaft.RemoteError), liferaft.deadline(DEADLINE):
+                liferaft.Actors(Invoice, cluster=address)["a"].total()
+        expect(rows.filter(has_text="Invoice").get_by_role("cell").nth(2)).not_to_have_text("0")
+        expect(rows.filter(has_text="Invoice")).to_contain_text("3 of 3 calls")
+        expect(rows.filter(has_text=KEY)).to_contain_text("1 retrying")
+        expect(rows.last).to_contain_text("Idle")
+        expect(health).to_contain_text("Nodes healthy, but 4 warnings")
+        expect(health).to_have_class("health warning")
+        check_view(page, in_all_forms=True)
+        follow("Calls of Invoice")
+        expect(page.get_by_label("the last failed call")).to_contain_text("--show-data")
+
+        page.goto(json.loads(line_of(showing))["url"])
+        follow("Calls of Invoice")
+        expect(main).to_contain_text("KeyError: 'tax rate'")
+        expect(main).to_contain_text('raise KeyError("tax rate")')
+        follow(f"The queue {KEY}")
+        expect(page.get_by_label("Table: First dead letters")).to_contain_text("refused with 1")
+        expect(page.get_by_label("that will run again")).to_contain_text("refused with 2")
 
 
 def five_minutes_later(route: Route) -> None:
@@ -117,7 +171,7 @@ def test_the_page_shows_problems_and_states_as_text_and_changes_after_asking(add
         warnings = page.get_by_role("region", name="Warnings")
         expect(warnings).to_contain_text("Cart has 3 dead letters")
         expect(page.get_by_role("region", name="Health")).to_contain_text("healthy")
-        page.get_by_role("link", name="Actors").click()
+        page.get_by_role("link", name="Actors", exact=True).click()
         expect(main).to_contain_text("No worker runs Order")
         methods = page.get_by_label("Table of the running methods")
         expect(methods).to_contain_text(f'Cart["{MARKUP}"].hang')
@@ -155,5 +209,5 @@ def test_the_page_shows_problems_and_states_as_text_and_changes_after_asking(add
         confirm("Delete Cart", f"delete -- Cart '{KEY}'")
         expect(main).to_contain_text("This actor does not exist")
 
-        page.get_by_role("button", name="Order").click()
+        page.get_by_role("link", name="Order").click()
         expect(main).to_contain_text("There is no such actor")

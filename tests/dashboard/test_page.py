@@ -43,6 +43,7 @@ def test_the_page_follows_the_loss_of_the_leader_and_of_the_majority(
         page.goto(url)
         expect(health).to_contain_text("All 3 nodes are up to date")
         assert "token" not in page.url
+        expect(health).to_have_class("health good")
         expect(page.get_by_role("button", name="Remove")).to_have_count(0)
         check_view(page, in_all_forms=True)
 
@@ -96,14 +97,14 @@ def test_data_stays_text_and_each_change_asks_first(page: Page, tmp_path: Path) 
         main, dialog = page.get_by_role("main"), page.get_by_role("dialog")
 
         def show(view: str, text: str) -> None:
-            page.get_by_role("link", name=view).click()
+            page.get_by_role("link", name=view, exact=True).click()
             expect(main).to_contain_text(text)
 
         show("Keys", f"{MARKUP} {MARKUP}")
         check_view(page, in_all_forms=True)
         show("Queues", MARKUP)
         expect(main).to_contain_text("overdue")
-        page.get_by_role("button", name="Show 1").click()
+        page.get_by_label("Table: Job queues").get_by_role("link").click()
         expect(main).to_contain_text(f"OSError: {MARKUP}")
         main.get_by_text("Traceback", exact=True).click()
         expect(main.get_by_text("raise OSError(MARKUP)")).to_be_visible()

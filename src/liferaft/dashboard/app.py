@@ -86,7 +86,7 @@ class Dashboard:
         self._allow_changes = allow_changes
         self._show_data = show_data
         self._history = History()
-        self._objects = Objects(self._client, shows_data=show_data)
+        self._objects = Objects(self._client, self._history, shows_data=show_data)
         self._admin = AsyncAdmin(self._client)
         self._recording: asyncio.Task[None] | None = None
         self._is_closed = False
@@ -233,15 +233,19 @@ class Dashboard:
                 case "locks":
                     return await objects.locks(after)
                 case "queues":
-                    return await objects.queues(after)
+                    return await objects.queues(name, after)
+                case "queue-status":
+                    return await objects.queue_status()
                 case "dead-letters":
-                    return await objects.dead_letters(name)
+                    return await objects.failed_jobs(name, "dead")
+                case "retried-jobs":
+                    return await objects.failed_jobs(name, "delayed")
                 case "schedules":
                     return await objects.schedules(after)
                 case "keys":
                     return await objects.keys(prefix.encode(), bytes.fromhex(after))
                 case "actors":
-                    return await objects.actors_status()
+                    return await objects.actors_status(name)
                 case "actor-quotas":
                     return await objects.actor_quotas()
                 case "actor-keys":

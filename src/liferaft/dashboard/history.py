@@ -72,6 +72,7 @@ class History:
         self.samples: Final[deque[Sample]] = deque(maxlen=SECONDS_KEPT)
         self.events: Final[deque[NodeEvent]] = deque(maxlen=EVENTS_MAX)
         self.nodes: dict[str, NodeView] = {}
+        self.leader_address: str | None = None
         self.updated = asyncio.Event()
         """Is set and replaced after each new moment."""
         # Compressed JSON, because an hour of moments would take 100 MB as objects.
@@ -110,6 +111,8 @@ class History:
         syncs = {name: new.sync.quantile(0.99, old.sync) for name, (new, old) in pairs.items()}
         names = dict.fromkeys([*(status.addresses or self.nodes), *status.nodes])
         self.nodes = {name: self._view(name, status, now, syncs.get(name)) for name in names}
+        if status.leader is not None:
+            self.leader_address = status.addresses.get(status.leader)
 
         commands = queries = p50 = p99 = None
         if pairs:

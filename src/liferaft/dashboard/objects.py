@@ -7,19 +7,19 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from liferaft.actors.history_end import HistoryEnd, indexed_items, summary_of
-from liferaft.actors.status import ActorsStatus, FailingMail
+from liferaft.actors.status import ActorClassStatus, ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, DeadLetter, PendingTimer
 from liferaft.api import aclose
 from liferaft.client.client import Client
 from liferaft.cluster.status.report import NodeStatus, Problem
-from liferaft.dashboard.history import NodeView
+from liferaft.dashboard.history import History, NodeView
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
 from liferaft.recipe_warnings import backup_warnings, read_warnings
 from liferaft.recipes.coordination import Claim, Coordination
 from liferaft.recipes.kv import KeyValue, end_of
-from liferaft.recipes.queue import JobQueue
+from liferaft.recipes.queue import JobQueue, QueueStatus, State
 from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.recipes.schedule import Schedule
 from liferaft.rpc.runtime.typed_calls import acall
@@ -40,14 +40,17 @@ class Objects:
     jobs and actors.
     """
 
-    def __init__(self, client: Client, *, shows_data: bool) -> None:
+    def __init__(self, client: Client, history: History, *, shows_data: bool) -> None:
         # The dashboard checks the host before a request reaches this gateway.
         self.gateway: Final = Gateway(allow_host=["*"], timeout=client.timeout)
         self._client = client
+        self._history = history
         self._shows_data = shows_data
         self._descriptions: dict[tuple[str, int], Description] = {}
         self._readers: dict[type, Any] = {}
+        self._readers_leader: str | None = None
         self._hosted: dict[str, object] = {}
+        self._connecting = asyncio.Lock()
         self._hosting = asyncio.Lock()
 
     async def close(self) -> None:
@@ -72,7 +75,7 @@ class Objects:
         return objects
 
     async def warnings(self, nodes: Collection[NodeView]) -> list[Problem]:
-        """Return the warnings about actors, quotas and backups."""
+        """Return the warnings about actors, queues, quotas and backups."""
         statuses = [each.status for each in nodes if each.status]
         hosted = {name for each in statuses for name in each.versions.active}
         return [*await read_warnings(hosted, self._reader), *backup_warnings(statuses)]
@@ -105,17 +108,21 @@ class Objects:
         ]
         return {"rows": rows, "next": rows[-1]["name"] if len(names) > ROWS_MAX else None}
 
-    async def queues(self, after: str) -> dict[str, Any]:
-        """Return a page of the queues, with their numbers of jobs."""
+    async def queues(self, name: str, after: str) -> dict[str, Any]:
+        """Return one queue or a page of all, with their numbers of jobs."""
         reader = await self._reader(JobQueue)
-        counts = await acall(reader.queues, after)
+        counts = [await acall(reader.counts, name)] if name else await acall(reader.queues, after)
         rows = counts[:ROWS_MAX]
         return {"rows": rows, "next": rows[-1].queue if len(counts) > ROWS_MAX else None}
 
-    async def dead_letters(self, queue: str) -> dict[str, Any]:
-        """Return the first jobs of a queue that have failed for good."""
+    async def queue_status(self) -> list[QueueStatus]:
+        """Return the figures of the queues that are in use."""
+        return await acall((await self._reader(JobQueue)).status)
+
+    async def failed_jobs(self, queue: str, state: State) -> dict[str, Any]:
+        """Return those that have failed among the first jobs of a queue in one state."""
         reader = await self._reader(JobQueue)
-        jobs = await acall(reader.jobs, queue, "dead")
+        jobs = [each for each in await acall(reader.jobs, queue, state) if each.attempt]
         rows = [
             {
                 "id": each.id,
@@ -175,10 +182,11 @@ class Objects:
         """Return the actors of a class. All classes share one connection."""
         return Actors(object, cluster=self._client, name=name)
 
-    async def actors_status(self) -> ActorsStatus:
-        """Return the classes of actors, their workers, and the running methods."""
-        status = await acall((await self._reader(ActorStore)).status)
-        return replace(status, failing=self._shown(status.failing))
+    async def actors_status(self, name: str) -> ActorsStatus:
+        """Return one class of actors or all, with their workers and the running methods."""
+        status = await acall((await self._reader(ActorStore)).status, name)
+        classes = list(map(self._shown_class, status.classes))
+        return replace(status, classes=classes, failing=self._shown(status.failing))
 
     async def actor_quotas(self) -> dict[QuotaKind, Quota]:
         """Return the quotas that all actors share."""
@@ -188,6 +196,11 @@ class Objects:
     def _shown(self, failing: list[FailingMail]) -> list[FailingMail]:
         # The text of an error can contain data.
         return [replace(each, error=self._data(each.error) or "") for each in failing]
+
+    def _shown_class(self, figures: ActorClassStatus) -> ActorClassStatus:
+        if self._shows_data or figures.last_failure is None:
+            return figures
+        return replace(figures, last_failure=replace(figures.last_failure, error="", traceback=""))
 
     async def actor_keys(self, name: str, prefix: str, after: str) -> dict[str, Any]:
         """Return a page of the keys of a class."""
@@ -221,11 +234,18 @@ class Objects:
         return {"rows": rows, "next": None}
 
     async def _reader(self, recipe: type[StubT]) -> StubT:
-        if recipe not in self._readers:
-            # Follower reads are current, but open no session: looking changes nothing in the log.
-            creator = self._client.stub_creator(recipe, recipe.__name__, reads="follower")
-            self._readers[recipe] = await creator.aconnect_in_background(self._client.address)
-        stub: StubT = self._readers[recipe]
+        async with self._connecting:
+            # The leader comes first, as in `liferaft status`, so that both report the same.
+            if (leader := self._history.leader_address) != self._readers_leader:
+                while self._readers:
+                    await aclose(self._readers.popitem()[1])
+                self._readers_leader = leader
+            if recipe not in self._readers:
+                addresses = dict.fromkeys(filter(None, [leader, *self._client.address.split(",")]))
+                # Follower reads are current, but open no session: looking adds nothing to the log.
+                creator = self._client.stub_creator(recipe, recipe.__name__, reads="follower")
+                self._readers[recipe] = await creator.aconnect_in_background(",".join(addresses))
+            stub: StubT = self._readers[recipe]
         return stub
 
     def _attribute_rows(self, attributes: dict[str, Any]) -> Iterator[tuple[str, str | None]]:

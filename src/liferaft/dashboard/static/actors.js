@@ -3,9 +3,10 @@
 import { useContext, useState } from "preact/hooks";
 import { useData } from "./api.js";
 import * as parts from "./parts.js";
-import { HIDDEN, LastError, List, NOT_HOSTED } from "./recipes.js";
+import { HIDDEN, HIDDEN_ERROR, LastError, List, NOT_HOSTED } from "./recipes.js";
 
-const { Card, ChangeButton, date, duration, html, NONE, number, Permissions, Table } = parts;
+const { Card, ChangeButton, date, duration, html, marked, NONE, number, Permissions, Table } =
+  parts;
 
 /** Seconds after which a running method or a waiting mail is marked, as in the terminal. */
 const STUCK_AFTER = 60;
@@ -14,11 +15,13 @@ const RUNNING_SHOWN = 10;
 /** The use from which a quota is marked, as in the warnings. */
 const FULL_SHARE = 0.9;
 
-export function Actors() {
-  const { data: status, error } = useData("recipes/actors");
-  const [name, setName] = useState();
+/** The page of the class `name`. Without a name it lists all classes, and shows the first. */
+export function Actors({ name }) {
+  const { data: status, error } = useData(
+    name ? `recipes/actors?${new URLSearchParams({ name })}` : "recipes/actors",
+  );
   if (error?.status === 404) return html`<${Card} title="Actors">${NOT_HOSTED}<//>`;
-  const chosen = status?.classes.find((each) => each.name === name) ?? status?.classes[0];
+  const chosen = status?.classes[0];
   return html`
     <${parts.Failure} error=${error} />
     ${status && !chosen && html`
@@ -30,10 +33,11 @@ export function Actors() {
         <//>
     `}
     ${chosen && html`
-      <${Classes} status=${status} chosen=${chosen} onChoose=${setName} />
+      <${Classes} classes=${status.classes} name=${name} />
+      ${chosen.last_failure && html`<${LastFailure} figures=${chosen} />`}
       ${status.failing.length > 0 && html`
         <${Card} title="Failing actors">
-          <${Failing} mails=${status.failing} of="all classes" />
+          <${Failing} mails=${status.failing} of=${name ?? "all classes"} />
           <//>
       `}
       ${chosen.dead_letters > 0 && html`<${DeadLetters} figures=${chosen} />`}
@@ -47,18 +51,11 @@ export function Actors() {
   `;
 }
 
-function marked(text, isMarked) {
-  return isMarked ? html`<mark class="bad">${text}</mark>` : text;
-}
-
-function Classes({ status, chosen, onChoose }) {
+function Classes({ classes, name }) {
   const row = (each) =>
     html`
       <tr key=${each.name}>
-        <th scope="row">
-          <button type="button" aria-pressed=${each === chosen}
-            onClick=${() => onChoose(each.name)}>${each.name}</button>
-        </th>
+        <th scope="row"><a href=${parts.linkTo("actors", each.name)}>${each.name}</a></th>
         ${[
           number(each.actors),
           marked(each.workers || "no worker", !each.workers && (each.mails || each.retrying)),
@@ -73,9 +70,29 @@ function Classes({ status, chosen, onChoose }) {
   const present = ["#Actors", "#Workers", "#Mails", "#Longest wait", "#Retrying", "#Dead letters"];
   const head = ["Class", ...present, "#Completed", "#Failed", "#Crashed"];
   return html`
-    <${Card} title="Classes of actors">
-      <${Table} label="Table of the classes" head=${head}>${status.classes.map(row)}<//>
+    <${Card} title=${name ? `Class ${name}` : "Classes of actors"}
+      tools=${name && html`<a href="#actors">All classes</a>`}>
+      <${Table} label="Table of the classes" head=${head}>${classes.map(row)}<//>
     <//>
+  `;
+}
+
+function LastFailure({ figures: { name, last_failure: failed } }) {
+  return html`
+    <${Card} title="Last failed call of ${name}">
+      <${Table} label="Table of the last failed call" head=${["Call", "Failed", "Error"]}>
+        <tr>
+          <th scope="row" class="wide"><code>${subjectOf({
+            class_name: name,
+            ...failed,
+          })}</code></th>
+          <td>${date(failed.failed_wall)}</td>
+          <td class="wide">
+            <${LastError} failed=${failed} />
+          </td>
+        </tr>
+        <//>
+        <//>
   `;
 }
 
@@ -160,7 +177,9 @@ function Failing({ mails, of }) {
         <th scope="row" class="wide"><code>${subjectOf(each)}</code></th>
         <td class="number">${each.attempts}</td>
         <td>${each.next_wall ? date(each.next_wall) : marked("dead letter", true)}</td>
-        <td class="wide">${each.error || HIDDEN}</td>
+        <td class="wide">
+          <${LastError} failed=${each} />
+        </td>
       </tr>
     `;
   const head = ["Failed mail", "#Attempts", "Next attempt", "Last error"];
@@ -255,7 +274,7 @@ function Actor({ name, actorKey: key }) {
       <tr>
         <th scope="row" class="wide"><code>${each.method}(${each.arguments ?? HIDDEN})</code></th>
         <td>${date(each.due_wall)}</td>
-        <td class="wide">${(each.error ?? HIDDEN) || NONE}</td>
+        <td class="wide">${(each.error ?? HIDDEN_ERROR) || NONE}</td>
       </tr>
     `;
   const table = (label, head, rows) =>

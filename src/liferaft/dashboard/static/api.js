@@ -36,10 +36,14 @@ export async function request(path, body) {
   throw Object.assign(new Error(answer.detail || answer.title), { status: response.status });
 }
 
-/** Read a path, and again every two seconds if `repeats`. The last data stays after an error. */
+/**
+ * Read a path unless it is null, and again every two seconds if `repeats`. The last data stays
+ * after an error.
+ */
 export function useData(path, repeats = true) {
   const [state, setState] = useState({});
   useEffect(() => {
+    if (path === null) return setState({});
     let timer, isCurrent = true;
     const read = async () => {
       try {

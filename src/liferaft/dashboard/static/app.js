@@ -1,10 +1,11 @@
-// The frame of the page: navigation, the health of the cluster, and its problems.
+// The frame of the page: navigation, the health of the cluster, its problems and its warnings.
 
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { addressOf, request, takeToken, useCluster, useData } from "./api.js";
 import { Activity } from "./activity.js";
 import { Actors } from "./actors.js";
+import { Application, Warnings } from "./application.js";
 import { Links, Nodes } from "./nodes.js";
 import { Objects } from "./objects.js";
 import * as parts from "./parts.js";
@@ -17,8 +18,6 @@ const KINDS = { healthy: "good", degraded: "warning", unavailable: "bad" };
 
 /** Seconds without data after which the page no longer claims to know the health. */
 const STALE_AFTER = 4;
-/** More warnings would push the nodes far below the first screen. */
-const WARNINGS_SHOWN = 5;
 
 function App() {
   const cluster = useCluster();
@@ -27,20 +26,23 @@ function App() {
   const [change, setChange] = useState(null);
   const [, setTick] = useState(0);
   useEffect(() => {
-    addEventListener("hashchange", () => takeToken() ? location.reload() : setHash(location.hash));
+    addEventListener("hashchange", () => {
+      if (takeToken()) location.reload();
+      setHash(location.hash);
+      scrollTo(0, 0);
+    });
     setInterval(() => setTick((tick) => tick + 1), 1000);
   }, []);
 
-  const name = Object.keys(VIEWS).find((each) => hash === `#${each.toLowerCase()}`) ?? "Overview";
+  const { view, item } = parts.placeOf(hash);
+  const name = Object.keys(VIEWS).find((each) => view === each.toLowerCase()) ?? "Overview";
   const View = VIEWS[name];
   const moment = (!View && past) || cluster.moment;
   const age = (performance.now() - cluster.receivedAt) / 1000;
   const health = age < STALE_AFTER ? cluster.moment?.status.health : undefined;
   const clusterName = cluster.moment?.status.cluster_name;
   document.title = [health, clusterName, "liferaft"].filter(Boolean).join(" · ");
-  // Warnings have no history, and an unavailable cluster cannot report them.
-  const showsWarnings = health && health !== "unavailable" && moment !== past &&
-    ["Overview", "Actors"].includes(name);
+  const isAvailable = health && health !== "unavailable";
   const select = (time) => request(`status?time=${time}`).then(setPast);
   const permissions = {
     allowChanges: cluster.allow_changes && moment !== past,
@@ -74,9 +76,9 @@ function App() {
               setPast(null)}>Back to now</button>
           </p>
         `}
-        ${health && html`<${Health} moment=${moment} />`}
-        ${showsWarnings && html`<${Warnings} />`}
-        ${moment && (View ? html`<${View} />` : html`
+        ${health && html`<${Health} moment=${moment} isLive=${isAvailable && moment !== past} />`}
+        ${isAvailable && !View && html`<${Application} isPast=${moment === past} />`}
+        ${moment && (View ? html`<${View} name=${item} />` : html`
           <div class="columns">
             <${Nodes} moment=${moment} />
             <${Links} moment=${moment} />
@@ -108,7 +110,15 @@ function NoData({ error, hasData }) {
   `;
 }
 
-function Health({ moment: { status, sample, nodes } }) {
+/** The banner: the health of the nodes, then their problems, and then all warnings. */
+function Health({ moment: { status, sample, nodes }, isLive }) {
+  // Warnings have no history, and an unavailable cluster cannot report them.
+  const { data: warnings, error } = useData(isLive ? "recipes/warnings" : null);
+  let kind = KINDS[status.health];
+  if (kind === "good" && isLive && (!warnings || error)) kind = "unknown";
+  else if (kind === "good" && warnings?.length) kind = "warning";
+  const count = warnings?.length > 0 &&
+    `, but ${warnings.length} ${warnings.length > 1 ? "warnings" : "warning"}`;
   const spare = status.membership?.spare;
   const answering = nodes.filter((node) => !node.problem).length;
   const texts = {
@@ -130,12 +140,12 @@ function Health({ moment: { status, sample, nodes } }) {
       </div>
     `;
   return html`
-    <section class="health ${KINDS[status.health]}" aria-label="Health">
+    <section class="health ${kind}" aria-label="Health">
       <div class="summary">
         <div class="verdict" role="status">
-          <${Icon} kind=${KINDS[status.health]} />
+          <${Icon} kind=${kind} />
           <div>
-            <h2>${status.health}</h2>
+            <h2>Nodes ${status.health}${status.health === "healthy" && count}</h2>
             <p>${texts[status.health]}</p>
           </div>
         </div>
@@ -143,30 +153,12 @@ function Health({ moment: { status, sample, nodes } }) {
           ${figure("Voters that may fail", spare == null ? null : Math.max(0, spare), spare <= 0)}
           ${figure("Nodes answering", `${answering} of ${nodes.length}`, answering < nodes.length)}
           ${figure("Leader", status.leader ?? "none", !status.leader)}
-          ${figure("Term", status.term)}
           ${figure("Commands/s", number(sample.commands))}
         </dl>
       </div>
       <${parts.Problems} problems=${status.problems} />
-    </section>
-  `;
-}
-
-function Warnings() {
-  const { data: warnings = [] } = useData("recipes/warnings");
-  const [showsAll, setShowsAll] = useState(false);
-  const shown = showsAll ? warnings : warnings.slice(0, WARNINGS_SHOWN);
-  return warnings.length > 0 && html`
-    <section class="health warning" aria-label="Warnings">
-      <header>
-        <h2><${Icon} kind="warning" /> Actors or quotas need attention</h2>
-        ${shown.length < warnings.length && html`
-          <button type="button" onClick=${() => setShowsAll(true)}>
-            Show all ${warnings.length}
-          </button>
-        `}
-      </header>
-      <${parts.Problems} problems=${shown} />
+      <${parts.Failure} error=${error} />
+      ${warnings?.length > 0 && html`<${Warnings} warnings=${warnings} />`}
     </section>
   `;
 }

@@ -51,6 +51,21 @@ export function quoted(word) {
   return /^[\w.:@/][\w.:@/=-]*$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 }
 
+/** Return the link to a view, or to the page of one class or queue in it. */
+export function linkTo(view, name) {
+  return name ? `#${view}?${new URLSearchParams({ name })}` : `#${view}`;
+}
+
+/** The inverse of `linkTo`. */
+export function placeOf(hash) {
+  const [view, query] = hash.slice(1).split("?");
+  return { view, item: new URLSearchParams(query).get("name") };
+}
+
+export function marked(text, isMarked) {
+  return isMarked ? html`<mark class="bad">${text}</mark>` : text;
+}
+
 const ICONS = {
   good: "M7 12.5l3.5 3.5L17 9",
   warning: "M12 7v6M12 17v.01",
@@ -111,20 +126,27 @@ export function Problems({ problems }) {
 }
 
 function problemItem(problem) {
-  const text = problem.node ? `${problem.node}: ${problem.text}` : problem.text;
   return html`
-    <li key=${text}>
+    <li key=${titleOf(problem)}>
       <div>
-        <strong>${sentence(text)}</strong>
+        <strong>${titleOf(problem)}</strong>
         ${problem.cause && html`<p class="muted">${sentence(problem.cause)}</p>`}
       </div>
-      ${problem.action && html`
-        <div>
-          <p>${sentence(problem.action)} <a href="guide#${problem.section}">Read the guide</a></p>
-          ${problem.command && html`<${Command} text=${problem.command} />`}
-        </div>
-      `}
+      <${Advice} problem=${problem} />
     </li>
+  `;
+}
+
+export function titleOf(problem) {
+  return sentence(problem.node ? `${problem.node}: ${problem.text}` : problem.text);
+}
+
+export function Advice({ problem }) {
+  return problem.action && html`
+    <div>
+      <p>${sentence(problem.action)} <a href="guide#${problem.section}">Read the guide</a></p>
+      ${problem.command && html`<${Command} text=${problem.command} />`}
+    </div>
   `;
 }
 

@@ -9,14 +9,19 @@ const { ChangeButton, date, html, NONE, number, Permissions, quoted } = parts;
 export const HIDDEN =
   html`<span class="muted" title="Start the dashboard with --show-data">hidden</span>`;
 
+export const HIDDEN_ERROR = html`
+  <span class="muted">hidden: start the dashboard with <code>--show-data</code></span>
+`;
+
 export const NOT_HOSTED = html`
   <p
     class="empty">The cluster does not host this recipe. Start the nodes with <code>--recipes</code>.</p>
 `;
 
 export function LastError({ failed: { error, traceback } }) {
+  const { showData } = useContext(Permissions);
   return html`
-    ${error ?? HIDDEN} ${traceback && html`
+    ${showData ? error : HIDDEN_ERROR} ${traceback && html`
       <details class="traceback">
         <summary>Traceback</summary>
         <pre>${traceback}</pre>
@@ -104,25 +109,8 @@ function release(name) {
   };
 }
 
-export function Queues() {
-  const [opened, setOpened] = useState();
-  const queue = (counts) =>
-    html`
-      <tr key=${counts.queue}>
-        <th scope="row" class="wide"><code><b>${counts.queue}</b></code></th>
-        ${["ready", "delayed", "running", "idle_workers"].map((key) =>
-          html`<td class="number">${number(counts[key])}</td>`
-        )}
-        <td class="number">
-          ${counts.dead === 0 ? 0 : html`
-            <button type="button" onClick=${() => setOpened(counts.queue)}>Show ${number(
-              counts.dead,
-            )}</button>
-          `}
-        </td>
-      </tr>
-    `;
-  const letter = (job) =>
+function FailedJobs({ name }) {
+  const row = (job) =>
     html`
       <tr key=${job.id}>
         <th scope="row">${job.id}</th>
@@ -134,12 +122,36 @@ export function Queues() {
         </td>
       </tr>
     `;
+  const head = ["Id", "Added", "#Attempts", "Value", "Last error"];
+  return html`
+    <${List} title="First dead letters of ${name}" kind="dead-letters" name=${name}
+      head=${head} row=${row} empty="There are none." />
+    <${List} title="Failed jobs of ${name} that will run again" kind="retried-jobs"
+      name=${name}
+      head=${head} row=${row} empty="There are none among the first delayed jobs." />
+  `;
+}
+
+/** The page of the queue `name`, or without a name all queues and schedules. */
+export function Queues({ name }) {
+  const queue = (counts) =>
+    html`
+      <tr key=${counts.queue}>
+        <th scope="row" class="wide">
+          <a href=${parts.linkTo("queues", counts.queue)}>${counts.queue}</a>
+        </th>
+        ${["ready", "delayed", "running", "idle_workers"].map((key) =>
+          html`<td class="number">${number(counts[key])}</td>`
+        )}
+        <td class="number">${parts.marked(number(counts.dead), counts.dead)}</td>
+      </tr>
+    `;
   const outcome = ({ worker, result, is_skipped }) => {
     if (!worker) return NONE;
     if (is_skipped) return html`<mark>skipped</mark> ${result.replace("skipped: ", "")}`;
     if (result === "ok") return "✓ ok";
     if (result === "") return "no result yet";
-    return html`<mark class="bad">✕ failed</mark> ${result}`;
+    return html`<mark class="bad">✕ failed</mark> ${result ?? HIDDEN_ERROR}`;
   };
   const schedule = (each) =>
     html`
@@ -157,15 +169,18 @@ export function Queues() {
         <td class="wide">${outcome(each)}</td>
       </tr>
     `;
+  const head = ["Queue", "#Ready", "#Delayed", "#Running", "#Idle workers", "#Dead letters"];
+  if (name) {
+    return html`
+      <${List} key=${name} title="Queue ${name}" kind="queues" name=${name}
+        row=${queue} head=${head}
+        tools=${html`<a href="#queues">All queues</a>`} />
+      <${FailedJobs} name=${name} />
+    `;
+  }
   return html`
-    <${List} title="Job queues" kind="queues" row=${queue}
-      head=${["Queue", "#Ready", "#Delayed", "#Running", "#Idle workers", "#Dead letters"]}
+    <${List} title="Job queues" kind="queues" row=${queue} head=${head}
       empty="No queue has jobs." example="liferaft queue put mail hello" />
-    ${opened && html`
-      <${List} key=${opened} title="First dead letters of ${opened}" kind="dead-letters"
-        name=${opened} row=${letter}
-        head=${["Id", "Added", "#Attempts", "Value", "Last error"]} empty="There are none." />
-    `}
     <${List} title="Schedules" kind="schedules" row=${schedule}
       head=${["Name", "Expression", "Next run", "Last run", "Result"]}
       empty="There is no schedule." example=${'liferaft cron report "0 3 * * *" -- ./report'} />
