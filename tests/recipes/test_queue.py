@@ -140,7 +140,7 @@ def test_a_key_adds_a_job_once_and_keys_and_dead_letters_expire(lab: Lab) -> Non
     lab.clock.advance(DEAD_SECONDS + 11)
 
     lab.object._last_id = lab.object._last_number = 0
-    lab.object._activity.clear()  # It has a limit of its own.
+    lab.object._activity.clear()  # It never expires, but has a limit.
     assert encoded_state("", JobQueue()) == encoded_state("", lab.object)
 
 
