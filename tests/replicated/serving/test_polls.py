@@ -108,6 +108,20 @@ def test_a_poll_that_waits_for_long_becomes_a_waiting_query(
     assert "y" == cluster.run(call)
 
 
+def test_a_poll_that_waits_for_less_than_a_second_causes_no_ping(
+    cluster: SimulatedCluster, board: Any
+) -> None:
+    async def wait() -> None:
+        await asyncio.wait([call := asyncio.create_task(poll(board, "b"))], timeout=0.9)
+        call.cancel()
+
+    calls = calls_of(board)
+    with mock.patch.object(calls, "ping_frame", wraps=calls.ping_frame) as pings:
+        cluster.run(wait)
+
+    assert 0 == pings.call_count
+
+
 def test_a_short_wait_needs_no_notice_and_is_no_round_trip(
     cluster: SimulatedCluster, board: Any
 ) -> None:

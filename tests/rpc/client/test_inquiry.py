@@ -5,11 +5,12 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from random import Random
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, find_server
+from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, find_server, find_successor
 from liferaft.rpc.protocol.dispatch import Redirected
 from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
@@ -218,6 +219,20 @@ async def test_many_calls_cause_no_more_inquiries_than_one() -> None:
         await asyncio.gather(*calls)
 
         assert 1 <= len(found[B].asked) <= 4
+
+
+@pytest.mark.parametrize("has_just_pinged", [False, True])
+async def test_a_server_that_answers_gets_only_one_ping(*, has_just_pinged: bool) -> None:
+    calls = OutgoingCalls[None](Handshake(INTERFACE, "Counter"), new_session_id=lambda: SESSION)
+    loop, book = asyncio.get_running_loop(), mock.Mock(others=[B])
+    sent: list[bytes] = []
+    await asyncio.sleep(1)
+    if has_just_pinged:
+        calls.liveness.ping(loop.time(), is_busy=True)
+    loop.call_later(0.05, calls.liveness.bytes_received, loop.time() + 0.05)
+
+    assert await find_successor(MemoryNetwork(), book, calls, sent.append) is None
+    assert (0 if has_just_pinged else 1) == len(sent)
 
 
 async def test_no_inquiry_is_made_while_the_server_responds() -> None:

@@ -7,7 +7,7 @@ from typing import Any, Final
 from liferaft.errors import AddressError, LiferaftError, ProtocolError
 from liferaft.rpc.client.addresses import AddressBook
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
-from liferaft.rpc.protocol.retransmission import RESEND_FIRST
+from liferaft.rpc.protocol.retransmission import POLL_RESEND, RESEND_FIRST
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.address import Address, parse_address
@@ -43,9 +43,13 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
         return calls.is_waiting_unconfirmed and now - calls.waiting.listed_at >= SILENCE_MIN
     if now - calls.liveness.received_at < SILENCE_MIN:
         return False
+    # A server is silent about a poll that waits. It owes an answer only to its repetition.
+    pending = calls.session.pending.values()
+    if all(call.is_poll and now < call.begun_at + POLL_RESEND + SILENCE_MIN for call in pending):
+        return False
     # If two servers in a row stop answering during one query, the query probably holds the GIL, and
     # would block a third one too. Waiting does not help with a command, which all nodes execute.
-    return not any(call.has_left_silent for call in calls.session.pending.values())
+    return not any(call.has_left_silent for call in pending)
 
 
 async def find_successor(
@@ -54,8 +58,12 @@ async def find_successor(
     """Return the address of the object's new server, None if the current one answers a ping."""
     liveness, silent_since = calls.liveness, calls.liveness.received_at
     for _ in range(PINGS):
-        send(encode(calls.ping_frame()))
+        # Often the same timeout has just sent a ping. A busy server would get two from each client.
+        if asyncio.get_running_loop().time() >= liveness.pinged_at + PING_WITHIN:
+            send(encode(calls.ping_frame()))
         await asyncio.sleep(max(PING_WITHIN, calls.round_trip.interval))
+        if liveness.received_at != silent_since:
+            return None
     unasked = book.others
     asking: list[asyncio.Task[Address | None]] = []
     try:

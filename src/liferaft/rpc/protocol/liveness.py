@@ -29,8 +29,9 @@ class Liveness:
         """When the current connection was opened."""
         self.received_at = 0.0
         """When anything was last received, over any connection. The driver sets it at each read."""
+        self.pinged_at = 0.0
+        """When the last periodic ping was sent."""
         self._timing = timing
-        self._pinged_at = 0.0
         # When the first call or ping after an idle period was sent.
         self._asked_at = 0.0
         # When a large frame was last known to be on its way, in either direction.
@@ -47,7 +48,7 @@ class Liveness:
 
     def begin(self, now: float) -> None:
         """Reset the ping and silence timers for a new connection."""
-        self.begun_at = self._pinged_at = now
+        self.begun_at = self.pinged_at = now
         self._is_sending_paused = False
 
     def bytes_received(self, now: float) -> None:
@@ -65,7 +66,7 @@ class Liveness:
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether the transport's write buffer is full, and restart the silence timer."""
         self._is_sending_paused = is_paused
-        self._asked_at = self._pinged_at = now
+        self._asked_at = self.pinged_at = now
 
     def is_congested(self, now: float) -> bool:
         """Whether to delay resends: the write buffer is full, or a large frame is on its way."""
@@ -78,7 +79,7 @@ class Liveness:
 
     def ping(self, now: float, *, is_busy: bool) -> None:
         """Record that a ping was sent."""
-        self._pinged_at = now
+        self.pinged_at = now
         if not is_busy:
             self.ask(now)
 
@@ -91,7 +92,7 @@ class Liveness:
         if self._is_sending_paused:
             return math.inf, math.inf
         timing, quiet_since = self._timing, self.quiet_since
-        since = max(quiet_since, self._pinged_at)
+        since = max(quiet_since, self.pinged_at)
         if is_busy:
             # Do not count silence from before the request was sent: an idle server has no reason to
             # send anything.
@@ -103,5 +104,5 @@ class Liveness:
             return since + timing.ping_busy, silent_since + silence_max
         # If the last ping is unanswered, it may have been lost, so ping again at the shorter
         # interval.
-        pause = timing.ping_busy if self._pinged_at > quiet_since else timing.ping_idle
+        pause = timing.ping_busy if self.pinged_at > quiet_since else timing.ping_idle
         return since + pause, quiet_since + timing.silence_idle_max
