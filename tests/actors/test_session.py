@@ -83,6 +83,36 @@ async def test_a_client_that_lost_its_lease_repeats_no_command(cluster: Simulate
 
 
 @simulated
+async def test_a_busy_session_logs_no_renewals(cluster: SimulatedCluster) -> None:
+    for _ in range(5):
+        await asend(probes["a"].note, "x")
+        await asyncio.sleep(4)
+
+    (client,) = cluster.replica("n1")._clients.by_id.values()
+    assert 5 == client.batch
+
+
+@simulated
+async def test_a_client_renews_at_once_after_a_long_pause(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    client = cluster.client(timeout=100)
+    stub = liferaft.Actors(Probe, cluster=client)["a"]
+
+    async def call_twice() -> None:
+        await stub.slow("first", 2)
+        await stub.slow("second", 33)
+
+    calls = asyncio.create_task(call_twice(), context=client.machine.context)
+    await asyncio.sleep(3)
+    cluster.loop.pause(client.machine)
+    await asyncio.sleep(26)
+    cluster.loop.resume(client.machine)
+    await calls
+
+    assert ["first", "second"] == effects
+
+
+@simulated
 async def test_equal_watches_share_their_evaluation(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
     watches = [liferaft.watch(probes["a"].read) for _ in range(50)]

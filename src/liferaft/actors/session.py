@@ -126,6 +126,7 @@ class MailSession(AsyncHelper[ActorStore]):
         self._unconfirmed_bytes = 0
         self._users = 0
         self._last_use = self._clock()
+        self._renewal_due = self._clock() + RENEWAL_INTERVAL
         self._main = client.process.start(self._run())
         # Each blocking call holds the background loop only for its own duration.
         if Bridge.is_running_here():
@@ -276,8 +277,12 @@ class MailSession(AsyncHelper[ActorStore]):
 
     async def _wait_until_idle(self) -> None:
         while self._users or self._clock() < self._last_use + IDLE_SECONDS:
-            await asyncio.sleep(RENEWAL_INTERVAL)
-            self._requests.needs_submit.set()  # This renews the lease.
+            # Each `submit` renews the lease, so a busy session needs no further log entry.
+            due = self._renewal_due
+            await asyncio.sleep(due - self._clock())
+            if self._renewal_due == due:
+                self._renewal_due = self._clock() + RENEWAL_INTERVAL
+                self._requests.needs_submit.set()
         self._stop_accepting()
 
     async def _exchange(self) -> None:
@@ -336,6 +341,8 @@ class MailSession(AsyncHelper[ActorStore]):
         """Repeat the next batch until it is answered. Return what is left of it, and the result."""
         withdrawals, new = self._requests.take_batch()
         self._unconfirmed_bytes = 0
+        # This counts from the first attempt, because the store renews nothing for a repetition.
+        self._renewal_due = self._clock() + RENEWAL_INTERVAL
         may_be_accepted = False
         while True:
             now = self._clock()
