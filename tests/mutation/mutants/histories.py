@@ -24,7 +24,7 @@ MUTANTS = (
     ),
     Mutant(
         "history_rule_2_leave_out_the_state_of_pages",
-        Edit("Outbox.take_batch", "not report.effects.pages", "True"),
+        Edit("_Group.try_add", "with_state.effects.pages", "False"),
         test="test_pages_commit_and_are_undone_with_their_command",
     ),
     Mutant(

@@ -5,6 +5,7 @@ back to the store. These events end a turn before its last mail:
 
     event                                              running method     see
     the turn has lasted for 0.25 s                     has ended          `RunningTurn.next_mail`
+    its waiting reports fill a commit                  is committed       `Outbox.put`
     a mail has deleted the actor                       has ended          `RunningTurn._keep`
     a mail does not fit the class                      has not begun      `RunningTurn._report_of`
     a page does not fit the class                      is undone          `RunningTurn._report_of`
@@ -68,7 +69,7 @@ class HeldTurns:
             setup.background,
             self._room,
             PageCache(),
-            partial(setup.background.post, self._note_report),
+            self._report_from_method,
             partial(setup.background.post, self._note_waiting),
         )
         self.runner: Final = TurnRunner(setup, outbox, self._note_report, self._end)
@@ -217,6 +218,12 @@ class HeldTurns:
     def _note_report(self, turn: RunningTurn, report: Report) -> None:
         if turn in self._turns:  # Otherwise it belongs to a lease that has ended.
             self._outbox.add(turn, report)
+
+    def _report_from_method(self, turn: RunningTurn, report: Report) -> None:
+        # Busy methods can make hundreds of states before the worker's loop gets the GIL, so their
+        # own threads drop the replaced ones.
+        self._outbox.put(turn, report, held=self._turns)
+        self._setup.background.post(self._outbox.announce)
 
 
 class _LateCalls:
