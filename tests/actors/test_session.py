@@ -1,11 +1,17 @@
 """Deadlines, outages and watches of a client."""
 
 import asyncio
+from collections import Counter
+from unittest import mock
 
 import pytest
 
 import liferaft
 from liferaft import acall, asend
+from liferaft.actors.store import ActorStore
+from liferaft.rpc.protocol.core import RpcProtocol
+from liferaft.rpc.wire.codec import decode_frame
+from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, effects, notes, probes, scripted, simulated
 
@@ -90,6 +96,32 @@ async def test_a_busy_session_logs_no_renewals(cluster: SimulatedCluster) -> Non
 
     (client,) = cluster.replica("n1")._clients.by_id.values()
     assert 5 == client.batch
+
+
+@pytest.mark.parametrize(("seconds", "frames"), [(0.1, 2), (0.9, 3), (3, 5)])
+def test_the_frames_of_a_call_grow_slowly_with_its_duration(seconds: float, frames: int) -> None:
+    async def count(cluster: SimulatedCluster) -> int:
+        cluster.worker([Probe])
+        stub = liferaft.Actors(Probe, cluster=cluster.client())["a"]
+        sent = Counter[RpcProtocol]()
+        submitted: set[RpcProtocol] = set()
+        receive = RpcProtocol.receive
+
+        def counted(protocol: RpcProtocol, received: list[bytes], now: float) -> None:
+            sent[protocol] += len(received)
+            if any(getattr(decode_frame(each), "method", "") == "submit" for each in received):
+                submitted.add(protocol)
+            receive(protocol, received, now)
+
+        await stub.slow("first", 0)
+        with mock.patch.object(RpcProtocol, "receive", counted):
+            await stub.slow("counted", seconds)
+        (of_client,) = submitted
+        return sent[of_client]
+
+    with SimulatedCluster(ActorStore, settings=Settings(), checks_class=False) as cluster:
+        cluster.run(cluster.wait_leader)
+        assert frames == cluster.run(count(cluster))
 
 
 @simulated
