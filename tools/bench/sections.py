@@ -368,6 +368,24 @@ SECTIONS: Final = {
         (Table("rate", "Calls per second"),),
         "Each call computes for 5 ms, so one core can run 200 in a second. 64 calls are in flight.",
     ),
+    "actor-ceiling": Section(
+        "The leader's work for a call of an actor",
+        calls.ceiling,
+        (
+            Table("cpu", "CPU time of the leader per call, µs"),
+            Table("commands", "Logged commands per call"),
+        ),
+        """
+        Each separate client has one call in flight. All clients are in one Python process. A second
+        divided by the CPU time is [the ceiling of one cluster](../explanation/actor-scaling.md).
+        """,
+    ),
+    "actor-backlog": Section(
+        "A backlog of large actors",
+        calls.backlog,
+        (Table("memory", "Peak memory of the worker, MiB"),),
+        "Messages wait for 32 actors of 600 KB, or 19 MB in total. Then one worker starts.",
+    ),
     "actor-watches": Section(
         "Watches of actors when the leader is killed",
         calls.watches,

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tools.bench.actors import large_state
+from tools.bench.actors import calls, large_state
+from tools.bench.actors.systems import Liferaft, Load
 from tools.bench.samples import Options
 from tools.bench.sections import SECTIONS
 from tools.bench.summary import TOPICS
@@ -12,7 +13,8 @@ from tools.bench.summary import TOPICS
 @pytest.mark.processes
 # actor-methods also runs the loads of the sections for messages and watches.
 @pytest.mark.parametrize(
-    ("name", "cases"), [("actors", 4), ("actor-size", 1), ("actor-methods", 20)]
+    ("name", "cases"),
+    [("actors", 4), ("actor-size", 1), ("actor-methods", 20), ("actor-backlog", 1)],
 )
 async def test_a_section_about_actors_has_all_figures(name: str, cases: int) -> None:
     options = Options(without=("restate", "postgresql"), rounds=1, seconds=0.1, writes=200)
@@ -21,6 +23,16 @@ async def test_a_section_about_actors_has_all_figures(name: str, cases: int) -> 
     assert len(samples) >= cases
     assert all(table.figure in samples[-1].figures for table in SECTIONS[name].tables)
     assert not any(each.errors for each in samples)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_leader_logs_a_command_for_each_call_of_a_separate_client() -> None:
+    async with Liferaft(clients=4) as system:
+        figures = await calls.leader_work(system, Load(4, clients=4), 0.5)
+
+    assert figures["cpu"] > 0
+    assert figures["commands"] > 1
 
 
 @pytest.mark.slow

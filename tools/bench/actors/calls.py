@@ -9,6 +9,7 @@ from typing import Final
 
 import liferaft
 from liferaft.errors import InvariantViolated
+from tools.bench.actors.counter import LargeCounter
 from tools.bench.actors.restate import Restate
 from tools.bench.actors.systems import (
     IN_FLIGHT,
@@ -21,6 +22,7 @@ from tools.bench.actors.systems import (
 from tools.bench.load import closed_loop, summary
 from tools.bench.samples import Options, Sample, in_turns
 from tools.bench.stores.base import WAIT_MAX
+from tools.processes import cpu_seconds, highest_memory_bytes
 
 LOADS: Final = {
     "One caller": Load(in_flight=1),
@@ -29,6 +31,9 @@ LOADS: Final = {
     "64 in flight, one key": Load(keys=1),
 }
 WATCHES: Final = 10_000
+CONNECTING_MAX: Final = 100
+BACKLOG_ACTORS: Final = 32
+BACKLOG_MESSAGES: Final = 256
 
 
 async def counters(options: Options) -> AsyncIterator[Sample]:
@@ -80,6 +85,57 @@ async def workers(options: Options) -> AsyncIterator[Sample]:
         await system.add_worker()
         for _ in range(options.rounds):
             yield await _measure("2 worker processes", system, Load(), options.seconds)
+
+
+async def ceiling(options: Options) -> AsyncIterator[Sample]:
+    """Measure the leader's work for a call, with different numbers of clients and workers."""
+    counts = options.in_flight or (100, 1_000)
+    loads = {"One client, 64 in flight": Load()}
+    loads |= {f"{each:,} separate clients": Load(each, clients=each) for each in counts}
+    for name, count in (("1 worker", 1), ("8 workers", 8)):
+        async with Liferaft(workers=count, clients=max(counts)) as system:
+            for case, load in loads.items():
+                if count > 1 and load.clients > min(counts):
+                    continue  # The first column shows that effect.
+                # On a busy machine, a thousand new clients in one process would starve each other.
+                for clients in range(CONNECTING_MAX, load.clients, CONNECTING_MAX):
+                    await system.run(Load(clients, clients=clients), options.seconds / 10)
+                await system.run(load, options.seconds)
+                for _ in range(options.rounds):
+                    yield Sample(case, name, await leader_work(system, load, 4 * options.seconds))
+
+
+async def leader_work(system: Liferaft, load: Load, seconds: float) -> dict[str, float]:
+    """Run a load, and return the leader's microseconds and logged commands for each call."""
+    before = await system.cluster.wait_leader()
+    pid = system.cluster.pid(before.node_id)
+    began = cpu_seconds(pid)
+    calls = len((await system.run(load, seconds)).ended)
+    cpu = (cpu_seconds(pid) - began) / calls
+    after = await system.cluster.wait_leader()
+    system.verify()
+    if after.current_term != before.current_term:
+        raise InvariantViolated("the leader has changed during a round: use a quieter machine")
+    return {"cpu": 1e6 * cpu, "commands": (after.commands - before.commands) / calls}
+
+
+async def backlog(options: Options) -> AsyncIterator[Sample]:
+    """Start a worker while many messages wait for large actors, and measure its memory."""
+    keys = [str(each) for each in range(BACKLOG_ACTORS)]
+    count = min(BACKLOG_MESSAGES, options.writes // len(keys))
+    for _ in range(options.rounds):
+        async with Liferaft(workers=0) as system:
+            large = liferaft.Actors(LargeCounter, cluster=system.cluster.address)
+            for _ in range(count):
+                await asyncio.gather(*(liferaft.asend(large[key].add, 1) for key in keys))
+            pid = await system.add_worker()
+            with liferaft.deadline(3 * WAIT_MAX):
+                totals = await asyncio.gather(*(liferaft.acall(large[key].add, 0) for key in keys))
+            await large.aclose()
+            if set(totals) != {count}:
+                raise InvariantViolated(f"the counters are {totals} after {count} messages each")
+            memory = highest_memory_bytes(pid) / 2**20
+        yield Sample(f"{count:,} messages for each actor", system.name, {"memory": memory})
 
 
 async def watches(options: Options) -> AsyncIterator[Sample]:

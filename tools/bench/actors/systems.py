@@ -140,18 +140,26 @@ class _SeparateClient(liferaft.Client):
 
 
 class Liferaft(System):
-    """Three nodes and one worker with default settings. The loads call `method`."""
+    """Three nodes and their workers, with default settings. The loads call `method`."""
 
     name = "liferaft"
 
     def __init__(
-        self, method: str = "add", store: str = "liferaft.actors.store:ActorStore"
+        self,
+        method: str = "add",
+        store: str = "liferaft.actors.store:ActorStore",
+        *,
+        workers: int = 1,
+        clients: int = IN_FLIGHT,
     ) -> None:
         super().__init__()
-        self._method, self._workers = method, 0
+        self._method = method
+        self._first_workers = workers
+        self._workers = 0
         self.cluster: Final = LocalCluster(objects=[store], has_faults=False)
-        clients = [_SeparateClient(self.cluster.address) for _ in range(IN_FLIGHT)]
-        self._clients = [liferaft.Actors(Counter, cluster=each) for each in clients]
+        # With a thousand clients, a call can wait for many seconds.
+        separate = [_SeparateClient(self.cluster.address, timeout=WAIT_MAX) for _ in range(clients)]
+        self._clients = [liferaft.Actors(Counter, cluster=each) for each in separate]
         self.counters: Final = self._clients[0]
 
     @override
@@ -162,15 +170,18 @@ class Liferaft(System):
         self._stack.push_async_callback(asyncio.to_thread, self.counters.close)
         for each in self._clients:
             self._stack.push_async_callback(each.aclose)
-        await self.add_worker()
+        for _ in range(self._first_workers):
+            await self.add_worker()
 
-    async def add_worker(self) -> None:
-        """Start a worker process, and wait until the store knows it."""
-        self._spawn([sys.executable, "-m", Counter.__module__, self.cluster.address], cwd=ROOT)
+    async def add_worker(self) -> int:
+        """Start a worker process, wait until the store knows it, and return its pid."""
+        command = [sys.executable, "-m", Counter.__module__, self.cluster.address]
+        worker = self._spawn(command, cwd=ROOT)
         self._workers += 1
         async with asyncio.timeout(WAIT_MAX):
             while len((await self.counters.astatus()).workers) < self._workers:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_INTERVAL)
+        return worker.pid
 
     @override
     def _callers(self, load: Load) -> list[Add]:
