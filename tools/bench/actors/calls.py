@@ -89,7 +89,7 @@ async def workers(options: Options) -> AsyncIterator[Sample]:
 
 async def ceiling(options: Options) -> AsyncIterator[Sample]:
     """Measure the leader's work for a call, with different numbers of clients and workers."""
-    counts = options.in_flight or (100, 1_000)
+    counts = options.in_flight or (100,)
     loads = {"One client, 64 in flight": Load()}
     loads |= {f"{each:,} separate clients": Load(each, clients=each) for each in counts}
     for name, count in (("1 worker", 1), ("8 workers", 8)):
