@@ -32,6 +32,8 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
         "actors that expired",
         "cancelled timers",
         "dead letters",
+        "direct queries",
+        "logged queries",
         "duplicate messages",
         "failed messages and timers",
         "methods that ran again",

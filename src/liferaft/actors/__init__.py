@@ -9,6 +9,8 @@ clients, and `mail` has the values that they exchange with it. A call takes this
     store     keeps the mail, chooses its worker, counts its attempts, and commits its effects
     worker    `Worker` takes turns, runs their methods, and commits the reports in batches
 
+A query usually bypasses the log: the `switchboard` of the leader passes it to a worker.
+
 `context` has the functions that a method calls, such as `key`, and collects its timers and
 messages. `classes` checks a class, and encodes its arguments and its state. `threads` decides where
 code runs; the simulator replaces it. `status` has the figures that operators see, and `tracing`

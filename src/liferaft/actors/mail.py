@@ -51,6 +51,8 @@ MESSAGE_PREFIX: Final = "m"
 TIMER_PREFIX: Final = "t"
 """A call id from a worker begins with one of these, and one from a client with a hexadecimal digit.
 So a forged id cannot name a mail of another kind."""
+DIRECT_PREFIX: Final = "q"
+"""Begins the call id of a direct query, which the leader makes."""
 
 MailKind: TypeAlias = Literal["call", "query", "message", "timer"]
 
@@ -75,7 +77,10 @@ def subject_of(actor: str, method: str) -> str:
 
 
 class MailRequest(Struct, frozen=True, gc=False, array_like=True, tag=1):
-    """A new mail. A call or a query must begin within `time_left` seconds."""
+    """A new mail. A call or a query must begin within `time_left` seconds.
+
+    `has_crashed` comes from the `UseLog` of a query.
+    """
 
     number: int
     kind: Literal["call", "query", "message"]
@@ -85,6 +90,7 @@ class MailRequest(Struct, frozen=True, gc=False, array_like=True, tag=1):
     time_left: float | None = None
     idempotency_key: str | None = None
     trace: str | None = None
+    has_crashed: bool = False
 
 
 class Wait(Struct, frozen=True, gc=False, array_like=True, tag=2):
@@ -188,6 +194,12 @@ class Response(Struct, frozen=True, gc=False, array_like=True):
     revision: int | None = None
 
 
+class UseLog(Struct, frozen=True, gc=False):
+    """A direct query has no answer, and must be submitted. It may have lost a worker."""
+
+    has_crashed: bool = False
+
+
 def answer_bytes(answer: Answer) -> int:
     """Return the size of an answer's contents."""
     if isinstance(answer, (Result, Raised)):
@@ -266,6 +278,16 @@ class Turn(Struct, frozen=True, gc=False, array_like=True):
     timers: tuple[TurnMail, ...]
     mails: tuple[TurnMail, ...]
     room: StoreRoom
+
+
+class Offers(Struct, frozen=True, gc=False, array_like=True):
+    """New direct queries for a worker, and the numbers of those that it must cancel.
+
+    Their turns have negative numbers, and later ones have lower numbers.
+    """
+
+    turns: list[Turn]
+    void: tuple[int, ...]
 
 
 class Receipt(Struct, frozen=True, gc=False, array_like=True):

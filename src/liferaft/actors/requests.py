@@ -1,6 +1,7 @@
 """`OpenRequests`: the requests of one session that have no answer yet, and their callers."""
 
 import asyncio
+from collections.abc import Callable
 from itertools import islice
 
 from msgspec import Struct
@@ -32,6 +33,8 @@ class OpenRequest(Struct, eq=False):
     is_sent: bool = False
     # The number of the last batch that contained it.
     batch: int | None = None
+    # The task that asks the leader for a direct query, which is then not in the outbox.
+    direct: asyncio.Task[None] | None = None
 
 
 class OpenRequests:
@@ -47,15 +50,21 @@ class OpenRequests:
         self.has_added = asyncio.Event()
         self._shared: dict[MailRequest | Wait, OpenRequest] = {}
         self._last_number = 0
+        self.direct_count = 0
 
-    def add(self, request: MailRequest | Wait, begin_by: float) -> OpenRequest:
-        """Give a request its number and queue it, or join an equal one."""
+    def add(
+        self,
+        request: MailRequest | Wait,
+        begin_by: float,
+        start_direct: Callable[[OpenRequest], asyncio.Task[None]] | None = None,
+    ) -> OpenRequest:
+        """Give a request its number and queue it or start it, or join an equal one."""
         shared = request if isinstance(request, Wait) or request.kind == "query" else None
         equal = None if shared is None else self._shared.get(shared)
         # A query that was sent may have read the state before this one began.
         if equal is not None and (isinstance(shared, Wait) or not equal.is_sent):
             equal.begin_by = max(equal.begin_by, begin_by)
-            if not equal.is_sent:
+            if not equal.is_sent and equal.direct is None:
                 self._queue(equal.request)  # Its first caller may have withdrawn it.
             return equal
         self._last_number += 1
@@ -63,14 +72,24 @@ class OpenRequests:
         self.by_number[self._last_number] = pending
         if shared is not None:
             self._shared[shared] = pending
+        if start_direct is None:
+            self.use_log(pending)
+        else:
+            pending.direct = start_direct(pending)
+            self.direct_count += 1
+        return pending
+
+    def use_log(self, pending: OpenRequest) -> None:
+        """Queue a request that is new, or that was a direct query."""
+        self._end_direct(pending)
+        pending.is_sent = False
         self._queue(pending.request)
         self.has_added.set()
-        return pending
 
     def withdraw(self, pending: OpenRequest) -> None:
         """Keep a request from beginning, if that is still possible. A sent message stays."""
         request = pending.request
-        if request.number not in self.by_number:
+        if request.number not in self.by_number or pending.direct is not None:
             return
         if not pending.is_sent:
             self.outbox.pop(request.number, None)
@@ -81,6 +100,7 @@ class OpenRequests:
     def remove(self, pending: OpenRequest) -> None:
         """Forget a request, and so ignore its answer."""
         self.by_number.pop(pending.request.number, None)
+        self._end_direct(pending)
         if pending.shared is not None and self._shared.get(pending.shared) is pending:
             del self._shared[pending.shared]
 
@@ -108,7 +128,7 @@ class OpenRequests:
             if pending.is_sent and pending.shared is None:
                 text = f"the answer was lost ({error}). The method may have run, or may still run"
                 self.resolve(Response(number, MailError("unknown", text)))
-            else:
+            elif pending.direct is None:
                 pending.is_sent = False
                 self._queue(pending.request)
 
@@ -138,6 +158,13 @@ class OpenRequests:
             each.request for each in unsent if each.waiters and each.begin_by > now
         ]
         self.outbox = {each.number: each for each in wanted} | self.outbox
+
+    def _end_direct(self, pending: OpenRequest) -> None:
+        if task := pending.direct:
+            pending.direct = None
+            self.direct_count -= 1
+            if task is not asyncio.current_task():
+                task.cancel()
 
     def _queue(self, request: Request) -> None:
         self.outbox[request.number] = request

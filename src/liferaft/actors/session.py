@@ -1,7 +1,8 @@
 """`MailSession`: the calls, messages and watches of one event loop to the actors of one cluster.
 
 A session has one `submit` in flight with all its new requests, and one waiting query for all
-answers. So ten thousand watches cost the leader one waiting query, also after an election.
+answers. So ten thousand watches cost the leader one waiting query, also after an election. A query
+is first tried as a direct one, which needs no `submit`; see `switchboard`.
 
 All `Actors` share the sessions of their process. A session begins with its first request, and ends
 when it has been idle for a while, or with its event loop.
@@ -28,6 +29,7 @@ from liferaft.actors.mail import (
     Request,
     Response,
     Stored,
+    UseLog,
     Wait,
     Withdrawal,
     answer_bytes,
@@ -48,6 +50,7 @@ from liferaft.recipes.helpers.base import AsyncHelper
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.stub import core_of, is_stub
 from liferaft.rpc.runtime.typed_calls import acall, call_as_poll
 
 ResultT = TypeVar("ResultT")
@@ -60,6 +63,11 @@ IDLE_SECONDS: Final = 20.0
 POLL_SECONDS: Final = 30.0
 LEAVE_SECONDS: Final = 1.0
 """How long the end of a session waits for the store. Otherwise its lease ends by itself."""
+
+DIRECT_MAX: Final = 256
+DIRECT_BYTES_MAX: Final = 64 * 1024
+"""The open direct queries of a session, and the arguments of one. Others use the log, whose batches
+do not fill the connection."""
 
 MARGIN_PART: Final = 0.2
 MARGIN_MAX: Final = 0.5
@@ -107,6 +115,10 @@ async def run_together(*loops: Coroutine[Any, Any, None]) -> None:
     for outcome in outcomes:
         if isinstance(outcome, Exception):
             raise outcome
+
+
+def _time_left(pending: OpenRequest, now: float) -> float:
+    return float(min(max(0.0, pending.begin_by - now), SECONDS_MAX))
 
 
 class MailSession(AsyncHelper[ActorStore]):
@@ -159,7 +171,8 @@ class MailSession(AsyncHelper[ActorStore]):
             )
         has_margin = isinstance(request, MailRequest)
         begin_by = end - min(MARGIN_PART * seconds, MARGIN_MAX) if has_margin else end
-        pending = self._requests.add(request, begin_by)
+        start_direct = self._start_direct if self._may_be_direct(request) else None
+        pending = self._requests.add(request, begin_by, start_direct)
         loop = self._own_loop
         waiter: asyncio.Future[Response] = loop.create_future()
         pending.waiters[waiter] = None
@@ -184,6 +197,37 @@ class MailSession(AsyncHelper[ActorStore]):
             if not pending.waiters and pending.request.number in self._requests.by_number:
                 self._requests.withdraw(pending)
                 self._requests.remove(pending)
+
+    def _may_be_direct(self, request: MailRequest | Wait) -> bool:
+        if not isinstance(request, MailRequest) or request.kind != "query":
+            return False
+        if self._requests.direct_count >= DIRECT_MAX or len(request.arguments) > DIRECT_BYTES_MAX:
+            return False
+        # `LocalActors` has no stub. In an outage, the log can tell that nothing was sent.
+        return is_stub(self._stub) and core_of(self._stub).connection.is_bound
+
+    def _start_direct(self, pending: OpenRequest) -> asyncio.Task[None]:
+        return self._client.process.start(self._ask_directly(pending))
+
+    async def _ask_directly(self, pending: OpenRequest) -> None:
+        """Answer a query, or queue it for the log. The task is cancelled when its callers leave."""
+        query = pending.request
+        assert self._stub is not None
+        assert isinstance(query, MailRequest)
+        pending.is_sent = True
+        sent = replace(query, time_left=_time_left(pending, self._clock()))
+        try:
+            outcome = await call_as_poll(self._stub.peek, (sent,), SECONDS_MAX)
+        except ClusterReplaced as error:
+            self._requests.fail_all(error)
+            return
+        except LiferaftError:
+            outcome = UseLog()  # That path repeats the query, or reports the error.
+        if isinstance(outcome, UseLog):
+            pending.request = replace(query, has_crashed=outcome.has_crashed)
+            self._requests.use_log(pending)
+        else:
+            self._requests.resolve(replace(outcome, number=query.number))
 
     async def _connect_in_order(self, end: float) -> None:
         """Wait for the connection, and then for the requests that have waited longer for it."""
@@ -354,8 +398,7 @@ class MailSession(AsyncHelper[ActorStore]):
                 pending.batch = batch
                 request = pending.request
                 if isinstance(request, MailRequest):
-                    seconds = min(max(0.0, pending.begin_by - now), SECONDS_MAX)
-                    request = replace(request, time_left=float(seconds))
+                    request = replace(request, time_left=_time_left(pending, now))
                 sent.append(request)
             # The stub resends the same bytes, so the deadlines in them age until it gives up.
             first = min((each.begin_by - now for each in new), default=math.inf)

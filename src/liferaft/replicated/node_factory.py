@@ -25,6 +25,7 @@ from liferaft.replicated.serving.dispatcher import (
     ReadOnlyDispatcher,
     ReplicatedDispatcher,
 )
+from liferaft.replicated.serving.leader_part import PartHost
 from liferaft.replicated.serving.proposer import Proposer
 from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.serving.waiting import CHECK_VARIABLE, WaitingQueries
@@ -113,7 +114,8 @@ def replicated_node(
             checks_changed=checks_changed,
         )
         dispatchers: dict[str, Dispatcher] = {}
-        for name in machine.objects:
+        for name, hosted in machine.objects.items():
+            host = PartHost(hosted, machine, driver)
             for suffix, reads in (("", ReadKind.QUORUM), (ReadMode.LEASE.value, ReadKind.LEASE)):
                 dispatchers[name + suffix] = ReplicatedDispatcher(
                     name,
@@ -124,6 +126,7 @@ def replicated_node(
                     queue=queue,
                     waiting=waiting,
                     counts=counts,
+                    host=host,
                     reads=reads,
                 )
             for mode in READ_ONLY_MODES:

@@ -79,6 +79,8 @@ class QueryContext:
         self.wall_clock = wall_clock
         self.blobs: BlobMemory | None = None
         self.generation = 0
+        self.leader_part: object = None
+        """That of the running object; see `serving.leader_part`."""
 
 
 class CommandContext:

@@ -10,6 +10,7 @@ from msgspec import Struct
 from typing_extensions import override
 
 from liferaft.actors.context import call_id, delete_actor, key
+from liferaft.actors.mail import DIRECT_PREFIX
 from liferaft.actors.stubs import Actors, send
 from liferaft.actors.worker.pages import PageDropped
 from liferaft.replicated.object_api import after, cancel_timer, query
@@ -70,6 +71,7 @@ class Account:
 
     def __init__(self) -> None:
         self.balance: int = START_BALANCE * self.UNIT
+        self.unit: int = self.UNIT
         self.card: _Card = _Card()
         self.transfers: list[str] = []
 
@@ -92,6 +94,12 @@ class Account:
         await asyncio.sleep(amount / 1000)
         if amount % 5 == 0:
             _fail_once()
+
+    @query
+    def audit(self) -> None:
+        """Check that no older release reads a converted balance."""
+        is_right = self.unit == self.UNIT
+        witness.get().require(is_right, "old code", f"{type(self).__name__} has read cents")
 
 
 class AccountWithNotes(Account):
@@ -136,6 +144,7 @@ class AccountInCents(AccountWithNewCard):
         if version == self.liferaft_version:
             witness.get().outcomes["migrations"] += 1
             self.balance *= self.UNIT
+            self.unit = self.UNIT
 
 
 class Journal:
@@ -161,6 +170,8 @@ class Journal:
     @query
     def read(self, path: list[str]) -> str:
         """Return the text at the end of a chain of journals, each of which asks the next."""
+        kind = "direct" if call_id().startswith(DIRECT_PREFIX) else "logged"
+        witness.get().outcomes[f"{kind} queries"] += 1
         return Actors(Journal)[path[0]].read(path[1:]) if path else self.text
 
 

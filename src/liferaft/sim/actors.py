@@ -25,6 +25,7 @@ from typing_extensions import override
 from liferaft.actors import loops, store
 from liferaft.actors.classes import history_heads, plain_attributes
 from liferaft.actors.histories import HistoryHead
+from liferaft.actors.mail import Wait
 from liferaft.actors.store.failed import CRASHES_MAX
 from liferaft.actors.stubs import Actors, ActorState, asend, asend_once
 from liferaft.check.history import UNKNOWN, Operation
@@ -51,6 +52,7 @@ from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient, hosts_of, update_addresses
 from liferaft.sim.environment.loop import current_machine, running_loop
 from liferaft.sim.faults.blobs import damage_calm_leader, put_back_lost_blobs
+from liferaft.sim.faults.clock import slow_and_isolated
 from liferaft.sim.restore import can_restore, restore, take_backup
 from liferaft.sim.scenario import Scenario, pause_client
 from liferaft.sim.worker import SimulatedWorker
@@ -274,8 +276,10 @@ class ActorCalls(Scenario):
     async def _use_account(self, client: SimulatedClient, call: _Call) -> None:
         source, target = self._random.choices(ACCOUNTS, k=2)
         account = Actors(AccountInCents, cluster=client)[source]
-        call.kind = self._random.choice(("transfer", "transfer", "note"))
-        if call.kind == "note":
+        call.kind = self._random.choice(("transfer", "transfer", "note", "audit"))
+        if call.kind == "audit":
+            await acall(account.audit)
+        elif call.kind == "note":
             await acall(account.note, call.token)
         else:
             with suppress(classes.Overdrawn):
@@ -392,6 +396,9 @@ class ActorCalls(Scenario):
 
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
+        # The cut costs leases, and an innocent mail could then become a dead letter with the poison.
+        if not self._has_poison and self._random.random() < 0.3:
+            await self._read_from_replaced_leader()
         await self._call_calm_nodes()
         await self._drain(judge)
         await self._check_journals(judge)
@@ -399,6 +406,36 @@ class ActorCalls(Scenario):
         dead = await self._check_dead_letters(judge)
         stored = await self._check_accounts(judge) + await self._check_messages(judge)
         self._check_tokens(stored + dead)
+
+    async def _read_from_replaced_leader(self) -> None:
+        """Read through an isolated leader that keeps a worker, after a write through the next one.
+
+        Random faults seldom leave a client and a worker on each side.
+        """
+        world, loop = self._world, running_loop()
+        if (leader := world.leader()) is None or len(world.members.names) < 3:  # noqa: PLR2004
+            return
+        reader, writer = (SimulatedClient(world, name, 1.0) for name in ("reader", "writer"))
+
+        async def write_and_read(key: str) -> None:
+            with suppress(*CALL_ERRORS, LimitReached, RemoteError):
+                await Actors(Journal, cluster=writer)[key].append(key, 0, False)
+                text = await acall(Actors(Journal, cluster=reader)[key].read, [])
+                self._require(text == key, "linearizability", f"a query has missed {key}")
+
+        for client in (reader, writer):
+            update_addresses(client, world.members.names)
+            self._stack.push_async_callback(loops.close, client)
+        with suppress(*CALL_ERRORS, RemoteError):
+            await acall(Actors(Journal, cluster=reader)["other"].read, [])
+        world.counts["replaced leader with a worker"] += 1
+        with slow_and_isolated(world, leader, rate=0.1):
+            end = loop.true_time + 2
+            while world.leader() in (leader, None) and loop.true_time < end:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            for host in hosts_of(self._workers[-1].client):
+                world.network.reset_connections(host)
+            await asyncio.gather(*(write_and_read(f"late {each}") for each in range(3)))
 
     async def _call_calm_nodes(self) -> None:
         """Continue with faults of workers only, because few calls get through those of nodes."""
@@ -432,8 +469,8 @@ class ActorCalls(Scenario):
         end = running_loop().true_time + DRAIN_SECONDS
         for client in self._clients:
             # Its answer follows all that the client has sent before.
-            read = partial(acall, Actors(Journal, cluster=client)["other"].read, [])
-            await asyncio.create_task(persist(read), context=client.machine.context)
+            ask = partial(loops.ask, client, Wait(0, "Journal/other", revision=-1), math.inf)
+            await asyncio.create_task(persist(ask), context=client.machine.context)
         while left := await self._unfinished(judge):
             if running_loop().true_time > end:
                 raise PropertyViolated("progress of actors", f"this remains: {left}")

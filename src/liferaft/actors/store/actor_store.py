@@ -17,6 +17,8 @@ from liferaft.actors.mail import (
     ColdState,
     DeadMail,
     HistoryId,
+    MailRequest,
+    Offers,
     Page,
     Receipt,
     Report,
@@ -25,6 +27,7 @@ from liferaft.actors.mail import (
     Slots,
     StoredActor,
     Turn,
+    UseLog,
     WorkerClass,
     check_request,
     key_of,
@@ -34,6 +37,7 @@ from liferaft.actors.store.admission import MailAdmission
 from liferaft.actors.store.alarms import Alarms, RetryAlarm
 from liferaft.actors.store.clients import CLIENTS_MAX, Clients, response_bytes
 from liferaft.actors.store.deletions import Deletions
+from liferaft.actors.store.direct import DirectReader
 from liferaft.actors.store.failed import FailedMail, failed_bytes
 from liferaft.actors.store.idempotency import IdempotencyKeys
 from liferaft.actors.store.leases import new_holder_id
@@ -73,6 +77,8 @@ class ActorStore:
     CLIENT_LEASE: ClassVar[float] = 30.0
     # A larger value is kept on disk. The quotas depend on this, so a change needs a new version.
     INLINE_BYTES_MAX: ClassVar[int] = 1024
+    # On a node, this answers `peek`, `offers` and `relay` in the place of the methods below.
+    _LIFERAFT_LEADER_PART: ClassVar[str] = "liferaft.actors.switchboard:Switchboard"
 
     def __init__(self) -> None:
         ledger = self._ledger = Ledger(self.INLINE_BYTES_MAX)
@@ -219,6 +225,28 @@ class ActorStore:
         self._placement.end_lease(worker, has_crashed=False)
         self._remove_worker(worker_id)
 
+    @query
+    @raises(BadInput)
+    def peek(self, request: MailRequest) -> Response | UseLog:
+        """Let a worker run a query without a log entry, and wait for its answer."""
+        del request
+        return UseLog()
+
+    @role(WORKER_ROLE)
+    @query
+    @raises(Lost)
+    def offers(self, worker_id: int, last: int, held: tuple[int, ...]) -> Offers:
+        """Wait for direct queries after the turn `last`, or for the end of a `held` one."""
+        del last, held
+        self._placement.present(worker_id)
+        raise NotYet
+
+    @role(WORKER_ROLE)
+    @query
+    def relay(self, worker_id: int, reports: list[Report]) -> None:
+        """Pass the outcomes of direct queries to their clients. The call may be repeated."""
+        del worker_id, reports
+
     def delete(self, actor: str) -> Deleted:
         """Delete an actor with its timers, mail and dead letters."""
         deleted = self._deletions.delete_actor(actor)
@@ -343,6 +371,9 @@ class ActorStore:
             "liferaft_disk_quota_used_bytes", "Size of the values on disk.", disk.used_bytes
         )
         yield from self._overview.class_gauges()
+
+    def _direct_reader(self) -> DirectReader:
+        return DirectReader(self._ledger, self._rows, self._mailboxes, self._placement)
 
     def _remove_client(self, client_id: int) -> None:
         if not self._clients.expire(client_id):

@@ -114,6 +114,7 @@ class MailAdmission(StatePart):
             deadline,
             sender,
             request.trace,
+            crashes=1 if request.has_crashed and request.kind == "query" else 0,
         )
 
     def _add_once(self, mail: Mail, digest: bytes) -> Answer | None:

@@ -23,10 +23,11 @@ from liferaft.actors.status import (
     WorkerStatus,
     quota_bytes,
 )
+from liferaft.actors.store.direct import direct_figures, with_direct
 from liferaft.actors.store.failed import FailedMail, Retry
 from liferaft.actors.store.ledger import ClassFigures, Ledger
 from liferaft.actors.store.mailboxes import Mailboxes
-from liferaft.actors.store.placement import Placement
+from liferaft.actors.store.placement import Placement, StoredWorker
 from liferaft.actors.store.rows import Rows
 from liferaft.errors import InvalidState
 from liferaft.replicated.blob import BlobMissing, load_blob
@@ -99,7 +100,7 @@ class Overview(StatePart):
         else:
             names = [class_name]
         workers = [
-            WorkerStatus(each.name, each.classes, len(each.turns), each.slots.commands)
+            WorkerStatus(each.name, each.classes, _count_turns(each), each.slots.commands)
             for each in self._placement.workers.values()
             if not each.lease.has_ended
             if class_name is None or class_name in each.classes
@@ -113,7 +114,7 @@ class Overview(StatePart):
             max(self._failing(actor), key=lambda mail: mail.next_wall is not None)
             for actor in islice(actors, FAILING_MAX)
         ]
-        classes = list(map(self._class_status, names))
+        classes = [with_direct(self._class_status(name)) for name in names]
         large = [
             LargeActor(class_of(actor), key_of(actor), size_bytes)
             for actor, size_bytes in self._rows.large()
@@ -129,7 +130,7 @@ class Overview(StatePart):
         """Yield the metrics of each class."""
         longest = {each.class_name: each.seconds for each in reversed(self._running())}
         for name in self._ledger.classes:
-            each = self._class_status(name)
+            each = with_direct(self._class_status(name))
             for metric, description, value in (
                 ("instances", "Actors that have a state.", each.actors),
                 ("memory_bytes", "Use of the memory quota.", quota_bytes(each, "memory")),
@@ -201,6 +202,8 @@ class Overview(StatePart):
             worker = self._placement.workers[turn.worker].name
             seconds = max(0.0, now_wall - turn.began_wall)
             running.append(RunningMethod(class_name, key, method, worker, seconds))
+        if direct := direct_figures():
+            running += islice(direct.running(), 10 * RUNNING_MAX)
         return sorted(running, key=attrgetter("seconds"), reverse=True)
 
     def _failing(self, actor: str) -> list[FailingMail]:
@@ -214,6 +217,11 @@ class Overview(StatePart):
         others = islice(self._failed.of_actor(actor), FAILING_MAX - len(found))
         found += [_failing_mail(each.mail, is_repeated=isinstance(each, Retry)) for each in others]
         return found
+
+
+def _count_turns(worker: StoredWorker) -> int:
+    direct = direct_figures()
+    return len(worker.turns) + (direct.held_by(worker.id) if direct else 0)
 
 
 def _failing_mail(mail: Mail, *, is_repeated: bool) -> FailingMail:

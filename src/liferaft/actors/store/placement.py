@@ -269,9 +269,7 @@ class Placement(StatePart):
         # deleted, its revision is None again, and the watch would keep the deleted state.
         was_missing = turn.is_query and turn.revision is None
         row = Row(actor) if was_missing else self._rows.read(actor, mailbox.near)
-        state = (
-            _load_state(row.state, may_read=may_read) if isinstance(row.state, Blob) else row.state
-        )
+        state = load_state(row, may_read=may_read)
         if isinstance(state, ColdState):
             return Turn(turn.number, actor, state, row.version, (), (), room)
         mails = _for_worker([self._mailboxes.read(mailbox, each) for each in turn.call_ids], turn)
@@ -334,6 +332,10 @@ class Placement(StatePart):
             "the actor or its workers are busy, or the cluster was unavailable. See `liferaft"
             " actors status`"
         )
+
+    def why_not_started(self, actor: str) -> str:
+        """Return the error for a mail of an actor that has not begun by its deadline."""
+        return f"it could not begin in time. Nothing was executed: {self.cause_of_delay(actor)}"
 
     def count_workers(self, class_name: str) -> int:
         """Return the number of workers that run a class."""
@@ -465,11 +467,14 @@ def _drain_seconds(line: Line) -> float | None:
     return None if line.isolation is None else line.isolation.drain_seconds
 
 
-def _load_state(blob: Blob, *, may_read: bool) -> bytes | ColdState | MissingState:
+def load_state(row: Row, *, may_read: bool) -> bytes | ColdState | MissingState | None:
+    """Return the state of an actor for a turn. With `may_read`, the node reads a cold one."""
+    if not isinstance(row.state, Blob):
+        return row.state
     try:
-        return load_blob(blob, may_read=may_read)
+        return load_blob(row.state, may_read=may_read)
     except NotYet:
-        return ColdState(len(blob))
+        return ColdState(len(row.state))
     except BlobMissing:
         return MissingState()
 

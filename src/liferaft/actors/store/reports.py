@@ -244,12 +244,12 @@ class Reports(StatePart):
 
     def _drop_late(self, mailbox: Mailbox, call_id: str) -> None:
         mail = self._mailboxes.take(mailbox, call_id)
-        cause = self._placement.cause_of_delay(mail.actor)
         if mail.attempts and mail.kind == "call":
+            cause = self._placement.cause_of_delay(mail.actor)
             text = "its worker was lost, and the deadline passed before the next attempt"
             self._clients.respond(mail, MailError("timed_out", f"{text}. {MAY_HAVE_RUN}; {cause}"))
         else:
-            text = f"it could not begin in time. Nothing was executed: {cause}"
+            text = self._placement.why_not_started(mail.actor)
             self._clients.respond(mail, MailError("not_started", text))
 
     def _new_mail(self, sent: SentMail, kind: MailKind, delay: float) -> Mail:

@@ -1,7 +1,7 @@
 """`Exchange`: all calls from a worker to the store.
 
 It has one waiting query for new turns, and one `commit` in flight with all reports since the last
-one. Each commit also renews the lease.
+one. Each commit also renews the lease. Direct queries have a second pair of such calls.
 """
 
 import asyncio
@@ -58,7 +58,10 @@ class Exchange(AsyncHelper[ActorStore]):
                 self.worker_id = worker_id
                 ready_log.info("worker %s runs %s", name, ", ".join(classes))
                 await run_together(
-                    self._take_turns(store, worker_id), self._commit(store, worker_id)
+                    self._take_turns(store, worker_id),
+                    self._commit(store, worker_id),
+                    self._take_offers(store, worker_id),
+                    self._relay(store, worker_id),
                 )
             except (Lost, ClusterReplaced) as error:
                 log.warning("this worker has lost its turns, and registers again: %s", error)
@@ -97,6 +100,26 @@ class Exchange(AsyncHelper[ActorStore]):
             timer = loop.call_later(GATHER_INTERVAL, self._may_poll.set)
             await self._may_poll.wait()
             timer.cancel()
+
+    async def _take_offers(self, store: ActorStore, worker_id: int) -> None:
+        last_number = 0
+        while True:
+            offers = await poll(store.offers, worker_id, last_number, self._turns.direct_numbers())
+            received = self._client.process.monotonic()
+            if offers.void:
+                self._turns.cancel_void(offers.void)
+            for turn in offers.turns:
+                last_number = turn.number
+                self._turns.begin(turn, received)
+
+    async def _relay(self, store: ActorStore, worker_id: int) -> None:
+        relays = self._turns.relays
+        while True:
+            while relays:
+                await poll(store.relay, worker_id, relays.take_batch())
+            relays.is_committed.set()
+            relays.needs_commit.clear()
+            await relays.needs_commit.wait()
 
     async def _commit(self, store: ActorStore, worker_id: int) -> None:
         loop = asyncio.get_running_loop()

@@ -25,7 +25,8 @@ import asyncio
 import enum
 import math
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -38,6 +39,7 @@ from liferaft.actors.worker.room import Room
 from liferaft.actors.worker.runner import TurnRunner, WorkerSetup
 from liferaft.actors.worker.turn import Host, RunningTurn, log
 from liferaft.errors import DeadlineExceeded
+from liferaft.recipes.helpers.base import RELEASE_WAIT
 
 CONCURRENCY_MAX: Final = 1000
 """The limit for `concurrency`, and for the further slots of methods that wait for a query."""
@@ -62,6 +64,8 @@ class HeldTurns:
     def __init__(self, setup: WorkerSetup, outbox: Outbox) -> None:
         self._setup = setup
         self._outbox = outbox
+        self.relays: Final = Outbox()
+        """The reports of direct queries, which need no commit."""
         self._room = Room()
         self._host = Host(
             setup.client,
@@ -72,17 +76,23 @@ class HeldTurns:
             self._report_from_method,
             partial(setup.background.post, self._note_waiting),
         )
-        self.runner: Final = TurnRunner(setup, outbox, self._note_report, self._end)
+        self.runner: Final = TurnRunner(
+            setup, outbox, self._note_report, self._end, self.wait_relayed
+        )
         self._phase = Phase.WORKING
         # A query has the timer that abandons it.
         self._turns: dict[RunningTurn, asyncio.TimerHandle | None] = {}
-        self._late_calls = _LateCalls(setup, outbox, self._turns)
+        self._late_calls = _LateCalls(setup, self._send, self._turns)
         # These use no slot: turns that wait for this many queries, and abandoned queries.
         self._waiting = Counter[RunningTurn]()
         self._abandoned: set[RunningTurn] = set()
         # The turns that were running at the start of the phase FINISHING.
         self._last_turns: list[RunningTurn] = []
         self._offered = Slots(0, 0)
+        # The store does not know direct queries, so the offer has `_withheld` fewer slots.
+        self._queries = 0
+        self._direct: dict[RunningTurn, None] = {}
+        self._withheld = 0
 
     @property
     def is_busy(self) -> bool:
@@ -100,16 +110,34 @@ class HeldTurns:
 
     def offer_slots(self) -> Slots:
         """Return the slots for the next commit."""
-        self._offered = self._slots()
+        slots = self._slots()
+        self._withheld = min(len(self._direct), slots.queries)
+        self._offered = Slots(slots.commands, slots.queries - self._withheld)
         return self._offered
+
+    def direct_numbers(self) -> tuple[int, ...]:
+        """Return the turns of the direct queries that have not been cancelled."""
+        return tuple(each.number for each in self._direct if each.interruption is None)
+
+    async def wait_relayed(self) -> None:
+        """Wait briefly until the leader has all `relays`. Otherwise these queries run again."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_WAIT):
+                await self.relays.is_committed.wait()
 
     def begin(self, given: Turn, received: float) -> None:
         """Run a turn that has arrived at this time, or give it back if the worker cannot."""
         self._room.free = given.room
         turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
-        if not self._takes_turns and not (turn.is_query and self._slots().queries):
-            self._outbox.add(turn, GivenBack(turn.number))
+        is_stopping = not self._takes_turns and not (turn.is_query and self._slots().queries)
+        if is_stopping or self._lacks_query_slot(turn):
+            self._send(turn, GivenBack(turn.number))
             return
+        if turn.is_direct:
+            self._direct[turn] = None
+        if turn.is_query:
+            self._queries += 1
+            self._return_withheld()
         expiry = None
         if turn.is_query and turn.late_at < math.inf:
             seconds = max(turn.late_at - self._setup.client.process.monotonic(), 0) + OVERTIME
@@ -117,6 +145,12 @@ class HeldTurns:
         self._turns[turn] = expiry
         self._late_calls.watch(turn)
         self.runner.start(turn)
+
+    def _lacks_query_slot(self, turn: RunningTurn) -> bool:
+        """Return whether the store and the leader's memory have given out the same slot."""
+        if not turn.is_query or not (turn.is_direct or self._direct):
+            return False
+        return self._queries >= self._setup.concurrency and self._queries >= self._slots().queries
 
     async def finish(self) -> None:
         """Enter the phase FINISHING: let the running methods end, and begin no further mail."""
@@ -171,6 +205,9 @@ class HeldTurns:
         self._turns.clear()
         self._late_calls.plan(math.inf)
         self._outbox.clear()
+        self.relays.clear()
+        self._direct.clear()
+        self._queries = 0
         self._room.clear()
         # A method that still runs may add to the old cache.
         self._host = replace(self._host, cache=PageCache())
@@ -186,8 +223,19 @@ class HeldTurns:
         if turn.needs_return:
             self._note_report(turn, GivenBack(turn.number))
         self._abandoned.discard(turn)
+        if turn.is_query and turn in self._turns:
+            self._queries -= 1
         if expiry := self._turns.pop(turn, None):
             expiry.cancel()
+        if turn in self._direct:
+            del self._direct[turn]
+            self._return_withheld()
+
+    def _return_withheld(self) -> None:
+        """Offer the slots of ended direct queries at once, if the store has used all others."""
+        direct = len(self._direct)
+        if self._withheld > direct and self._queries - direct >= self._offered.queries:
+            self._outbox.needs_commit.set()
 
     def _slots(self) -> Slots:
         without_slot = self._waiting.keys() | self._abandoned
@@ -217,7 +265,10 @@ class HeldTurns:
 
     def _note_report(self, turn: RunningTurn, report: Report) -> None:
         if turn in self._turns:  # Otherwise it belongs to a lease that has ended.
-            self._outbox.add(turn, report)
+            self._send(turn, report)
+
+    def _send(self, turn: RunningTurn, report: Report) -> None:
+        (self.relays if turn.is_direct else self._outbox).add(turn, report)
 
     def _report_from_method(self, turn: RunningTurn, report: Report) -> None:
         # Busy methods can make hundreds of states before the worker's loop gets the GIL, so their
@@ -232,9 +283,14 @@ class _LateCalls:
     One timer serves the deadlines of all turns, because few calls wait until theirs.
     """
 
-    def __init__(self, setup: WorkerSetup, outbox: Outbox, turns: Collection[RunningTurn]) -> None:
+    def __init__(
+        self,
+        setup: WorkerSetup,
+        send: Callable[[RunningTurn, Report], None],
+        turns: Collection[RunningTurn],
+    ) -> None:
         self._clock = setup.client.process.monotonic
-        self._outbox = outbox
+        self._send = send
         self._turns = turns
         self._timer: asyncio.TimerHandle | None = None
         self._due = math.inf
@@ -256,5 +312,5 @@ class _LateCalls:
         now = self._clock()
         for turn in self._turns:
             for report in turn.drop_late(now) if turn.late_at <= now else ():
-                self._outbox.add(turn, report)
+                self._send(turn, report)
         self.plan(min((turn.late_at for turn in self._turns), default=math.inf))

@@ -97,6 +97,7 @@ class LifeCycle:
                 is_interrupted = self._main.cancelling() > 0 or pool.is_interrupted
                 await self._commit_last_reports(exchange, is_interrupted=is_interrupted)
                 if (worker_id := exchange.worker_id) is not None:
+                    await turns.wait_relayed()
                     exchanging.cancel()
                     await exchange.unregister(worker_id)
             finally:

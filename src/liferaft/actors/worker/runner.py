@@ -50,7 +50,9 @@ class TurnRunner:
         outbox: Outbox,
         on_report: Callable[[RunningTurn, Report], None],
         on_end: Callable[[RunningTurn], None],
+        wait_relayed: Callable[[], Awaitable[None]],
     ) -> None:
+        self._wait_relayed = wait_relayed
         self._setup = setup
         self._outbox = outbox
         self._on_report = on_report
@@ -212,4 +214,5 @@ class TurnRunner:
         if error is not None:
             error.add_note(turn.stack())
             self._on_report(turn, turn.failure(mail, error, Stuck))
+        await self._wait_relayed()
         await self._outbox.is_committed.wait()

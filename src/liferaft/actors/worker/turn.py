@@ -142,6 +142,8 @@ class RunningTurn:
         self.client = host.client
         self.generator = host.threads.generator
         self.is_query: Final = bool(turn.mails) and turn.mails[0].kind == "query"
+        self.is_direct: Final = turn.number < 0
+        """Whether it is a query that is not in the log; see `actors.switchboard`."""
         self.takes_no_more_mail = False
         """Whether no further mail may begin."""
         self.interruption: BaseException | None = None

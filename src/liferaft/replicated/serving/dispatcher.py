@@ -39,6 +39,7 @@ from liferaft.replicated.command import CommandKind
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.commands import OVERLOADED, OpenCommands
+from liferaft.replicated.serving.leader_part import PartHost
 from liferaft.replicated.serving.proposer import Proposer
 from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.serving.waiting import WaitingQueries
@@ -100,8 +101,10 @@ class ReplicatedDispatcher(BatchDispatcher):
         queue: QueryQueue,
         waiting: WaitingQueries,
         counts: QueryCounts,
+        host: PartHost,
         reads: ReadKind = ReadKind.QUORUM,
     ) -> None:
+        self._host = host
         self._hosted = machine.objects[name]
         self.interface: Final[Interface] = self._hosted.interface
         self.is_durable: Final = True
@@ -154,10 +157,19 @@ class ReplicatedDispatcher(BatchDispatcher):
             self._commands.add(request, self._hosted.name)
         elif request.is_beyond_limit:
             request.refuse(too_many_in_flight())
+        elif method in self._host.methods:
+            self._pass_to_part(request)
         elif is_poll(request.call) and self._driver.core.role == "leader":
             self._queue.run(request, self._execute)
         else:
             self._queries.append(request)
+
+    def _pass_to_part(self, request: Request) -> None:
+        core = self._driver.core
+        if self._host.is_serving:
+            self._host.methods[request.call.method](request)
+        else:
+            request.redirect(None if core.role == "leader" else self.address_of(core.leader))
 
     def flush(self) -> None:
         """Ask the driver to confirm the collected queries."""

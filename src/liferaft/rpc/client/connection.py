@@ -179,6 +179,7 @@ class ClientConnection(CallDriver):
         return ",".join(map(str, self.addresses))
 
     @property
+    @override
     def is_bound(self) -> bool:
         """Whether the handshake is complete and the server accepts new calls."""
         return self._calls.state.takes_calls

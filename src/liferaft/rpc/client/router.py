@@ -246,6 +246,11 @@ class Router(Connection):
 
     @property
     @override
+    def is_bound(self) -> bool:
+        return any(each.is_bound for each in self.connections)
+
+    @property
+    @override
     def is_in_use(self) -> bool:
         is_busy = any(each.is_in_use for each in self.connections)
         return is_busy or bool(self._tasks) or bool(self._draining)

@@ -360,6 +360,8 @@ class _Request(msgspec.Struct, eq=False):
         protocol, number = self.protocol, self.call.number
         if protocol.is_closed:
             return False
+        if abandon_earlier := protocol.waiting.get(number):
+            abandon_earlier()  # The client has used the number of another waiting call.
         if len(protocol.waiting) >= wire.WAITING_MAX:
             text = f"{wire.WAITING_MAX} queries wait on this connection: use another stub for more"
             self.refuse(Overloaded(text))

@@ -62,6 +62,11 @@ class Connection(ABC):
     def is_in_use(self) -> bool:
         """Whether a call is running, or either end holds a reference to an object of its peer."""
 
+    @property
+    def is_bound(self) -> bool:
+        """Whether a new call would be sent at once, as far as this connection knows."""
+        return True
+
     def open(self) -> None:  # noqa: B027 - a reference uses a connection that is open
         """Begin to connect; called once."""
 

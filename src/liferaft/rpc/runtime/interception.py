@@ -136,6 +136,11 @@ class InterceptedConnection(Connection):
 
     @property
     @override
+    def is_bound(self) -> bool:
+        return self.inner.is_bound
+
+    @property
+    @override
     def is_in_use(self) -> bool:
         return bool(self._tasks) or self.inner.is_in_use
 

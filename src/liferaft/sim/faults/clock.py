@@ -2,9 +2,11 @@
 
 import asyncio
 import random as random_module
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final
 
+from liferaft.raft.types import NodeId
 from liferaft.sim.environment.fault_log import note
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World
@@ -42,17 +44,25 @@ async def _slow_leader(world: World, draw: random_module.Random) -> None:
     if leader is None:
         return
     world.counts["slow clock of an isolated leader"] += 1
+    with slow_and_isolated(world, leader, rate=draw.choice((0.1, 0.3))):
+        # Wait until the other nodes have elected a leader. Then break half of the clients'
+        # connections, so that these clients can find the new leader while the rest stay with the
+        # old one.
+        await asyncio.sleep(draw.uniform(0.7, 1.2))
+        for client in draw.sample(world.client_hosts, len(world.client_hosts) // 2):
+            world.network.reset_connections(client)
+        await asyncio.sleep(draw.uniform(0.5, 2.0))
+
+
+@contextmanager
+def slow_and_isolated(world: World, leader: NodeId, rate: float) -> Iterator[None]:
+    """Cut a leader off from the other nodes during a block, and let its clock run at this rate."""
     loop, clock = running_loop(), world.machines[leader].clock
-    clock.run_at(draw.choice((0.1, 0.3)), true=loop.true_time)
+    clock.run_at(rate, true=loop.true_time)
     others = [node_id for node_id in world.node_ids if node_id != leader]
     directions = [pair for other in others for pair in ((leader, other), (other, leader))]
     undo = world.network.cut(*directions)
-    # Wait until the other nodes have elected a leader. Then break half of the clients' connections,
-    # so that these clients can find the new leader while the rest stay with the old one.
-    await asyncio.sleep(draw.uniform(0.7, 1.2))
-    for client in draw.sample(world.client_hosts, len(world.client_hosts) // 2):
-        world.network.reset_connections(client)
-    await asyncio.sleep(draw.uniform(0.5, 2.0))
+    yield
     undo()
     clock.run_at(1.0, true=loop.true_time)
 

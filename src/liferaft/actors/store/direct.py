@@ -1,0 +1,91 @@
+"""What direct queries read from the store, and what they add to its status.
+
+A direct query is not in the log, and changes nothing here; see `actors.switchboard`.
+"""
+
+from collections.abc import Iterable
+from typing import Protocol, cast
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from liferaft.actors.mail import StoreRoom, class_of
+from liferaft.actors.status import ActorClassStatus, RunningMethod
+from liferaft.actors.store.ledger import Ledger
+from liferaft.actors.store.mailboxes import Mailboxes
+from liferaft.actors.store.placement import Placement, StoredWorker, load_state
+from liferaft.actors.store.rows import Row, Rows
+from liferaft.replicated.object_api import QueryContext, running
+
+
+class Source(Struct, frozen=True):
+    """An actor as a query gets it, and the workers whose code may be able to read it."""
+
+    row: Row
+    state: bytes | None
+    room: StoreRoom
+    workers: list[StoredWorker]
+
+
+class DirectReader(Struct, frozen=True):
+    """Reads the parts of one store."""
+
+    ledger: Ledger
+    rows: Rows
+    mailboxes: Mailboxes
+    placement: Placement
+
+    def source_of(self, actor: str) -> Source | None:
+        """Return what a query of an actor needs, or None if it has to wait in the log."""
+        name = class_of(actor)
+        # Otherwise direct queries could take each slot that becomes free.
+        if any(each.kind == "query" and each.class_name == name for each in self.mailboxes.lines):
+            return None
+        row = self.rows.read(actor)
+        state = load_state(row, may_read=True)
+        if state is not None and not isinstance(state, bytes):
+            return None
+        workers = self.placement.able_workers(name, row.version)
+        return Source(row, state, self.ledger.room(), workers)
+
+
+class DirectCounts(Struct):
+    """The direct queries of one class that this node has passed on since its start."""
+
+    mails: int = 0
+    completed: int = 0
+    failures: int = 0
+    crashes: int = 0
+
+
+class DirectFigures(Protocol):
+    """The `Switchboard`, as the status sees it."""
+
+    counts: dict[str, DirectCounts]
+
+    def running(self) -> Iterable[RunningMethod]:
+        """Yield the direct queries that workers have, the oldest first."""
+
+    def held_by(self, worker_id: int) -> int:
+        """Return the number of direct queries that a worker has."""
+
+
+def direct_figures() -> DirectFigures | None:
+    """Return the figures of the node that runs this query or gauge; None without a node."""
+    context = running.context
+    part = context.leader_part if isinstance(context, QueryContext) else None
+    return cast("DirectFigures | None", part)  # `ActorStore` names the class of its part.
+
+
+def with_direct(status: ActorClassStatus) -> ActorClassStatus:
+    """Add the direct queries to the replicated figures of a class."""
+    figures = direct_figures()
+    if figures is None or (counts := figures.counts.get(status.name)) is None:
+        return status
+    return replace(
+        status,
+        mails=status.mails + counts.mails,
+        completed=status.completed + counts.completed,
+        failures=status.failures + counts.failures,
+        crashes=status.crashes + counts.crashes,
+    )

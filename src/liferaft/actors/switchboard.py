@@ -1,0 +1,397 @@
+"""`Switchboard`: the leader passes *direct queries* from clients to workers, without the log.
+
+    client ---peek--> switchboard ---offers--> worker
+                                  <--relay----
+
+The leader confirms itself by a round of heartbeats, and then gives the query and the present state
+of its actor to a worker. A query only reads, so it may run again: whenever it would have to wait or
+to move, the answer is `UseLog`, and the client submits it as mail. So nothing here has to survive a
+change of the leader.
+"""
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+
+from msgspec import Struct, field
+
+from liferaft.actors.mail import (
+    BATCH_BYTES_MAX,
+    DIRECT_PREFIX,
+    Done,
+    Late,
+    MailError,
+    MailRequest,
+    Offers,
+    Report,
+    Response,
+    Turn,
+    TurnMail,
+    Undone,
+    Unfit,
+    UseLog,
+    answer_bytes,
+    check_request,
+    class_of,
+    key_of,
+)
+from liferaft.actors.status import RunningMethod
+from liferaft.actors.store import ActorStore
+from liferaft.actors.store.direct import DirectCounts, DirectReader, Source
+from liferaft.actors.store.leases import public_name
+from liferaft.actors.store.placement import FAILURE_SECONDS, StoredWorker
+from liferaft.errors import BadInput, InvalidArgument
+from liferaft.raft.types import NodeId
+from liferaft.recipes.errors import Lost
+from liferaft.recipes.quota import MIB
+from liferaft.replicated.serving.leader_part import PartHost
+from liferaft.rpc.protocol.dispatch import Request
+from liferaft.rpc.wire.codec import encode, encode_raised
+from liferaft.rpc.wire.frames import Reply, Working
+
+OPEN_MAX: Final = 4096
+OPEN_BYTES_MAX: Final = 64 * MIB
+"""The limits for the unanswered queries, and for their calls and states. Others use the log."""
+CONGESTED_BYTES_MAX: Final = 4096
+"""A larger reply to a client that does not read goes through the log, which limits unread ones."""
+LEASE_CHECK_INTERVAL: Final = 0.25
+
+_INDEX_SHIFT: Final = 20
+"""Leaves room for a million turns between two entries. Each worker adds an entry in each second."""
+
+
+class _Query(Struct, eq=False):
+    """A direct query. It has a `desk` and a `turn` from the loop time `given` on."""
+
+    call: Request
+    mail: MailRequest
+    size_bytes: int
+    desk: "_Desk | None" = None
+    turn: Turn | None = None
+    given: float = 0.0
+    revision: int | None = None
+    has_other_code: bool = False
+
+
+class _Desk(Struct, eq=False):
+    """A worker that has asked this leader for offers. `open` has its queries by their turns."""
+
+    worker_id: int
+    name: str
+    call_id_prefix: str
+    poll: Request
+    is_polling: bool = False
+    # The arguments of the poll.
+    last: int = 0
+    held: tuple[int, ...] = ()
+    open: dict[int, _Query] = {}
+    newest_turn: int = 0
+    # The loop times of its recent failures.
+    failures: deque[float] = field(default_factory=lambda: deque(maxlen=OPEN_MAX))
+
+
+class _Confirmation(Struct, eq=False):
+    """A query that waits until a majority has confirmed this leader."""
+
+    on_end: Callable[[bool], None]
+
+    def ready(self) -> None:
+        self.on_end(True)
+
+    def rejected(self, leader: NodeId | None) -> None:
+        del leader
+        self.on_end(False)
+
+
+class Switchboard:
+    """The `LeaderPart` of an `ActorStore`.
+
+    Invariant: a query gets a state that this node had after a round of heartbeats which began after
+    the query had arrived. Only the worker that has got that state can answer it.
+    """
+
+    def __init__(self, host: PartHost) -> None:
+        store = host.hosted.instance
+        assert isinstance(store, ActorStore)
+        self._reader: Callable[[], DirectReader] = store._direct_reader  # noqa: SLF001 - not remote
+        self._host = host
+        self._signatures = host.hosted.interface.methods
+        self._loop = asyncio.get_running_loop()
+        self.methods: Final = {
+            "peek": partial(self._serve, self._peek),
+            "offers": partial(self._serve, self._offers),
+            "relay": partial(self._serve, self._relay),
+        }
+        self.counts: dict[str, DirectCounts] = {}
+        # Both have the session and the number of a call as their key.
+        self._queries: dict[tuple[bytes, int], _Query] = {}
+        self._answered = OrderedDict[tuple[bytes, int], None]()
+        self._size_bytes = 0
+        self._confirmed: list[_Query] = []
+        self._desks: dict[int, _Desk] = {}
+        self._last_number = 0
+        self._lease_check: asyncio.TimerHandle | None = None
+        host.driver.role_listeners.append(lambda _: self._give_up())
+
+    def running(self) -> Iterator[RunningMethod]:
+        """See `DirectFigures`."""
+        for query in self._queries.values():
+            if query.desk is not None:
+                mail = query.mail
+                seconds = self._loop.time() - query.given
+                name = class_of(mail.actor)
+                yield RunningMethod(name, key_of(mail.actor), mail.method, query.desk.name, seconds)
+
+    def held_by(self, worker_id: int) -> int:
+        """See `DirectFigures`."""
+        return len(desk.open) if (desk := self._desks.get(worker_id)) else 0
+
+    def _serve(self, handler: Callable[..., None], request: Request) -> None:
+        call = request.call
+        signature = self._signatures[call.method]
+        try:
+            handler(request, *signature.arguments.decode(call.arguments))
+        except (BadInput, InvalidArgument, Lost) as error:
+            declared = signature.declared
+            request.answer(encode_raised(call.number, error, declared, has_traceback=False))
+
+    def _answer(self, request: Request, result: object) -> None:
+        codec = self._signatures[request.call.method].result
+        request.answer(encode(Reply(request.call.number, codec.pack(result))))
+
+    def _peek(self, call: Request, mail: MailRequest) -> None:
+        check_request(mail)
+        if mail.kind != "query" or mail.time_left is None:
+            raise BadInput("only a query with a deadline can bypass the log. Nothing was executed")
+        key = _key_of(call)
+        if query := self._queries.get(key):
+            # The client has sent it again, perhaps on another connection.
+            query.call.stop_waiting()
+            query.call = call
+            if not call.wait(partial(self._abandon, query)):
+                self._forget(query)
+            elif query.desk is not None:  # Until then, the client may look for another leader.
+                call.push(encode(Working(call.call.number, is_waiting=True)))
+            return
+        query = _Query(call, mail, len(call.frame))
+        is_full = len(self._queries) >= OPEN_MAX or not self._has_room(query.size_bytes)
+        # A copy that has crossed its answer must not run the method again.
+        if is_full or key in self._answered:
+            self._answer(call, UseLog())
+        elif call.wait(partial(self._abandon, query)):
+            self._queries[key] = query
+            self._size_bytes += query.size_bytes
+            self._host.driver.read(_Confirmation(partial(self._confirm, query)))
+
+    def _has_room(self, size_bytes: int) -> bool:
+        return self._size_bytes + size_bytes <= OPEN_BYTES_MAX
+
+    def _confirm(self, query: _Query, is_confirmed: bool) -> None:
+        if not is_confirmed:
+            self._end(query, UseLog())
+            return
+        # The queries of one round reach each worker in one reply.
+        if not self._confirmed:
+            self._loop.call_soon(self._place_confirmed)
+        self._confirmed.append(query)
+
+    def _place_confirmed(self) -> None:
+        queries, self._confirmed = self._confirmed, []
+        if not self._host.is_serving:
+            self._give_up()
+        reader = self._reader()
+        chosen: dict[_Desk, None] = {}
+        with self._host.reading():
+            for query in filter(self._is_open, queries):
+                source = reader.source_of(query.mail.actor)
+                if source and (desk := self._place(query, source)):
+                    chosen[desk] = None
+                else:
+                    self._end(query, UseLog())
+        for desk in chosen:
+            self._deliver(desk)
+        self._plan_lease_check()
+
+    def _place(self, query: _Query, source: Source) -> _Desk | None:
+        """Give a query to the least busy worker that has room, if there is one."""
+        loads = {desk: load for each in source.workers for desk, load in self._load_of(each)}
+        state_bytes = len(source.state or b"")
+        if not loads or not self._has_room(state_bytes):
+            return None
+        desk = min(loads, key=loads.__getitem__)
+        # Numbers are negative, unlike those of the log. They fall from one leader to the next,
+        # because a confirmed leader has applied an entry of its own term.
+        first = -(self._host.driver.applied_index << _INDEX_SHIFT)
+        number = self._last_number = min(self._last_number - 1, first)
+        mail, row = query.mail, source.row
+        call_id = f"{desk.call_id_prefix}{number}"
+        sent = TurnMail(
+            call_id, "query", mail.method, mail.arguments, mail.time_left, 1, mail.trace
+        )
+        name = class_of(mail.actor)
+        query.desk = desk
+        query.turn = Turn(number, mail.actor, source.state, row.version, (), (sent,), source.room)
+        query.given = self._loop.time()
+        query.revision = row.revision
+        query.has_other_code = len({each.classes[name] for each in source.workers}) > 1
+        query.size_bytes += state_bytes
+        self._size_bytes += state_bytes
+        desk.open[number] = query
+        desk.newest_turn = number
+        self.counts.setdefault(name, DirectCounts()).mails += 1
+        return desk
+
+    def _load_of(self, worker: StoredWorker) -> Iterator[tuple[_Desk, tuple[int, int]]]:
+        """Yield the desk and the load of a worker, unless it cannot take a query."""
+        desk = self._desks.get(worker.id)
+        if desk is None or not desk.poll.is_connected:
+            return
+        while desk.failures and desk.failures[0] < self._loop.time() - FAILURE_SECONDS:
+            desk.failures.popleft()
+        # The slots for commands are its concurrency, or 0 while it hangs or stops. Those for
+        # queries lack the direct queries that it had at its last commit.
+        if worker.queries + len(desk.open) < worker.slots.commands:
+            failures = len(worker.failures) + len(desk.failures)
+            yield desk, (len(worker.turns) + len(desk.open) + failures, -desk.newest_turn)
+
+    def _offers(self, call: Request, worker_id: int, last: int, held: tuple[int, ...]) -> None:
+        worker = self._reader().placement.present(worker_id)
+        desk = self._desks.get(worker_id)
+        if desk is None:
+            prefix = DIRECT_PREFIX + public_name(worker_id)
+            desk = self._desks[worker_id] = _Desk(worker_id, worker.name, prefix, call)
+            self._check_leases()
+        elif call.session == desk.poll.session and call.call.number < desk.poll.call.number:
+            self._answer(call, Offers([], ()))  # This delayed copy must not displace the poll.
+            return
+        is_repeated = desk.is_polling
+        self._end_poll(desk)
+        desk.poll = call
+        desk.last = last
+        desk.held = held
+        desk.is_polling = call.wait(partial(self._end_poll, desk))
+        self._deliver(desk)
+        if is_repeated:
+            call.push(encode(Working(call.call.number, is_waiting=True)))
+
+    def _deliver(self, desk: _Desk) -> None:
+        """Answer the poll of a worker, if it lacks a query or holds one that has ended."""
+        if not desk.is_polling:
+            return
+        turns = []
+        size_bytes = 0
+        for number, query in desk.open.items():
+            if number < desk.last and query.turn and size_bytes < BATCH_BYTES_MAX:
+                turns.append(query.turn)
+                size_bytes += query.size_bytes
+        void = tuple(each for each in desk.held if each not in desk.open)
+        if turns or void:
+            self._end_poll(desk)
+            self._answer(desk.poll, Offers(turns, void))
+            desk.poll.flush()
+
+    def _end_poll(self, desk: _Desk) -> None:
+        if desk.is_polling:
+            desk.is_polling = False
+            desk.poll.stop_waiting()
+
+    def _relay(self, call: Request, worker_id: int, reports: list[Report]) -> None:
+        if desk := self._desks.get(worker_id):
+            for report in reports:
+                if query := desk.open.get(report.turn):
+                    self._end(query, self._outcome_of(query, report))
+            desk.held = tuple(each for each in desk.held if each in desk.open)
+        self._answer(call, None)
+
+    def _outcome_of(self, query: _Query, report: Report) -> Response | UseLog:
+        """Return the answer that the log would give for a report, and count it."""
+        if isinstance(report, Late):
+            text = self._reader().placement.why_not_started(query.mail.actor)
+            return Response(0, MailError("not_started", text))
+        if not isinstance(report, (Done, Undone)):
+            return UseLog()
+        if isinstance(report, Unfit) and query.has_other_code:
+            return UseLog()
+        if query.call.is_congested and answer_bytes(report.answer) > CONGESTED_BYTES_MAX:
+            return UseLog()
+        if isinstance(report, Done):
+            self._counts_of(query).completed += 1
+        else:
+            self._count_failure(query)
+        return Response(0, report.answer, query.revision)
+
+    def _counts_of(self, query: _Query) -> DirectCounts:
+        return self.counts[class_of(query.mail.actor)]
+
+    def _count_failure(self, query: _Query) -> None:
+        assert query.desk is not None
+        self._counts_of(query).failures += 1
+        query.desk.failures.append(self._loop.time())
+
+    def _is_open(self, query: _Query) -> bool:
+        return self._queries.get(_key_of(query.call)) is query
+
+    def _end(self, query: _Query, outcome: Response | UseLog) -> None:
+        if self._is_open(query):
+            query.call.stop_waiting()
+            self._forget(query)
+            self._answer(query.call, outcome)
+            self._answered[_key_of(query.call)] = None
+            if len(self._answered) > OPEN_MAX:
+                self._answered.popitem(last=False)
+
+    def _abandon(self, query: _Query) -> None:
+        """Forget a query whose caller has left, and let its worker cancel it."""
+        query.call.stop_waiting()
+        self._forget(query)
+        if query.desk is not None:
+            if self._loop.time() - query.given >= (query.mail.time_left or 0):
+                self._count_failure(query)
+            self._deliver(query.desk)
+
+    def _forget(self, query: _Query) -> None:
+        del self._queries[_key_of(query.call)]
+        self._size_bytes -= query.size_bytes
+        if query.desk is not None and query.turn is not None:
+            del query.desk.open[query.turn.number]
+            self._counts_of(query).mails -= 1
+
+    def _plan_lease_check(self) -> None:
+        if self._lease_check is None and self._queries:
+            self._lease_check = self._loop.call_later(LEASE_CHECK_INTERVAL, self._tick)
+
+    def _tick(self) -> None:
+        self._lease_check = None
+        if self._host.is_serving:
+            self._check_leases()
+        else:
+            self._give_up()
+        self._plan_lease_check()
+
+    def _check_leases(self) -> None:
+        """Send the queries of the workers whose leases have ended to the log."""
+        workers = self._reader().placement.workers
+        for desk in [each for key, each in self._desks.items() if key not in workers]:
+            for query in list(desk.open.values()):
+                self._counts_of(query).crashes += 1
+                self._end(query, UseLog(has_crashed=True))
+            self._close(desk)
+
+    def _give_up(self) -> None:
+        """Send all queries to the log, because this node no longer serves them."""
+        for query in list(self._queries.values()):
+            self._end(query, UseLog())
+        for desk in list(self._desks.values()):
+            self._close(desk)
+
+    def _close(self, desk: _Desk) -> None:
+        del self._desks[desk.worker_id]
+        if desk.is_polling:
+            self._end_poll(desk)
+            self._answer(desk.poll, Offers([], ()))  # The next poll gets the redirect or `Lost`.
+
+
+def _key_of(call: Request) -> tuple[bytes, int]:
+    return call.session, call.call.number
