@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from typing import Any
 
 import pytest
@@ -20,6 +20,7 @@ from liferaft.rpc.protocol.core import RpcProtocol
 from liferaft.sim.faults.clock import slow_and_isolated
 from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
+from liferaft.testing.processes import LocalCluster
 from tests.actors.harness import Declined, effects, script, scripted, simulated
 
 
@@ -123,11 +124,11 @@ OUTCOMES: dict[str, Callable[[], Awaitable[object]]] = {
     "declared": lambda: board.read(0, raises(Declined("no"))),
     "undeclared": lambda: board.read(0, raises(KeyError("no"))),
     "invalid argument": lambda: board.read(0, raises(liferaft.InvalidArgument("no"))),
-    "unknown method": lambda: liferaft.Actors(NewBoard)["a"].size(),
+    "unknown method": liferaft.Actors(NewBoard)["a"].size,
     "not yet": lambda: with_deadline(2, lambda: board.read(0, raises(liferaft.NotYet()))),
     "deadline": lambda: with_deadline(2, lambda: board.read(60)),
     "time left": lambda: board.read(0, scripted(lambda _: round(liferaft.time_left() or 0, 1))),
-    "no worker": lambda: liferaft.Actors(Board, name="Other")["a"].read(),
+    "no worker": liferaft.Actors(Board, name="Other")["a"].read,
 }
 
 
@@ -167,6 +168,7 @@ async def test_without_a_node_a_query_is_not_sent(cluster: SimulatedCluster) -> 
         await board.read()
 
 
+@pytest.mark.slow
 def test_a_replaced_leader_gives_no_old_state_to_its_worker() -> None:
     async def main(cluster: SimulatedCluster) -> None:
         await start(cluster)
@@ -179,13 +181,16 @@ def test_a_replaced_leader_gives_no_old_state_to_its_worker() -> None:
             writer = liferaft.Actors(Board, cluster=cluster.client())
             await asyncio.sleep(0.2)
             await acall(writer["a"].write, "second")
+            reading = asyncio.create_task(board.read())
+            await asyncio.sleep(0.2)
 
-            assert "second" == await board.read()
+        assert "second" == await reading
 
     with three_nodes() as cluster:
         cluster.run(main(cluster))
 
 
+@pytest.mark.slow
 def test_the_report_for_an_earlier_leader_answers_no_other_query() -> None:
     async def main(cluster: SimulatedCluster) -> None:
         await start(cluster)
@@ -349,10 +354,12 @@ async def test_no_query_overtakes_one_that_waits_in_the_log(cluster: SimulatedCl
             await board.read(0.3)
 
     await start(cluster, concurrency=1)
+    # The direct reader now asks again before the store has learned of the free slot.
+    cluster.world.disk_latency_max["n1"] = 0.1
     reading = asyncio.create_task(read_forever())
     await asyncio.sleep(0.1)
 
-    assert "first" == await with_deadline(1, board.read)
+    assert "first" == await with_deadline(1.5, board.read)
     reading.cancel()
 
 
@@ -403,3 +410,85 @@ async def test_a_view_sends_each_query_to_the_log(cluster: SimulatedCluster) -> 
     query = MailRequest(1, "query", "Board/a", "read", time_left=1.0)
 
     assert UseLog() == await acall(cluster.stub(ActorStore, reads="stale").peek, query)
+
+
+@simulated
+async def test_a_number_that_two_waiting_calls_use_ends_the_first(
+    cluster: SimulatedCluster,
+) -> None:
+    await start(cluster)
+    part = cluster.world.nodes["n1"].machine.objects["ActorStore"].leader_part
+    reading = asyncio.create_task(board.read(5))
+    await asyncio.sleep(0.1)
+    (query,) = vars(part)["_queries"].values()
+
+    # A malicious client could otherwise make both holders remove the same entry.
+    assert query.call.wait(query.call.stop_waiting)
+
+    assert not vars(part)["_queries"]
+    reading.cancel()
+
+
+class Tally:
+    def __init__(self) -> None:
+        self.value = 0
+
+    async def add(self) -> int:
+        self.value += 1
+        return self.value
+
+    @liferaft.query
+    async def get(self) -> tuple[int, str]:
+        return self.value, liferaft.call_id()
+
+
+class SeparateClient(liferaft.Client):
+    """Instances of a subclass share no connection, so they can be with different leaders."""
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_real_nodes_answer_only_right_values_while_the_leader_is_paused_and_killed() -> None:
+    acknowledged = 0
+    direct_reads = asyncio.Queue[int]()
+
+    async def write(tally: Tally) -> None:
+        nonlocal acknowledged
+        while True:
+            assert acknowledged + 1 == await tally.add()
+            acknowledged += 1
+
+    async def read(tally: Tally) -> None:
+        while True:
+            before = acknowledged
+            value, call_id = await tally.get()
+            assert before <= value <= acknowledged + 1
+            if call_id.startswith("q"):
+                direct_reads.put_nowait(value)
+
+    async def wait_for_new_values() -> None:
+        wanted = acknowledged + 10
+        while await direct_reads.get() < wanted:
+            pass
+
+    cluster = LocalCluster(objects=["liferaft.actors.store:ActorStore"], has_faults=False)
+    async with cluster, AsyncExitStack() as stack, asyncio.timeout(120):
+        clients = [SeparateClient(cluster.address, timeout=60) for _ in range(5)]
+        for client in clients[:2]:
+            await stack.enter_async_context(liferaft.Worker([Tally], cluster=client))
+        writer, *readers = (liferaft.Actors(Tally, cluster=each) for each in clients[2:])
+        for each in (writer, *readers):
+            stack.push_async_callback(each.aclose)
+        async with asyncio.TaskGroup() as tasks:
+            load = [tasks.create_task(read(each["a"])) for each in readers]
+            load.append(tasks.create_task(write(writer["a"])))
+            await wait_for_new_values()
+            paused = (await cluster.wait_leader()).node_id
+            cluster.pause(paused)
+            await wait_for_new_values()
+            cluster.resume(paused)
+            await wait_for_new_values()
+            await cluster.kill((await cluster.wait_leader()).node_id)
+            await wait_for_new_values()
+            for task in load:
+                task.cancel()

@@ -26,13 +26,21 @@ async def test_a_call_does_not_wait_for_the_slow_one_behind_it(cluster: Simulate
     assert ["quick", "slow"] == effects
 
 
-@simulated
-async def test_a_query_does_not_wait_for_a_command(cluster: SimulatedCluster) -> None:
-    cluster.worker([Probe], concurrency=1)
-    await asend(probes["a"].slow, "uncommitted", 30)
-    await asyncio.sleep(1)
+@pytest.mark.parametrize("direct_max", [0, 1], ids=["in the log", "direct"])
+def test_a_query_does_not_wait_for_a_command(
+    direct_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.actors.session.DIRECT_MAX", direct_max)
 
-    assert (["uncommitted"], []) == (effects, await notes())
+    @simulated
+    async def run(cluster: SimulatedCluster) -> None:
+        cluster.worker([Probe], concurrency=1)
+        await asend(probes["a"].slow, "uncommitted", 30)
+        await asyncio.sleep(1)
+
+        assert (["uncommitted"], []) == (effects, await notes())
+
+    run()
 
 
 @simulated

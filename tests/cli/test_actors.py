@@ -16,6 +16,7 @@ from openapi_spec_validator import validate
 import liferaft
 from liferaft.actors.mail import Failed
 from liferaft.actors.status import ActorsStatus, FailedCall, RunningMethod
+from liferaft.actors.store import ActorStore
 from liferaft.cli import main
 from liferaft.cli.actors import status_text
 from liferaft.http import Gateway
@@ -380,6 +381,14 @@ def test_only_the_role_worker_takes_turns_and_a_backup_keeps_the_actors(
         with liferaft.Worker([Cart], cluster=cluster.client("w1")):
             assert 1 == carts["ann"].add("tea")
             assert "2" == command(f"call Cart.add --key ann tea {worker}")
+        stranger = cluster.client()
+        for reads in ("linearizable", "lease", "stale"):
+            store = stranger.stub_creator(ActorStore, reads=reads).connect(stranger.address)
+            stack.callback(liferaft.close, store)
+            with pytest.raises(liferaft.PermissionDenied):
+                store.offers(1, 0, ())
+            with pytest.raises(liferaft.PermissionDenied):
+                store.relay(1, [])
         command(f"actors send Cart ann add tea 10 {client}")
         command(f"snapshot save {tmp_path}/backup {admin}")
         command(f"actors delete Cart ann {client}")

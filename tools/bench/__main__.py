@@ -67,10 +67,10 @@ def compare(
     sections
         Any of first-call, python-clients, connections, writes, reads, consistency, sizes, clients,
         slow-follower, long-run, memory, store-size, methods, locks, etcd-api, monitoring, failover,
-        stability, lock-holders, upgrade, rpc, idle, actors, actor-messages, actor-workers,
-        actor-ceiling, actor-backlog, actor-watches, actor-size, actor-methods, snapshot-cost,
-        large-state, large-history and simulation, or a pattern such as `'actor*'`. The default is
-        all of them.
+        stability, lock-holders, upgrade, rpc, idle, actors, actor-queries, actor-messages,
+        actor-workers, actor-ceiling, actor-backlog, actor-watches, actor-size, actor-methods,
+        snapshot-cost, large-state, large-history and simulation, or a pattern such as `'actor*'`.
+        The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds

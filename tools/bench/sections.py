@@ -356,6 +356,17 @@ SECTIONS: Final = {
         third loads are the same.
         """,
     ),
+    "actor-queries": Section(
+        "Queries of actors",
+        calls.queries,
+        (
+            Table("rate", "Queries per second"),
+            Table("cpu", "CPU time of the nodes and the worker per query, µs"),
+            Table("client", "CPU time of the client per query, µs"),
+            _P99,
+        ),
+        "The loads of the calls, but each reads its counter. Each result is checked.",
+    ),
     "actor-messages": Section(
         "Messages to actors",
         calls.messages,

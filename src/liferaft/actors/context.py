@@ -199,7 +199,7 @@ def call_id() -> str:
     as an idempotency key.
 
     Returns:
-        An id that is the same in each attempt.
+        An id that is the same in each attempt. Only a query that runs again can get another one.
 
     Raises:
         UsageError: outside of an actor.

@@ -170,10 +170,10 @@ class Switchboard:
             # The client has sent it again, perhaps on another connection.
             query.call.stop_waiting()
             query.call = call
-            if not call.wait(partial(self._abandon, query)):
-                self._forget(query)
-            elif query.desk is not None:  # Until then, the client may look for another leader.
+            if call.wait(partial(self._abandon, query)):
                 call.push(encode(Working(call.call.number, is_waiting=True)))
+            else:
+                self._forget(query)
             return
         query = _Query(call, mail, len(call.frame))
         is_full = len(self._queries) >= OPEN_MAX or not self._has_room(query.size_bytes)

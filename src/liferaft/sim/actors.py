@@ -396,7 +396,7 @@ class ActorCalls(Scenario):
 
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
-        # The cut costs leases, and an innocent mail could then become a dead letter with the poison.
+        # The cut costs leases, so an innocent mail could become a dead letter with the poison.
         if not self._has_poison and self._random.random() < 0.3:
             await self._read_from_replaced_leader()
         await self._call_calm_nodes()
@@ -413,7 +413,7 @@ class ActorCalls(Scenario):
         Random faults seldom leave a client and a worker on each side.
         """
         world, loop = self._world, running_loop()
-        if (leader := world.leader()) is None or len(world.members.names) < 3:  # noqa: PLR2004
+        if (leader := world.leader()) is None or len(world.members.names) < 3:
             return
         reader, writer = (SimulatedClient(world, name, 1.0) for name in ("reader", "writer"))
 

@@ -14,7 +14,13 @@ from tools.bench.summary import TOPICS
 # actor-methods also runs the loads of the sections for messages and watches.
 @pytest.mark.parametrize(
     ("name", "cases"),
-    [("actors", 4), ("actor-size", 1), ("actor-methods", 20), ("actor-backlog", 1)],
+    [
+        ("actors", 4),
+        ("actor-queries", 4),
+        ("actor-size", 1),
+        ("actor-methods", 20),
+        ("actor-backlog", 1),
+    ],
 )
 async def test_a_section_about_actors_has_all_figures(name: str, cases: int) -> None:
     options = Options(without=("restate", "postgresql"), rounds=1, seconds=0.1, writes=200)

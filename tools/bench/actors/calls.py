@@ -53,6 +53,17 @@ async def counters(options: Options) -> AsyncIterator[Sample]:
                 yield await _measure(case, system, load, options.seconds)
 
 
+async def queries(options: Options) -> AsyncIterator[Sample]:
+    """Measure the queries that read a counter."""
+    async with Liferaft() as system:
+        await system.run(Load(), options.seconds)
+        for case, calls in LOADS.items():
+            load = calls._replace(is_query=True)
+            await system.run(load, options.seconds)  # a warm-up
+            for _ in range(options.rounds):
+                yield await _measure(case, system, load, options.seconds)
+
+
 async def _measure(case: str, system: System, load: Load, seconds: float) -> Sample:
     servers, client, began = system.cpu_seconds(), time.process_time(), time.perf_counter()
     calls = await system.run(load, seconds)

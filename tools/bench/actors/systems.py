@@ -35,11 +35,15 @@ Add = Callable[[str], Awaitable[int]]
 
 
 class Load(NamedTuple):
-    """`clients` share the calls in flight, which go to the `keys` in rotation."""
+    """`clients` share the calls in flight, which go to the `keys` in rotation.
+
+    With `is_query`, the calls only read. Only `Liferaft` supports that.
+    """
 
     in_flight: int = IN_FLIGHT
     keys: int = 10_000
     clients: int = 1
+    is_query: bool = False
 
 
 class System(ABC):
@@ -85,7 +89,7 @@ class System(ABC):
         async def call(_number: int) -> None:
             add, key = idle.pop(), self._next_key(load)
             try:
-                self._note(key, await add(key))
+                self._note(key, await add(key), is_query=load.is_query)
             finally:
                 idle.append(add)
 
@@ -105,10 +109,13 @@ class System(ABC):
 
     def _next_key(self, load: Load) -> str:
         key = f"k{next(self._numbers) % load.keys}"
-        self._added[key] += 1
+        if not load.is_query:
+            self._added[key] += 1
         return key
 
-    def _note(self, key: str, total: int) -> None:
+    def _note(self, key: str, total: int, *, is_query: bool = False) -> None:
+        if is_query and total != self._added[key]:
+            raise InvariantViolated(f"a query has read {total} after {self._added[key]} calls")
         self._totals[key] = max(self._totals[key], total)
 
     def _spawn(self, command: Sequence[str], **options: Any) -> ChildProcess:
@@ -186,6 +193,8 @@ class Liferaft(System):
     @override
     def _callers(self, load: Load) -> list[Add]:
         def caller(counters: liferaft.Actors[Counter]) -> Add:
+            if load.is_query:
+                return lambda key: liferaft.acall(counters[key].get)
             return lambda key: liferaft.acall(getattr(counters[key], self._method), 1)
 
         return [caller(self._clients[each % load.clients]) for each in range(load.in_flight)]
@@ -200,7 +209,9 @@ class Liferaft(System):
         calls, end = Calls(), time.perf_counter() + seconds
         while (began := time.perf_counter()) < end:
             key = self._next_key(load)
-            self._note(key, getattr(self.counters[key], self._method)(1))
+            stub = self.counters[key]
+            total = stub.get() if load.is_query else getattr(stub, self._method)(1)
+            self._note(key, total, is_query=load.is_query)
             calls.began.append(began)
             calls.ended.append(time.perf_counter())
         return calls

@@ -268,7 +268,10 @@ class HeldTurns:
             self._send(turn, report)
 
     def _send(self, turn: RunningTurn, report: Report) -> None:
-        (self.relays if turn.is_direct else self._outbox).add(turn, report)
+        self._outbox_of(turn).add(turn, report)
+
+    def _outbox_of(self, turn: RunningTurn) -> Outbox:
+        return self.relays if turn.is_direct else self._outbox
 
     def _report_from_method(self, turn: RunningTurn, report: Report) -> None:
         # Busy methods can make hundreds of states before the worker's loop gets the GIL, so their
