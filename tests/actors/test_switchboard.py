@@ -68,6 +68,10 @@ async def figures() -> tuple[int, int, int, int]:
     return found.mails, found.completed, found.failures, found.crashes
 
 
+def machine_of(cluster: SimulatedCluster) -> Any:
+    return cluster.world.nodes["n1"].machine
+
+
 def raises(error: Exception) -> int:
     def action(_: Board) -> None:
         raise error
@@ -92,7 +96,7 @@ async def test_queries_need_no_entry_and_are_counted(cluster: SimulatedCluster) 
     assert ["first"] * 50 == [await board.read() for _ in range(50)]
     assert node.driver.applied_index - before < 5  # renewals
     assert (0, 51, 0, 0) == await figures()
-    gauges = node.machine.gauges()["ActorStore"]
+    gauges = machine_of(cluster).gauges()["ActorStore"]
     assert [51] == [each.value for each in gauges if each.name.endswith("completed_mails")]
 
 
@@ -215,7 +219,7 @@ async def test_only_the_worker_that_has_a_query_can_answer_it(cluster: Simulated
     stranger = await acall(store.add_worker, "stranger", {})
     reading = asyncio.create_task(board.read(1, scripted(lambda _: "true")))
     await asyncio.sleep(0.5)
-    part = cluster.world.nodes["n1"].machine.objects["ActorStore"].leader_part
+    part = machine_of(cluster).objects["ActorStore"].leader_part
     (query,) = vars(part)["_queries"].values()
 
     await acall(store.relay, stranger, [Done(query.turn.number, "", Result(b"\xa5false"))])
@@ -254,7 +258,7 @@ async def test_a_query_waits_for_a_state_on_disk(cluster: SimulatedCluster) -> N
     await start(cluster)
     await acall(board.write, "x" * 5000)
     await asyncio.sleep(1)
-    blobs = cluster.world.nodes["n1"].machine.blobs
+    blobs = machine_of(cluster).blobs
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(type(blobs), "find", lambda *_: patch.undo())
@@ -324,7 +328,7 @@ async def test_a_worker_cancels_a_query_whose_caller_has_left(cluster: Simulated
 @simulated
 async def test_a_copy_of_an_answered_call_does_not_run(cluster: SimulatedCluster) -> None:
     await start(cluster)
-    part: Any = cluster.world.nodes["n1"].machine.objects["ActorStore"].leader_part
+    part = machine_of(cluster).objects["ActorStore"].leader_part
     reading = asyncio.create_task(board.read(0.1))
     await asyncio.sleep(0.05)
     (query,) = vars(part)["_queries"].values()
@@ -417,7 +421,7 @@ async def test_a_number_that_two_waiting_calls_use_ends_the_first(
     cluster: SimulatedCluster,
 ) -> None:
     await start(cluster)
-    part = cluster.world.nodes["n1"].machine.objects["ActorStore"].leader_part
+    part = machine_of(cluster).objects["ActorStore"].leader_part
     reading = asyncio.create_task(board.read(5))
     await asyncio.sleep(0.1)
     (query,) = vars(part)["_queries"].values()

@@ -11,7 +11,7 @@ changes only its own data and the totals in the ledger, and calls only parts bel
 
     deletions     deletes actors and classes from outside
     overview      computes the status and the metrics, and lists keys
-    direct        what the queries that bypass the log read, and what they add to the status
+    direct        reads for the queries that bypass the log, and adds them to the status
     admission     accepts or refuses the requests of clients
     idempotency   the keys of `send_once`
     reports       applies the reports that pass `report_check`, and decides when a turn ends

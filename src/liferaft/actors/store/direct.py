@@ -1,4 +1,4 @@
-"""What direct queries read from the store, and what they add to its status.
+"""Reads the store for direct queries, and adds their figures to its status.
 
 A direct query is not in the log, and changes nothing here; see `actors.switchboard`.
 """
