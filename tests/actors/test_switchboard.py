@@ -353,18 +353,17 @@ async def test_both_paths_share_the_slots_of_a_worker(cluster: SimulatedCluster)
 
 @simulated
 async def test_no_query_overtakes_one_that_waits_in_the_log(cluster: SimulatedCluster) -> None:
-    async def read_forever() -> None:
-        while True:
-            await board.read(0.3)
+    (newer,) = await start(cluster, BoardTwo)
+    newer.stop()
+    cluster.worker([Board])
+    await asyncio.sleep(1)
+    waiting = asyncio.create_task(board.read())  # No worker can read this actor.
+    await asyncio.sleep(1)
 
-    await start(cluster, concurrency=1)
-    # The direct reader now asks again before the store has learned of the free slot.
-    cluster.world.disk_latency_max["n1"] = 0.1
-    reading = asyncio.create_task(read_forever())
-    await asyncio.sleep(0.1)
+    await liferaft.Actors(Board)["b"].read()
 
-    assert "first" == await with_deadline(1.5, board.read)
-    reading.cancel()
+    assert ["logged"] == effects
+    waiting.cancel()
 
 
 @pytest.mark.parametrize(("limit", "value"), [("OPEN_MAX", 1), ("OPEN_BYTES_MAX", 1400)])

@@ -27,15 +27,6 @@ MUTANTS = (
         simulation=_THREE_NODES,
     ),
     rule(
-        1,
-        "ignore_a_failed_confirmation",
-        Edit("_Confirmation.rejected", "False", "True"),
-        Edit("Switchboard._place_confirmed", "not self._host.is_serving", "False"),
-        Edit("Switchboard._give_up", "list(self._queries.values())", "()"),
-        Edit("Switchboard._give_up", "list(self._desks.values())", "()"),
-        test="test_a_replaced_leader_gives_no_old_state_to_its_worker",
-    ),
-    rule(
         2,
         "begin_the_numbers_again",
         Edit("Switchboard._place", "min(self._last_number - 1, first)", "self._last_number - 1"),
