@@ -278,7 +278,8 @@ class ActorCalls(Scenario):
         account = Actors(AccountInCents, cluster=client)[source]
         call.kind = self._random.choice(("transfer", "transfer", "note", "audit"))
         if call.kind == "audit":
-            await acall(account.audit)
+            for key in ACCOUNTS * 2:  # The workers take turns.
+                await acall(Actors(AccountInCents, cluster=client)[key].audit)
         elif call.kind == "note":
             await acall(account.note, call.token)
         else:
