@@ -495,3 +495,19 @@ async def test_real_nodes_answer_only_right_values_while_the_leader_is_paused_an
             await wait_for_new_values()
             for task in load:
                 task.cancel()
+
+
+@simulated
+async def test_direct_queries_count_among_the_recent_calls(cluster: SimulatedCluster) -> None:
+    await start(cluster)
+    failing = scripted(lambda _: 1 / 0)
+    await acall(board.read)
+    for _ in range(3):
+        with pytest.raises(liferaft.RemoteError):
+            await acall(board.read, 0, failing)
+    (figures,) = (await liferaft.Actors(Board).astatus()).classes
+
+    assert 4 * ["direct"] == effects
+    assert (5, 3) == (figures.recent_calls, figures.recent_failures)
+    assert figures.last_failure is not None
+    assert figures.last_failure.error.startswith("ZeroDivisionError")

@@ -37,15 +37,18 @@ from liferaft.actors.mail import (
     class_of,
     key_of,
 )
-from liferaft.actors.status import RunningMethod
+from liferaft.actors.status import FailedCall, RunningMethod
 from liferaft.actors.store import ActorStore
 from liferaft.actors.store.direct import DirectCounts, DirectReader, Source
+from liferaft.actors.store.failed import ERROR_CHARACTERS_MAX
 from liferaft.actors.store.leases import public_name
 from liferaft.actors.store.placement import FAILURE_SECONDS, StoredWorker
 from liferaft.errors import BadInput, InvalidArgument
 from liferaft.raft.types import NodeId
 from liferaft.recipes.errors import Lost
+from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.recipes.quota import MIB
+from liferaft.replicated.object_api import now
 from liferaft.replicated.serving.leader_part import PartHost
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.wire.codec import encode, encode_raised
@@ -318,16 +321,29 @@ class Switchboard:
             return UseLog()
         if isinstance(report, Done):
             self._counts_of(query).completed += 1
+            self._counts_of(query).recent.note(self._now_wall())
         else:
-            self._count_failure(query)
+            self._count_failure(query, report.error, report.traceback)
         return Response(0, report.answer, query.revision)
 
     def _counts_of(self, query: _Query) -> DirectCounts:
         return self.counts[class_of(query.mail.actor)]
 
-    def _count_failure(self, query: _Query) -> None:
+    def _now_wall(self) -> float:
+        with self._host.reading():
+            return now()
+
+    def _count_failure(self, query: _Query, error: str, traceback: str = "") -> None:
         assert query.desk is not None
         self._counts_of(query).failures += 1
+        failure = FailedCall(
+            key_of(query.mail.actor),
+            query.mail.method,
+            self._now_wall(),
+            error[:ERROR_CHARACTERS_MAX],
+            traceback[-TRACEBACK_CHARACTERS_MAX:],
+        )
+        self._counts_of(query).recent.note(failure.failed_wall, failure)
         query.desk.failures.append(self._loop.time())
 
     def _is_open(self, query: _Query) -> bool:
@@ -348,7 +364,7 @@ class Switchboard:
         self._forget(query)
         if query.desk is not None:
             if self._loop.time() - query.given >= (query.mail.time_left or 0):
-                self._count_failure(query)
+                self._count_failure(query, "the query has not ended before its deadline")
             self._deliver(query.desk)
 
     def _forget(self, query: _Query) -> None:

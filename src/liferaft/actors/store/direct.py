@@ -6,7 +6,7 @@ A direct query is not in the log, and changes nothing here; see `actors.switchbo
 from collections.abc import Iterable
 from typing import Protocol, cast
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from liferaft.actors.mail import StoreRoom, class_of
@@ -14,6 +14,7 @@ from liferaft.actors.status import ActorClassStatus, RunningMethod
 from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Mailboxes
 from liferaft.actors.store.placement import Placement, StoredWorker, load_state
+from liferaft.actors.store.recent import RecentCalls
 from liferaft.actors.store.rows import Row, Rows
 from liferaft.replicated.object_api import QueryContext, running
 
@@ -56,6 +57,7 @@ class DirectCounts(Struct):
     completed: int = 0
     failures: int = 0
     crashes: int = 0
+    recent: RecentCalls = field(default_factory=RecentCalls)
 
 
 class DirectFigures(Protocol):

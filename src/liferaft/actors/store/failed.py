@@ -51,7 +51,7 @@ further crash, up to six times, so that a deadly mail also runs alone among long
 MAY_HAVE_RUN: Final = "The actor is unchanged, but the method may have had outside effects"
 
 _JITTER: Final = 0.25
-_ERROR_CHARACTERS_MAX: Final = 2000
+ERROR_CHARACTERS_MAX: Final = 2000
 
 
 class Crash(Struct, frozen=True):
@@ -113,7 +113,7 @@ class FailedMail(StatePart):
         The next attempt avoids the worker with this number.
         """
         mail = self._mailboxes.take(mailbox, report.call_id)
-        error = report.error[:_ERROR_CHARACTERS_MAX]
+        error = report.error[:ERROR_CHARACTERS_MAX]
         traceback = report.traceback[-TRACEBACK_CHARACTERS_MAX:]
         figures = self._ledger.classes[mailbox.class_name]
         figures.failures += 1

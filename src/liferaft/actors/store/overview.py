@@ -158,7 +158,10 @@ class Overview(StatePart):
             for line, waiting in self._mailboxes.lines.items()
             if line.class_name == name
         ]
-        recent_calls, recent_failures = figures.recent.count(now())
+        recent = figures.recent
+        if (direct := direct_figures()) and name in direct.counts:
+            recent = recent.joined(direct.counts[name].recent)
+        recent_calls, recent_failures = recent.count(now())
         return ActorClassStatus(
             name=name,
             actors=figures.actors,
@@ -175,7 +178,7 @@ class Overview(StatePart):
             disk_bytes=figures.disk_bytes,
             recent_calls=recent_calls,
             recent_failures=recent_failures,
-            last_failure=figures.recent.last_failure,
+            last_failure=recent.last_failure,
         )
 
     def _backlog_waits(self, name: str) -> Iterator[float]:

@@ -4,6 +4,7 @@ The store keeps this, so that one look at the status shows a class that fails no
 show that only to an observer that has read them before.
 """
 
+from operator import attrgetter, itemgetter
 from typing import Final
 
 from msgspec import Struct
@@ -28,6 +29,13 @@ class RecentCalls(Struct, gc=False):
         del self.outcomes[:-RECENT_CALLS_MAX]
         if failure is not None:
             self.last_failure = failure
+
+    def joined(self, other: "RecentCalls") -> "RecentCalls":
+        """Return the calls of both, such as those in the log and the direct queries."""
+        outcomes = sorted(self.outcomes + other.outcomes, key=itemgetter(0))
+        failures = filter(None, (self.last_failure, other.last_failure))
+        last = max(failures, key=attrgetter("failed_wall"), default=None)
+        return RecentCalls(outcomes[-RECENT_CALLS_MAX:], last)
 
     def count(self, now_wall: float) -> tuple[int, int]:
         """Return the number of recent calls, and of the failed ones among them."""

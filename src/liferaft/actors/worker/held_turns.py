@@ -276,8 +276,9 @@ class HeldTurns:
     def _report_from_method(self, turn: RunningTurn, report: Report) -> None:
         # Busy methods can make hundreds of states before the worker's loop gets the GIL, so their
         # own threads drop the replaced ones.
-        self._outbox.put(turn, report, held=self._turns)
-        self._setup.background.post(self._outbox.announce)
+        outbox = self._outbox_of(turn)
+        outbox.put(turn, report, held=self._turns)
+        self._setup.background.post(outbox.announce)
 
 
 class _LateCalls:
