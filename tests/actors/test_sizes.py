@@ -1,13 +1,15 @@
 """The bytes that each class and each actor count for the quotas."""
 
+import msgspec
 import pytest
 
 import liferaft
 from liferaft.actors.mail import Failed, MailEffects, MailRequest, Page, PageDrop
 from liferaft.actors.store import actor_store, failed
-from liferaft.actors.store.ledger import Space
+from liferaft.actors.store.ledger import ClassFigures, Space
 from liferaft.recipe_warnings import quota_warnings
 from liferaft.recipes.quota import Quota, QuotaKind
+from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.sim.checks.actors import check_store
 from liferaft.testing.simulated import SimulatedCluster
 from tests.actors.harness import Probe, simulated
@@ -116,3 +118,11 @@ async def test_sizes_are_listed_in_pages_and_sort_by_size(cluster: SimulatedClus
         sizes = [each async for each in probes.asizes()]
 
     assert ["a", "c", "b"] == [each.key for each in sorted(sizes)]
+
+
+def test_the_figures_of_an_earlier_version_can_be_loaded_and_count_as_used() -> None:
+    stored = msgspec.msgpack.encode({"actors": 3})
+
+    FieldCheck(ClassFigures, is_snapshot=True).check(stored)
+
+    assert msgspec.msgpack.decode(stored, type=ClassFigures).is_used

@@ -209,6 +209,16 @@ def test_deleting_all_dead_letters_leaves_other_jobs_and_other_queues(lab: Lab) 
     assert [True, False] == [lab.stub.job(queue, alive) is not None for queue in ("q", "p")]
 
 
+def test_the_upgrade_counts_the_jobs_of_an_earlier_version(lab: Lab) -> None:
+    lab.stub.put("q", b"job")
+    expected = lab.stub.status()
+    lab.object._totals = []
+
+    lab.object.liferaft_upgrade(4)
+
+    assert expected == lab.stub.status()
+
+
 def test_the_status_has_the_size_and_the_retried_jobs_of_each_queue(lab: Lab) -> None:
     def figures() -> tuple[int, int]:
         (found,) = (each for each in lab.stub.status() if each.counts.queue == "q")

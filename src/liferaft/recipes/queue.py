@@ -467,6 +467,13 @@ class JobQueue:
         others = table.count(self._places, (page[-1].queue + "\0",)) if page else 0
         yield Gauge("liferaft_queue_unlisted_jobs", "Jobs of queues without metrics.", others)
 
+    def liferaft_upgrade(self, version: int) -> None:
+        """Add the totals that the state of an earlier version lacks."""
+        if version == 4:
+            self._totals = []
+            for job in table.rows(self._jobs, 0):
+                self._add_to_totals(job, 1)
+
     def _status_of(self, queue: str) -> QueueStatus:
         counts = self.counts(queue)
         totals = table.find(self._totals, queue) or _Totals(queue)
@@ -493,13 +500,16 @@ class JobQueue:
 
     def _count_job(self, job: Job, sign: int) -> None:
         """Add a job to the quota and to the totals of its queue, or with -1 subtract it."""
+        self._quota.used_bytes += sign * job_bytes(job)
+        self._add_to_totals(job, sign)
+
+    def _add_to_totals(self, job: Job, sign: int) -> None:
         added_bytes = sign * job_bytes(job)
-        self._quota.used_bytes += added_bytes
         failed_attempts = job.attempt - 1 if job.state == "running" else job.attempt
         is_retrying = failed_attempts > 0 and job.state != "dead"
         old = table.find(self._totals, job.queue) or _Totals(job.queue)
         new = _Totals(job.queue, old.size_bytes + added_bytes, old.retrying + sign * is_retrying)
-        # The totals lack the jobs that an earlier version has stored, so they can fall below 0.
+        # Until the upgrade, the totals lack the jobs of an earlier version, and could fall below 0.
         if new.size_bytes > 0:
             table.store(self._totals, replace(new, retrying=max(new.retrying, 0)))
         else:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from liferaft.actors.mail import (
     MAIL_BYTES,
@@ -14,6 +14,7 @@ from liferaft.actors.mail import (
     class_of,
     space_of,
 )
+from liferaft.actors.status import FailedCall
 from liferaft.actors.store.recent import RecentCalls
 from liferaft.recipes import table
 from liferaft.recipes.quota import MIB, Quota, text_bytes
@@ -55,12 +56,20 @@ class ClassFigures(Struct, gc=False):
     raised: int = 0
     size_bytes: int = 0
     disk_bytes: int = 0
-    recent: RecentCalls = field(default_factory=RecentCalls)
+    # With a default factory, a node would refuse the snapshots of versions that lack the field.
+    recent: RecentCalls | None = None
 
     @property
     def is_used(self) -> bool:
         """Whether any part of the store has an item of this class, even a dropped page."""
-        return any((self.workers, self.mails, self.size_bytes))
+        # In the state of an earlier version, `size_bytes` is 0 until the upgrade has counted it.
+        counts = self.workers, self.actors, self.mails, self.retrying, self.dead_letters
+        return any(counts) or self.size_bytes != 0
+
+    def note_call(self, time_wall: float, failure: FailedCall | None = None) -> None:
+        """Add a call that has ended to the recent ones."""
+        self.recent = self.recent or RecentCalls()
+        self.recent.note(time_wall, failure)
 
     def count_retrying(self, actor: str, change: int) -> None:
         """Change the number of an actor's failing mails, which wait or run again."""

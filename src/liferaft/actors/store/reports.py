@@ -189,7 +189,7 @@ class Reports(StatePart):
         figures = self._ledger.classes[mailbox.class_name]
         figures.completed += 1
         if mail.sender is not None:
-            figures.recent.note(now())
+            figures.note_call(now())
             self._clients.respond(mail, report.answer, turn.revision)
         elif isinstance(report.answer, Raised):
             figures.raised += 1
