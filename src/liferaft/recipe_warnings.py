@@ -158,8 +158,9 @@ def _failing_calls(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Probl
             facts={"class": figures.name, "count": count, "calls": calls},
             text=f"calls of {figures.name} are failing: {count} of the last {calls}",
             action=(
-                "read the error, and correct its cause or undo the last deployment."
-                " If callers expect the exception, declare it with @liferaft.raises"
+                "read the error (--json adds its traceback), and correct its cause or undo the last"
+                " deployment. If callers expect the exception, declare it with @liferaft.raises."
+                " The warning can stay for a minute after the last failure"
             ),
             command=_command("status", figures.name),
             section="calls-of-actors-fail",
