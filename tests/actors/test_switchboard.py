@@ -4,8 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from typing import Any
+from unittest import mock
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -17,6 +20,8 @@ from liferaft.actors import session, switchboard
 from liferaft.actors.mail import Done, MailRequest, Result, UseLog
 from liferaft.actors.store import ActorStore
 from liferaft.rpc.protocol.core import RpcProtocol
+from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.frames import Ping
 from liferaft.sim.faults.clock import slow_and_isolated
 from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
@@ -511,3 +516,65 @@ async def test_direct_queries_count_among_the_recent_calls(cluster: SimulatedClu
     assert (5, 3) == (figures.recent_calls, figures.recent_failures)
     assert figures.last_failure is not None
     assert figures.last_failure.error.startswith("ZeroDivisionError")
+
+
+def test_the_next_query_finds_a_new_leader_as_quickly_as_a_command() -> None:
+    async def main(cluster: SimulatedCluster) -> None:
+        await start(cluster)
+        await board.read()
+        cluster.crash(await cluster.wait_leader())
+        await asyncio.sleep(2.5)
+        with liferaft.deadline(0.8):
+            assert "first" == await board.read()
+
+    with three_nodes() as cluster:
+        cluster.run(main(cluster))
+
+
+async def open_query(cluster: SimulatedCluster) -> tuple[Any, asyncio.Task[str]]:
+    """Return the leader's record of a slow query, and the task of its caller."""
+    await start(cluster)
+    reading = asyncio.create_task(board.read(3))
+    await asyncio.sleep(0.1)
+    (query,) = machine_of(cluster).objects["ActorStore"].leader_part._queries.values()
+    return query, reading
+
+
+@simulated
+async def test_a_larger_copy_of_a_call_counts_for_the_limit(cluster: SimulatedCluster) -> None:
+    query, reading = await open_query(cluster)
+    padded = replace(query.call.call, metadata={"padding": "x" * 10_000})
+
+    with mock.patch.object(switchboard, "OPEN_BYTES_MAX", 5_000):
+        query.call.protocol.receive([encode(padded)], cluster.now)
+
+    assert "first" == await reading
+    assert ["direct", "logged"] == effects
+
+
+@simulated
+async def test_a_request_for_offers_is_small(cluster: SimulatedCluster) -> None:
+    store = cluster.stub(ActorStore)
+    worker_id = await acall(store.add_worker, "w", {})
+
+    with pytest.raises(liferaft.InvalidArgument, match="may have only"):
+        await acall(store.offers, worker_id, 0, (1,) * 100_000)
+
+
+@simulated
+async def test_a_ping_may_drop_a_query_and_its_workers_poll(
+    cluster: SimulatedCluster,
+) -> None:
+    query, reading = await open_query(cluster)
+    desk = query.desk
+    protocol = desk.poll.protocol  # A worker inside an application also has direct queries.
+    protocol.receive([encode(replace(query.call.call, number=1000))], cluster.now)
+    await asyncio.sleep(0.1)
+    arguments = msgspec.Raw(encode([desk.worker_id, min(desk.open), list(desk.open)]))
+    poll = replace(desk.poll.call, number=1001, arguments=arguments)
+    protocol.receive([encode(poll)], cluster.now)
+
+    protocol.receive([encode(Ping(1002, ()))], cluster.now)
+
+    assert 1000 not in protocol.waiting
+    reading.cancel()

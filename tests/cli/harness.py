@@ -106,4 +106,4 @@ def run_nodes_in_this_thread(monkeypatch: pytest.MonkeyPatch) -> None:
             asyncio.run(self._serve(asyncio.Event(), None))
 
     monkeypatch.setattr(run_node, "NodeThread", NodeInThisThread)
-    monkeypatch.setattr(run_node, "log_to_stderr", lambda *_: None)
+    monkeypatch.setattr(run_node, "log_to_stderr", lambda *_, **__: None)

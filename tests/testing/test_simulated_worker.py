@@ -11,6 +11,7 @@ import pytest
 import liferaft
 from liferaft.actors import session
 from liferaft.actors.store import ActorStore
+from liferaft.client.client import default_clients
 from liferaft.recipes.counter import Counter
 from liferaft.testing import SimulatedCluster
 
@@ -136,7 +137,7 @@ def test_the_end_of_a_cluster_ends_endless_methods(
 
     assert "liferaft-simulated" not in [each.name for each in threading.enumerate()]
     assert loop not in [key[1] for key in session._sessions]
-    assert (session.default_clients, loop.unhandled, caplog.messages) == ([], [], [])
+    assert (default_clients, loop.unhandled, caplog.messages) == ([], [], [])
 
 
 def test_a_worker_needs_the_store() -> None:

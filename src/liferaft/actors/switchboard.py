@@ -50,6 +50,7 @@ from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
 from liferaft.recipes.quota import MIB
 from liferaft.replicated.object_api import now
 from liferaft.replicated.serving.leader_part import PartHost
+from liferaft.replicated.serving.waiting import CALL_BYTES_MAX
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.wire.codec import encode, encode_raised
 from liferaft.rpc.wire.frames import Reply, Working
@@ -172,11 +173,16 @@ class Switchboard:
         if query := self._queries.get(key):
             # The client has sent it again, perhaps on another connection.
             query.call.stop_waiting()
+            added_bytes = len(call.frame) - len(query.call.frame)
             query.call = call
-            if call.wait(partial(self._abandon, query)):
+            query.size_bytes += added_bytes
+            self._size_bytes += added_bytes
+            if not call.wait(partial(self._abandon, query)):
+                self._forget(query)
+            elif self._has_room(0):
                 call.push(encode(Working(call.call.number, is_waiting=True)))
             else:
-                self._forget(query)
+                self._end(query, UseLog())
             return
         query = _Query(call, mail, len(call.frame))
         is_full = len(self._queries) >= OPEN_MAX or not self._has_room(query.size_bytes)
@@ -260,6 +266,8 @@ class Switchboard:
             yield desk, (len(worker.turns) + len(desk.open) + failures, -desk.newest_turn)
 
     def _offers(self, call: Request, worker_id: int, last: int, held: tuple[int, ...]) -> None:
+        if len(call.frame) > CALL_BYTES_MAX:  # The desk keeps the call.
+            raise InvalidArgument(f"a request for offers may have only {CALL_BYTES_MAX} bytes")
         worker = self._reader().placement.present(worker_id)
         desk = self._desks.get(worker_id)
         if desk is None:

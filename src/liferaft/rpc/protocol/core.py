@@ -245,7 +245,8 @@ class RpcProtocol:
         if ping.waiting == tuple(self.waiting):
             return ()
         for number in sorted(self.waiting.keys() - ping.waiting):
-            if number < ping.acked_below:
+            # The end of one call may have answered another.
+            if number < ping.acked_below and number in self.waiting:
                 self.waiting[number]()
         return tuple(number for number in ping.waiting if number not in self.waiting)
 
