@@ -518,7 +518,7 @@ async def test_direct_queries_count_among_the_recent_calls(cluster: SimulatedClu
     assert figures.last_failure.error.startswith("ZeroDivisionError")
 
 
-def test_the_next_query_finds_a_new_leader_as_quickly_as_a_command() -> None:
+def test_the_next_query_finds_a_new_leader_within_a_short_deadline() -> None:
     async def main(cluster: SimulatedCluster) -> None:
         await start(cluster)
         await board.read()

@@ -217,9 +217,7 @@ class MailSession(AsyncHelper[ActorStore]):
         pending.is_sent = True
         sent = replace(query, time_left=_time_left(pending, self._clock()))
         try:
-            # This is no poll, because a client notices a dead leader later during a poll.
-            with deadline(SECONDS_MAX):
-                outcome = await acall(self._stub.peek, sent)
+            outcome = await call_as_poll(self._stub.peek, (sent,), SECONDS_MAX, is_brief=True)
         except ClusterReplaced as error:
             self._requests.fail_all(error)
             return

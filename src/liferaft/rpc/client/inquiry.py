@@ -45,7 +45,8 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
         return False
     # A server is silent about a poll that waits. It owes an answer only to its repetition.
     pending = calls.session.pending.values()
-    if all(call.is_poll and now < call.begun_at + POLL_RESEND + SILENCE_MIN for call in pending):
+    silent_for = POLL_RESEND + SILENCE_MIN
+    if all(call.is_long_poll and now < call.begun_at + silent_for for call in pending):
         return False
     # If two servers in a row stop answering during one query, the query probably holds the GIL, and
     # would block a third one too. Waiting does not help with a command, which all nodes execute.

@@ -288,6 +288,7 @@ class OutgoingCalls(Generic[WaiterT]):
         session.next_number = number + 1
         call.exported, call.object_name, call.made_at = exported, object_name, now
         call.is_poll = metadata is not None and wire.POLL_KEY in metadata
+        call.is_long_poll = metadata is not None and metadata.get(wire.POLL_KEY) == ""
         if is_first and not is_sent:
             self._suspended_before = self._suspended()
 

@@ -60,6 +60,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     has_waited: bool = False
     # Whether the server lets the call wait without a notice; see `frames.POLL_KEY`.
     is_poll: bool = False
+    # Whether it is a poll that usually waits, during which the server's silence is normal.
+    is_long_poll: bool = False
     # Whether the call is a query, and the client has left a silent server while it was unanswered.
     has_left_silent: bool = False
     # Whether the server has refused a copy of the call.

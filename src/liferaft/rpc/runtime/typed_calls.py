@@ -10,7 +10,7 @@ from liferaft.rpc.runtime.stub import call_from_any_loop, core_of, is_stub, meth
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
 from liferaft.rpc.runtime.workers import awaited
 from liferaft.rpc.schema.members import SETTER_MARK
-from liferaft.rpc.wire.frames import POLL_KEY
+from liferaft.rpc.wire.frames import BRIEF_POLL, POLL_KEY
 
 ResultT = TypeVar("ResultT")
 Params = ParamSpec("Params")
@@ -62,11 +62,19 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
 
 
 def call_as_poll(
-    query: Callable[..., ResultT], values: tuple[Any, ...], seconds: float
+    query: Callable[..., ResultT],
+    values: tuple[Any, ...],
+    seconds: float,
+    *,
+    is_brief: bool = False,
 ) -> Awaitable[ResultT]:
-    """Call a query of an async stub as a poll (`frames.POLL_KEY`), with all its parameters."""
+    """Call a query of an async stub as a poll (`frames.POLL_KEY`), with all its parameters.
+
+    With `is_brief`, the answer usually comes at once, so silence suggests a dead server.
+    """
     if not is_stub(stub := getattr(query, "__self__", None)):
         return acall(query, *values)
     connection = core_of(stub).connection
     method = connection.interface.methods[query.__name__]
-    return connection.call(CallRequest(method, values, seconds, metadata={POLL_KEY: ""}))
+    metadata = {POLL_KEY: BRIEF_POLL if is_brief else ""}
+    return connection.call(CallRequest(method, values, seconds, metadata=metadata))

@@ -24,6 +24,9 @@ NAME_CHARACTERS_MAX: Final = 255
 """Maximum length of the object name in a `Bind`. The server echoes the name in its answer, so the
 length must be limited."""
 
+BRIEF_POLL: Final = "brief"
+"""The value of `POLL_KEY` for a poll that seldom waits. Only the client reads it."""
+
 POLL_KEY: Final = "liferaft.poll"
 """Metadata key of a *poll*: a query with which a busy client waits for the next items of a feed.
 
