@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 PROGRAM = """
 import logging, logging.config
-from liferaft.node.log_format import log_to_stderr
+from liferaft.node.log_format import always_print, log_to_stderr
 log = logging.getLogger("liferaft.actors")
 {configuration}
 log_to_stderr("INFO", "text", "", overrides={overrides})
@@ -45,6 +45,10 @@ def test_an_explicit_level_wins_and_each_line_is_printed_once(configuration: str
 
 def test_a_default_level_does_not_replace_that_of_a_module() -> None:
     assert "" == log_after("logging.basicConfig(level='ERROR')", overrides=False)
+
+
+def test_a_module_cannot_disable_a_logger_that_always_prints() -> None:
+    assert "the line" in log_after("logging.disable(); always_print(log)", overrides=False)
 
 
 def test_a_module_does_not_silence_a_node(tmp_path: Path) -> None:

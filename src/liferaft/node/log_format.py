@@ -25,6 +25,8 @@ def always_print(logger: logging.Logger) -> None:
     logger.setLevel(logging.INFO)
     logger.handlers = [_stderr_handler("text", "")]
     logger.propagate = False
+    # `logging.disable` stores its level in the manager that all other loggers share.
+    logger.manager = logging.Manager(logging.root)
 
 
 def log_to(handler: logging.Handler, level: int | str, *, overrides: bool) -> None:
