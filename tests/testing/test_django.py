@@ -14,6 +14,7 @@ INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
 """
 
 TESTS = """
+import threading
 from unittest import mock
 
 from django.contrib.auth.models import Group
@@ -21,7 +22,7 @@ from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase
 
 import liferaft
-from liferaft.recipes import Jobs
+from liferaft.recipes import Jobs, Store
 from liferaft.testing import LocalActors, django
 
 django.TURN_WAIT = 600  # No thread may need this limit.
@@ -47,9 +48,57 @@ class Club:
     async def acount(self) -> int:
         return await Group.objects.acount()
 
+    @liferaft.query
+    def create(self, name: str) -> None:
+        Group.objects.create(name=name)
+
+    def create_twice(self) -> None:
+        clubs["other"].create("second")
+        self.create("second")
+
+    def roll_back(self) -> None:
+        with transaction.atomic():
+            sender.start()
+            for _ in range(50):  # Each query is a chance for the message to run.
+                clubs["c"].count()
+            transaction.set_rollback(True)
+
 clubs, jobs = liferaft.Actors(Club), Jobs("clubs")
+sender = threading.Thread(target=liferaft.send, args=[clubs["b"].found])
+
+class Failures(TestCase):
+    def setUp(self):
+        self.world = self.enterContext(LocalActors(Club, allow_failures=True))
+
+    def test_a_database_error_fails_only_its_message(self):
+        liferaft.send(clubs["a"].create_twice)
+        self.world.advance(0)
+        assert 1 == len(self.world.failures)
+        assert 1 == Group.objects.count()
+
+    def test_a_database_error_fails_only_its_job(self):
+        jobs.put("twice")
+        jobs.put("twice")
+        self.world.work(jobs, lambda task: Group.objects.create(name=task.value))
+        assert 1 == len(self.world.failures)
+        assert 1 == Group.objects.count()
+
+    def test_a_rollback_keeps_the_row_of_a_message(self):
+        clubs["a"].roll_back()
+        sender.join()
+        self.world.advance(0)
+        assert 1 == Group.objects.count()
 
 class Tests(TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.enterClassContext(LocalActors(Club))
+        super().setUpClass()
+
+    @classmethod
+    def setUpTestData(cls):
+        Store().put("key", "value")
+
     def setUp(self):
         self.world = self.enterContext(LocalActors(Club))
         Group.objects.create(name="first")
@@ -93,4 +142,4 @@ def test_methods_and_handlers_use_the_connection_of_the_test(tmp_path: Path) -> 
     )
 
     assert 0 == ended.returncode, ended.stderr
-    assert "Ran 6 tests" in ended.stderr
+    assert "Ran 9 tests" in ended.stderr

@@ -23,6 +23,29 @@ def test_without_faults(simulated_cluster):
     cluster = simulated_cluster(Bank)
     assert 1 == cluster.run(cluster.stub(Bank).deposit("alice", 1))
 """
+FIXTURES_FIRST = """
+import liferaft, pytest
+
+def is_guarded():
+    return liferaft.Client().stand_in is not None
+
+@pytest.fixture(scope="module")
+def shared():
+    assert is_guarded()
+    yield
+    assert not is_guarded()  # It may clean up after tests that use a real cluster.
+
+@pytest.fixture(autouse=True)
+def automatic(request):
+    yield
+    assert is_guarded() == ("local_actors" in request.fixturenames)
+
+def test_without_the_fixture():
+    assert not is_guarded()
+
+def test_with_the_fixture(shared, local_actors):
+    local_actors()
+"""
 
 
 def run(*command: str, cwd: Path) -> subprocess.CompletedProcess[str]:
@@ -38,7 +61,8 @@ def run(*command: str, cwd: Path) -> subprocess.CompletedProcess[str]:
 
 def test_the_entry_point_names_the_module_with_the_fixtures() -> None:
     project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
-    plugin = import_module(project["project"]["entry-points"]["pytest11"]["liferaft"])
+    entry = import_module(project["project"]["entry-points"]["pytest11"]["liferaft"])
+    plugin = import_module(*entry.pytest_plugins)
 
     assert {"local_actors", "local_cluster", "simulated_cluster"} <= set(dir(plugin))
 
@@ -47,7 +71,7 @@ def test_the_entry_point_names_the_module_with_the_fixtures() -> None:
 @pytest.mark.processes
 def test_loading_the_plugin_loads_nothing_else_of_liferaft(tmp_path: Path) -> None:
     program = "import sys, pytest; before = set(sys.modules); import liferaft.testing as t; "
-    program += "[getattr(t, name) for name in dir(t)]; "
+    program += "[getattr(t, name) for name in dir(t)]; import liferaft.testing.fixtures; "
     program += "print(sorted(set(sys.modules) - before))"
     done = run(sys.executable, "-c", program, cwd=tmp_path)
 
@@ -84,3 +108,12 @@ def test_a_violated_property_fails_its_test(tmp_path: Path) -> None:
     assert "ERROR test_of_a_user.py::test_with_a_violated_property" in done.stdout
     assert "2 passed" in done.stdout
     assert "1 error" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_no_fixture_of_a_unit_test_reaches_the_configured_cluster(tmp_path: Path) -> None:
+    (tmp_path / "test_of_a_user.py").write_text(FIXTURES_FIRST)
+    done = run(*PYTEST, "-q", cwd=tmp_path)
+
+    assert 0 == done.returncode, done.stdout

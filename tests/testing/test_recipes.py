@@ -241,11 +241,23 @@ def test_timeouts_pass_although_the_clock_stands_still() -> None:
 
 
 def test_a_wait_for_a_permit_moves_the_clock() -> None:
-    with LocalActors(start_wall=0) as world, RateLimit("api", 1, per=0.01) as limit:
-        limit.acquire()
-        limit.acquire()
+    with LocalActors(start_wall=0) as world, RateLimit("api", 1, per=HOUR) as limit:
+        with Jobs("mails") as mails:
+            world.work(mails, lambda _: limit.acquire())
+            mails.put("ann")
+            mails.put("bob")
+            world.advance(0)
 
-        assert world.now >= 0.01
+        assert HOUR <= world.now < 2 * HOUR
+
+
+def test_a_wait_for_a_permit_ends_at_its_timeout_on_the_clock() -> None:
+    with LocalActors(start_wall=0) as world, RateLimit("api", 1, per=DAY) as limit:
+        limit.acquire()
+        with pytest.raises(NotGranted):
+            limit.acquire(timeout=HOUR)
+
+        assert HOUR == world.now
 
 
 async def test_a_test_and_its_actors_share_an_async_helper() -> None:
@@ -263,9 +275,11 @@ async def test_an_async_handler_runs_on_the_loop_of_the_test() -> None:
     loops: list[asyncio.AbstractEventLoop] = []
     with LocalActors() as world:
         mails = AsyncJobs("mails", str)
+        await mails.put("ann")
         world.work(mails, handle)
-        await mails.put("ann", delay=1)
-        await world.aadvance(1)
+        with pytest.raises(liferaft.UsageError, match="aadvance"):
+            world.advance(0)
+        await world.aadvance(0)
 
     assert [asyncio.get_running_loop()] == loops
 

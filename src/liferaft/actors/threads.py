@@ -13,7 +13,7 @@ import sys
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Hashable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any, Final, TypeVar
 
 from liferaft.client.process import Process
@@ -116,6 +116,10 @@ class Threads:
         self._pool.start(functools.partial(contextvars.copy_context().run, found.run, function))
         # Starting a new thread also waits for the GIL.
         self._gil_wait = max(time.perf_counter() - began, self._gil_wait)
+
+    def running_method(self, is_message: bool) -> AbstractContextManager[None]:  # noqa: ARG002
+        """Surround an attempt of a `def` method. `LocalActors` lends its database for that time."""
+        return nullcontext()
 
     def close(self) -> None:
         """End the threads once their functions have returned."""

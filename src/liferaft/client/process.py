@@ -45,6 +45,10 @@ class Process:
         """Return an awaitable that ends when the clocks have advanced by `seconds`."""
         return asyncio.sleep(seconds)
 
+    def delay(self, seconds: float) -> Awaitable[None]:
+        """Do the same as `sleep` while a caller waits. `LocalActors` moves its clock at once."""
+        return self.sleep(seconds)
+
     def lease_seconds(self, seconds: float) -> float:
         """Return the duration to request for a lease of `seconds` that this process renews."""
         return seconds

@@ -49,6 +49,8 @@ _FIXTURES: Final = (
 )
 __all__ += _FIXTURES  # noqa: PLE0605 - they exist only with pytest
 
+pytest_plugins: Final = ("liferaft.testing.fixtures",)
+
 _MODULES: Final = {
     "ManualClock": "clock",
     **dict.fromkeys(("LocalActors", "LocalActorsFactory"), "actors"),
@@ -66,8 +68,3 @@ def __getattr__(name: str) -> Any:
     if name not in _MODULES:
         raise AttributeError(f"module 'liferaft.testing' has no attribute {name!r}")
     return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
-
-
-def __dir__() -> list[str]:
-    # pytest reads each name that a plugin lists, so the classes are left out.
-    return [*globals(), *_FIXTURES]

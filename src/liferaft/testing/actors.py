@@ -7,9 +7,9 @@ missing: `_LocalClient` calls each object directly, on a `ManualClock` and under
 import asyncio
 import math
 import threading
-from collections.abc import Callable, Collection, Coroutine, Hashable, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NoReturn, Self, TypeVar, overload
@@ -135,7 +135,8 @@ class LocalActors:
         """Run the ready jobs of a queue now, and let `advance` run the later ones at their times.
 
         `handler` is the function for `Jobs.work`. With a schedule, it is that for `Cron.run`, and
-        `advance` calls it at each run time. Raises the errors of `advance`.
+        `advance` calls it at each run time. Raises the errors of `advance`. In async code, the
+        ready jobs wait for `aadvance`.
         """
         __tracebackhide__ = True
         self._check_running()
@@ -145,7 +146,8 @@ class LocalActors:
         else:
             queues = self._client.clock_of(JobQueue).stub
             self._handlers.append(JobHandler(source, handler, queues))
-        self.advance(0)
+        if not _is_in_async_code():
+            self.advance(0)
 
     def advance(self, seconds: float, *, mails_max: int = MAILS_MAX) -> None:
         """Let time pass, run each timer, repetition and job at its time, and wait until idle.
@@ -158,8 +160,13 @@ class LocalActors:
         __tracebackhide__ = True
         step = self._stepper(seconds, mails_max)
         while isinstance(found := Threads().wait(self._client.wait_for(step)), Handler):
+            if not found.is_blocking and _is_in_async_code():
+                raise UsageError(
+                    f"{found.subject} is due, and its handler needs the event loop that this call"
+                    " blocks. It has not run: use `await world.aadvance(...)`"
+                )
             with self._recording(found):
-                found.run()
+                found.run(self._client.process.database)
         if found:
             raise AssertionError(found)
 
@@ -169,7 +176,7 @@ class LocalActors:
         step = self._stepper(seconds, mails_max)
         while isinstance(found := await self._client.wait_for(step), Handler):
             with self._recording(found):
-                await found.arun()
+                await found.arun(self._client.process.database)
         if found:
             raise AssertionError(found)
 
@@ -235,14 +242,27 @@ class LocalActors:
         )
 
 
+def _is_in_async_code() -> bool:
+    return asyncio._get_running_loop() is not None  # noqa: SLF001 - the public one raises
+
+
+@contextmanager
+def refusing_cluster() -> Iterator[None]:
+    """Refuse all uses of the configured cluster during a block, unless `LocalActors` runs."""
+    default_clients.append(guard := _RefusingClient())
+    try:
+        yield
+    finally:
+        default_clients.remove(guard)
+
+
 class LocalActorsFactory:
     """The type of the fixture `local_actors`."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         # A test may use a helper before it calls the fixture, or forget to call it.
-        default_clients.append(guard := _RefusingClient())
-        stack.callback(default_clients.remove, guard)
+        stack.enter_context(refusing_cluster())
 
     def __call__(
         self, *classes: type, start_wall: float = START_WALL, allow_failures: bool = False
@@ -260,8 +280,9 @@ class _RefusingClient(Client):
     @override
     async def aconnect(self, interface: object, name: str = "") -> NoReturn:
         raise UsageError(
-            "this test has the fixture `local_actors`, but has not called it yet. Nothing was sent."
-            " Begin with `world = local_actors()`, and pass the classes of its actors"
+            "this test has the fixture `local_actors`, but has not called it yet, or it has ended."
+            " Nothing was sent. Begin with `world = local_actors()`, and pass the classes of its"
+            " actors. A fixture that uses a helper must depend on the one that makes this call"
         )
 
 
@@ -373,15 +394,22 @@ class _LocalProcess(Process):
             if self.microseconds < end:
                 raise NotYet
 
+        try:
+            await asyncio.wait_for(self.client.wait_for(check), seconds)
+        except TimeoutError:
+            # A job that sleeps would otherwise keep `advance` waiting for ever.
+            await self._move_to(end)
+
+    @override
+    def delay(self, seconds: float) -> Coroutine[Any, Any, None]:
+        return self._move_to(self.microseconds + math.ceil(seconds * MICROSECONDS))
+
+    async def _move_to(self, end: int) -> None:
         def move() -> None:
             while self.microseconds < end:
                 self.client.move_clock((end - self.microseconds) / MICROSECONDS)
 
-        try:
-            await asyncio.wait_for(self.client.wait_for(check), seconds)
-        except TimeoutError:
-            # A job that waits for a rate limit would otherwise keep `advance` waiting for ever.
-            await self.client.wait_for(move)
+        await self.client.wait_for(move)
 
     @override
     def lease_seconds(self, seconds: float) -> float:
@@ -496,8 +524,8 @@ class _JoinedThreads(Threads):
         self._database = process.database
 
     @override
-    def start(self, method: Hashable, function: Callable[[], None]) -> None:
-        super().start(method, partial(self._database.run_alone, function))
+    def running_method(self, is_message: bool) -> AbstractContextManager[None]:
+        return self._database.turn(is_message)
 
     @override
     def wait(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:

@@ -5,7 +5,7 @@ locked. Django's live server shares the connection for the same reason.
 """
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 from typing import Any, Final
@@ -21,8 +21,10 @@ class SharedDatabase:
 
     def __init__(self) -> None:
         self._lent: list[Any] = []
-        self._turn = threading.Lock()
+        self._changed = threading.Condition()
         self._holder: int | None = None
+        self._waiting_in_atomic = 0
+        self._own = threading.local()
 
     @property
     def is_open(self) -> bool:
@@ -45,30 +47,68 @@ class SharedDatabase:
                 handler._connections = shared  # noqa: SLF001 - see above
             yield
 
-    def run_alone(self, function: Callable[[], None]) -> None:
-        """Call a function in this thread's turn."""
-        self._take()
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """Keep a database error during a block from breaking the test's transaction."""
+        self._own.savepoints = self._savepoints()
         try:
-            function()
+            yield
+        finally:
+            for connection, savepoint in self._own.savepoints:
+                if connection.needs_rollback:
+                    connection.needs_rollback = False
+                    connection.savepoint_rollback(savepoint)
+
+    @contextmanager
+    def turn(self, is_message: bool) -> Iterator[None]:
+        """Run the attempt of a method in this thread's turn."""
+        self._take(is_message)
+        try:
+            self._own.is_message = is_message
+            self._own.depth = self._depth()
+            with self.attempt():
+                yield
         finally:
             self._release()
 
     @contextmanager
     def released(self) -> Iterator[None]:
         """Let other methods run while this thread waits for one."""
-        was_held = self._release()
+        if self._holder != threading.get_ident():
+            yield
+            return
+        is_atomic = self._depth() > self._own.depth
+        self._waiting_in_atomic += is_atomic
+        self._release()
         try:
             yield
         finally:
-            if was_held:
-                self._take()
+            self._take(self._own.is_message and not is_atomic)
+            self._waiting_in_atomic -= is_atomic
+            if not is_atomic:
+                # A rollback must keep the rows that other methods have written meanwhile.
+                self._own.savepoints = self._savepoints()
+                self._own.depth = self._depth()
 
-    def _take(self) -> None:
-        if self.is_open and self._turn.acquire(timeout=TURN_WAIT):
-            self._holder = threading.get_ident()
+    def _depth(self) -> int:
+        return sum(len(each.atomic_blocks) for each in self._lent)
 
-    def _release(self) -> bool:
-        if is_held := self._holder == threading.get_ident():
-            self._holder = None
-            self._turn.release()
-        return is_held
+    def _savepoints(self) -> list[tuple[Any, str]]:
+        # They end with the test's transaction, because a release would also end all later ones.
+        usable = [each for each in self._lent if each.in_atomic_block and not each.needs_rollback]
+        return [(each, each.savepoint()) for each in usable]
+
+    def _take(self, is_message: bool) -> None:
+        def is_free() -> bool:
+            # A message would write inside the other method's `atomic`, and share its rollback.
+            return self._holder is None and not (is_message and self._waiting_in_atomic)
+
+        with self._changed:
+            if self.is_open and self._changed.wait_for(is_free, TURN_WAIT):
+                self._holder = threading.get_ident()
+
+    def _release(self) -> None:
+        with self._changed:
+            if self._holder == threading.get_ident():
+                self._holder = None
+                self._changed.notify_all()

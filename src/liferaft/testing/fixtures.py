@@ -7,7 +7,7 @@ every run.
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -72,3 +72,25 @@ def local_actors() -> "Iterator[LocalActorsFactory]":
 
     with ExitStack() as stack:
         yield LocalActorsFactory(stack)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Iterator[None]:
+    """Guard the setup of all fixtures of a test with `local_actors`, also those of wider scopes."""
+    with _guard_for(item):
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _liferaft_guard(request: pytest.FixtureRequest) -> Iterator[None]:
+    # A plugin's fixture ends after the test's own, but before those that other tests share.
+    with _guard_for(request.node):
+        yield
+
+
+def _guard_for(item: pytest.Item) -> AbstractContextManager[None]:
+    if "local_actors" not in getattr(item, "fixturenames", ()):
+        return nullcontext()
+    from liferaft.testing.actors import refusing_cluster  # noqa: PLC0415 - not at load
+
+    return refusing_cluster()

@@ -19,6 +19,7 @@ from liferaft.recipes.helpers.cron import AsyncCron, Cron, Firing
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs
 from liferaft.recipes.queue import JobQueue
 from liferaft.replicated.log_time import MICROSECONDS
+from liferaft.testing.django import SharedDatabase
 
 
 class Handler(ABC):
@@ -29,11 +30,11 @@ class Handler(ABC):
     def __init__(self, source: Any, function: Callable[[Any], Any]) -> None:
         self.source = source
         self._function = function
-        self._is_blocking = isinstance(source, Blocking)
-        self._helper = source._helper if self._is_blocking else source  # noqa: SLF001
+        self.is_blocking = isinstance(source, Blocking)
+        self._helper = source._helper if self.is_blocking else source  # noqa: SLF001
         if not self._helper._given.stand_in:  # noqa: SLF001 - not a public attribute
             raise UsageError("this helper names a real cluster: make it without cluster=")
-        if self._is_blocking and inspect.iscoroutinefunction(function):
+        if self.is_blocking and inspect.iscoroutinefunction(function):
             name = type(source).__name__
             raise UsageError(f"{name} cannot await a function: use Async{name}")
 
@@ -45,18 +46,18 @@ class Handler(ABC):
     def _next(self) -> Any:
         """Return a context manager, in the form of the helper, for the function's argument."""
 
-    def run(self) -> None:
+    def run(self, database: SharedDatabase) -> None:
         """Run the function once. A blocking one runs on this thread."""
-        if self._is_blocking:
-            with self._next() as value:
+        if self.is_blocking:
+            with self._next() as value, database.attempt():
                 self._function(value)
         else:
-            Threads().wait(self.arun())
+            Threads().wait(self.arun(database))
 
-    async def arun(self) -> None:
+    async def arun(self, database: SharedDatabase) -> None:
         """Run the function once. An async one runs on this loop."""
-        if self._is_blocking:
-            await asyncio.to_thread(self.run)
+        if self.is_blocking:
+            await asyncio.to_thread(self.run, database)
         else:
             async with self._next() as value:
                 await self._function(value)

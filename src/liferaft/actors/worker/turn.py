@@ -150,6 +150,7 @@ class RunningTurn:
         """Set if the running method should end; `liferaft.cancelled` reads it."""
         self.late_at = math.inf
         """The earliest time at which `drop_late` can find a call."""
+        self._threads = host.threads
         self._on_report = host.on_report
         self._on_waiting = host.on_waiting
         self._received = received
@@ -243,13 +244,14 @@ class RunningTurn:
         self._thread_id = threading.get_ident()
         if attempt := self._begin(mail):
             try:
-                method, call = self._prepare(mail, attempt)
-                try:
-                    result = call()
-                except Exception as error:  # noqa: BLE001 - raised again unless it is declared
-                    answer = self._raised(mail, method, error)
-                else:
-                    answer = self._returned(mail, method, result)
+                with self._threads.running_method(mail.kind in ("message", "timer")):
+                    method, call = self._prepare(mail, attempt)
+                    try:
+                        result = call()
+                    except Exception as error:  # noqa: BLE001 - raised again unless it is declared
+                        answer = self._raised(mail, method, error)
+                    else:
+                        answer = self._returned(mail, method, result)
                 for source, index in self._trial_reads(attempt, method):
                     source.read(index, index + 1)
                 self._finish(mail, attempt, method, answer)

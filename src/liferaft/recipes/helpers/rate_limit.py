@@ -109,13 +109,16 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
             LimitReached: if the cluster has too many keys or recent grants of rate limits.
         """
         async with self._waiting_for(f"a permit of {self._name!r}", timeout):
+            process = self._client.process
+            end = math.inf if timeout is None else process.monotonic() + timeout
             # `persist` would wait through an outage, which a timeout of 0 forbids.
             while wait := await (
                 persist(partial(self._try, key)) if timeout != 0 else self._try(key)
             ):
-                if timeout == 0:
+                # A test's clock jumps, so the timeout must also hold on that clock.
+                if (left := end - process.monotonic()) <= 0:
                     raise NotGranted(f"{self._name!r} has no permit for the next {wait:.3g} s")
-                await self._client.process.sleep(wait)
+                await process.delay(min(wait, left))
 
     async def _try(self, key: str) -> float:
         """Use a permit and return 0, or return the seconds after which to try again."""
