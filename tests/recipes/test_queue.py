@@ -210,7 +210,7 @@ def test_deleting_all_dead_letters_leaves_other_jobs_and_other_queues(lab: Lab) 
 
 
 def test_the_upgrade_counts_the_jobs_of_an_earlier_version(lab: Lab) -> None:
-    lab.stub.put("q", b"job")
+    lab.stub.put("q", "job")
     expected = lab.stub.status()
     lab.object._totals = []
 
