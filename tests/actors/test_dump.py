@@ -116,7 +116,7 @@ def test_a_state_that_does_not_decode_stays_bytes_and_hides_no_other(
 
     bad, good = dumped(write(bench.instance, tmp_path), capsys)["_rows._table"]
 
-    assert bad["state"].startswith("base64:")
+    assert "base64:" in str(bad["state"])  # Newer Pythons fail only at the deep attribute.
     assert {"x": 7} == good["state"]
 
 
