@@ -229,6 +229,31 @@ async def test_a_damaged_value_is_read_from_a_member_and_repaired() -> None:
         assert [] == cluster.problems("n1")
 
 
+async def test_a_repair_that_ends_after_the_deletion_of_its_value_leaves_no_file(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with running() as cluster:
+        await cluster.store(A1)
+        writer = cluster.nodes["n2"].blobs.writer
+        put, has_copy, is_dropped = writer.put, asyncio.Event(), asyncio.Event()
+
+        async def put_late(packed: Mapping[bytes, bytes], *, is_repair: bool) -> None:
+            has_copy.set()
+            await is_dropped.wait()
+            await put(packed, is_repair=is_repair)
+
+        monkeypatch.setattr(writer, "put", put_late)
+        cluster.damage(A1, "n2")
+        await cluster.load("n2", A1)
+        await has_copy.wait()
+        await cluster.store(A2)
+        await cluster.store(A3)
+        is_dropped.set()
+        await asyncio.sleep(1)
+
+        assert {A2, A3} == cluster.stored("n2")
+
+
 async def test_a_follower_finds_damage_without_a_query() -> None:
     async with running() as cluster:
         cluster.machines["n2"].blobs.limits = BlobLimits(scrub_pause=3)

@@ -199,6 +199,9 @@ class BlobRepair:
                     self._missing.note_found(blob)
                 if found:
                     await self._writer.put(packed_forms(found), is_repair=is_repair)
+                if is_repair and not all(map(self._memory.is_needed, found)):
+                    # A snapshot and its sweep may have dropped a blob while it was being copied.
+                    self._writer.must_sweep.set()
                 for blob in found:
                     self._missing.remove(blob)
                     del rest[blob]
