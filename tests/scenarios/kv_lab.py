@@ -43,8 +43,9 @@ LOG_BYTES_MAX: Final = 8 * LOG_LIMIT
 SEGMENT_BYTES: Final = 4096
 """The smallest segment size, because compaction drops only whole segments."""
 
-SEGMENTS_MAX: Final = 4
-"""The older snapshot keeps its segments too, and a power cut can undo a recent deletion."""
+SEGMENTS_MAX: Final = 6
+"""The older snapshot keeps its segments too, and so does one that a follower has begun to fetch. A
+power cut can undo a recent deletion."""
 
 SNAPSHOTTING: Final = Settings(
     raft=RaftConfig(keep_entries=1),
