@@ -334,13 +334,11 @@ def test_a_wrong_use_of_the_decorator_is_refused() -> None:
         "lambda f: lambda self, *args, _f=f: _f(self, *args)",
         "lambda f: (lambda held: lambda *args: held[0](*args))([functools.partial(f)])",
         "lambda f: (lambda cached: lambda *args: cached(*args))(functools.lru_cache(f))",
-        "lambda f: table.append(f) or (lambda n: lambda *args: table[n](*args))(len(table) - 1)",
     ],
 )
 def test_a_wrapper_without_a_signature_keeps_the_role_that_it_hides(decorator: str) -> None:
     own = module_of(f"""
         import functools
-        table = []
         hiding = {decorator}
         class Vault:
             @hiding
@@ -367,6 +365,37 @@ def test_a_wrapper_without_a_signature_keeps_the_role_that_it_hides(decorator: s
     assert {"admin"} == Interface.of(own.Vault).methods["drop"].roles
     assert {"admin"} == roles_on(own.Proxy().wipe)
     assert set() == Interface.of(own.Vault).methods["read"].roles
+
+
+@pytest.mark.parametrize(
+    "decorators", ['@listed\n@liferaft.role("admin")\n@listed', "@for_admins"], ids=repr
+)
+def test_a_class_whose_wrapper_hides_a_role_in_a_table_is_refused(decorators: str) -> None:
+    own = module_of(f"""
+        table = []
+        def listed(function):
+            table.append(function)
+            number = len(table) - 1
+            return lambda *args: table[number](*args)
+        def for_admins(function):
+            return listed(liferaft.role("admin")(function))
+        class Vault:
+            __module__ = "elsewhere"
+            {decorators.replace(chr(10), chr(10) + 12 * " ")}
+            def wipe(self): ...
+            @liferaft.role("admin")
+            def keys(self): ...
+        class Overriding(Vault):
+            def wipe(self): ...
+            def keys(self): ...
+    """)
+
+    with pytest.raises(InterfaceError, match="a decorator in Vault hides the role admin"):
+        Interface.of(own.Vault)
+    with pytest.raises(InterfaceError, match="a decorator in Vault hides the role admin"):
+        Interface.of(own.Overriding)
+    with pytest.raises(InterfaceError, match="a decorator in Vault hides the role admin"):
+        roles_on(own.Vault().wipe)
 
 
 def test_a_server_on_the_network_must_check_the_roles_that_it_needs() -> None:

@@ -9,7 +9,6 @@ import contextlib
 import functools
 import gc
 import inspect
-import weakref
 from collections.abc import Iterable
 from types import FunctionType, ModuleType
 from typing import Any, Final, cast
@@ -36,15 +35,20 @@ class Roles(frozenset[str]):
     """The value of `ROLES`. It has its own class, so that `_held_marks` recognizes it anywhere."""
 
 
-_marked: Final[list[weakref.ref[Any]]] = []
-"""The functions that have roles, for `_marks_by_name`."""
+_WRITTEN: Final = "_abc_liferaft_roles"
+"""The attribute of a class that lists the roles on the methods in its body. With this prefix,
+`typing` does not count it among the members of a Protocol."""
 
 
 def mark_roles(decorated: object, names: Iterable[str]) -> None:
     """Put roles on a function or a class."""
-    setattr(decorated, ROLES, Roles(names))
-    if hasattr(decorated, "__qualname__") and type(decorated).__weakrefoffset__:
-        _marked.append(weakref.ref(decorated, _marked.remove))
+    roles = Roles(names)
+    setattr(decorated, ROLES, roles)
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_flags & inspect.CO_OPTIMIZED:  # a function
+        frame = frame.f_back
+    if frame is not None and "__qualname__" in frame.f_locals and not inspect.isclass(decorated):
+        frame.f_locals.setdefault(_WRITTEN, []).append(roles)
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
@@ -71,10 +75,11 @@ def roles_in(cls: type, name: str) -> frozenset[str]:
     inherited = [roles_in(base, name) for base in bases if not _has_subclass(base, bases)]
     found += [roles for roles in inherited if roles]
     if cls in defining:
+        _refuse_lost_roles(cls)
         member = _member_in(cls, name)
         found += _hidden_marks(member)
         if not _is_defined_as(member, f"{cls.__qualname__}.{attribute}"):
-            found += _held_marks(layers_of(member)[-1]) + _marks_by_name(cls, member)
+            found += _held_marks(layers_of(member)[-1])
     if not found and name != attribute:
         return roles_in(cls, attribute)  # A client that may not read a property may not set it.
     return common_roles(f"{cls.__name__}.{attribute}", found)
@@ -193,19 +198,23 @@ def _is_defined_as(member: object, qualified_name: str) -> bool:
     return type(innermost) is FunctionType and innermost.__code__.co_qualname == qualified_name
 
 
-def _marks_by_name(owner: type, wrapper: object) -> list[frozenset[str]]:
-    """Return the roles of a function that its wrapper finds elsewhere, as in a global table."""
-    names = [
-        (owner.__module__, f"{owner.__qualname__}.{name}")
-        for name, member in vars(owner).items()
-        if member is wrapper or (type(member) is property and wrapper in (member.fget, member.fset))
-    ]
-    functions = (reference() for reference in _marked.copy())
-    return [
-        vars(each)[ROLES]
-        for each in functions
-        if each is not None and (each.__module__, each.__qualname__) in names
-    ]
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def _refuse_lost_roles(owner: type) -> None:
+    """Raise `InterfaceError` if no method shows a role that stands in the body of a class."""
+    if not (written := vars(owner).get(_WRITTEN)):
+        return
+    forms = []
+    for name, member in vars(owner).items():
+        if isinstance(member, property):
+            forms += [member.fget, member.fset, member.fdel]
+        elif hasattr(type(member), "__get__") or callable(member):
+            forms += [member, *overloads_of(owner, name, member)]
+    shown = {id(mark) for each in forms for mark in _hidden_marks(each) + _held_marks(each)}
+    if lost := [name for each in written if id(each) not in shown for name in each]:
+        raise InterfaceError(
+            f"a decorator in {owner.__name__} hides the role {' or '.join(sorted(set(lost)))} of a"
+            " method: put @liferaft.role above that decorator, or let it use functools.wraps"
+        )
 
 
 def _held_marks(wrapper: object) -> list[frozenset[str]]:
