@@ -308,7 +308,9 @@ async def _response_to(call: Coroutine[Any, Any, Any], route: Route, seconds: fl
         if result is _ACCEPTED:
             return Response(status_code=202, headers={"Preference-Applied": RESPOND_ASYNC})
         if route.is_streaming:
-            return StreamingResponse(_lines(first, result, route), media_type=LINES)
+            lines = _lines(first, result, route)
+            await anext(lines)
+            return StreamingResponse(lines, media_type=LINES)
         return Response(route.encode(result), media_type=JSON)
     except BaseException as raised:
         raise_if_interrupt(raised)
@@ -333,12 +335,13 @@ def _as_exception(error: BaseException) -> Exception:
 async def _lines(
     first: Any, items: AsyncIterator[Any], route: Route
 ) -> AsyncGenerator[bytes, None]:
-    """Yield a stream line by line.
+    """Yield an empty piece, and then a stream line by line.
 
     If the stream fails, the connection is closed in the middle of the body, because the status has
     already been sent.
     """
     try:
+        yield b""  # Only a generator that has begun runs its `finally` block when it is closed.
         item = first
         while item is not _END:
             yield route.encode(item) + b"\n"

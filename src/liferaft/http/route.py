@@ -19,8 +19,8 @@ from liferaft.rpc.runtime.stub import is_stub, method_of_stub
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, ThreadPool
 from liferaft.rpc.runtime.turns import (
     QUEUED_TOO_LONG,
+    BlockingItems,
     ItemsInTurns,
-    ItemsOutsideTransactions,
     Turn,
     TurnQueue,
 )
@@ -175,7 +175,7 @@ class SerialRoute(Route):
                 self._queue.warn(turn, asyncio.get_running_loop().time())
                 raise _QueuedTooLong(QUEUED_TOO_LONG) from None
             thread = CallThread(functools.partial(turn.submit, self._threads.start))
-            result = await self._run(arguments, thread, ItemsOutsideTransactions)
+            result = await self._run(arguments, thread, lambda items: BlockingItems(items, turn))
             if self.is_streaming:
                 return ItemsInTurns(aiter(result), turn, self._freeze)
             return self._freeze(result)

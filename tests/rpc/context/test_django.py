@@ -21,6 +21,7 @@ django.setup()
 connection.cursor().execute("CREATE TABLE orders (id)")
 is_uploading = threading.Event()
 has_ordered = threading.Event()
+has_rolled_back = threading.Event()
 
 class Shop:
     def order(self) -> Iterator[str]:
@@ -29,8 +30,11 @@ class Shop:
         yield "committed"
 
     def export(self) -> Iterator[bytes]:
-        with transaction.atomic():
-            yield from [bytes(100_000)] * 100
+        try:
+            with transaction.atomic():
+                yield from [bytes(100_000)] * 100
+        finally:
+            has_rolled_back.set()
 
     def upload(self, rows: Iterator[int]) -> None:
         with transaction.atomic():
@@ -46,20 +50,13 @@ with liferaft.serve(Shop(), "127.0.0.1:0") as server:
 """
 
 EXPORT = """
-    try:
-        next(shop.export())
-    except liferaft.RemoteError as error:
-        print(error.remote_message[:37], *shop.order(), sep=", ")
-"""
-
-GATEWAY = """
-    import asyncio, httpx
-    from liferaft.http import Gateway
-
-    gateway = Gateway()
-    gateway.host(Shop(), Shop)
-    client = httpx.AsyncClient(transport=httpx.ASGITransport(gateway))
-    print(asyncio.run(client.post("http://localhost/Shop/export")).status_code)
+    blocks = shop.export()
+    next(blocks)
+    order = shop.order()
+    has_ordered.wait(0.5)  # This times out, unless the order joins the transaction.
+    blocks.close()
+    has_rolled_back.wait()
+    print(*order, shop.count())
 """
 
 UPLOAD = """
@@ -77,16 +74,10 @@ UPLOAD = """
 
 
 @pytest.mark.parametrize(
-    ("program", "output"),
-    [
-        (EXPORT, "a stream yielded inside a transaction, committed"),
-        (GATEWAY, "500"),
-        (UPLOAD, "committed 1"),
-    ],
-    ids=["a stream that yields", "the same at the gateway", "a method that waits for an item"],
+    "program", [EXPORT, UPLOAD], ids=["a stream that yields", "a method that waits for an item"]
 )
-def test_a_transaction_is_not_shared(program: str, output: str, tmp_path: Path) -> None:
+def test_a_transaction_is_not_shared(program: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", SHOP + program]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
 
-    assert output in ended.stdout
+    assert "committed 1" in ended.stdout

@@ -40,9 +40,8 @@ from liferaft.rpc.runtime.threads import (
     ThreadPool,
     as_failure,
     call_on_loop,
-    close_iterator,
 )
-from liferaft.rpc.runtime.turns import ItemsInTurns, ItemsOutsideTransactions, Turn
+from liferaft.rpc.runtime.turns import BlockingItems, ItemsInTurns, Turn
 from liferaft.rpc.runtime.workers import CALL, Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire import frames as wire
@@ -95,7 +94,7 @@ class StreamReader(AsyncIterator[Any]):
     ) -> None:
         self.turn: Final = turn
         self.is_read_by_method = False
-        """Whether a blocking method waits for the next item; see `Turn.may_pause_here`."""
+        """Whether a blocking method waits for the next item; see `Turn.may_pause`."""
         self._receiver = receiver
         self._decode = decode
         self._progress = progress
@@ -109,8 +108,7 @@ class StreamReader(AsyncIterator[Any]):
             if self._receiver.is_closed or self._receiver.is_at_end or self._is_over():
                 raise StopAsyncIteration
             turn = self.turn
-            # Keep the object if another task reads the stream, because the method may be running.
-            if turn is not None and (self.is_read_by_method or asyncio.current_task() is turn.task):
+            if turn is not None and (self.is_read_by_method or turn.may_pause(is_blocking=False)):
                 await turn.pause_during(self._progress.wait)
             else:
                 await self._progress.wait()
@@ -578,7 +576,7 @@ class BlockingReader(_BlockingItems):
     def __next__(self) -> Any:
         """See the base class."""
         if not self._items and (turn := self._stream.turn) is not None:
-            self._stream.is_read_by_method = turn.may_pause_here
+            self._stream.is_read_by_method = turn.may_pause(is_blocking=True)
         return super().__next__()
 
     def __aiter__(self) -> StreamReader:
@@ -614,9 +612,8 @@ async def run_streaming(
             if job.turn is not None:
                 items = ItemsInTurns(items, job.turn, codec.encode)
         else:
-            begin: Any = iter if job.turn is None else ItemsOutsideTransactions
-            iterator = await thread().run(functools.partial(begin, items))  # That may block too.
-            items = _ReadAhead(iterator, codec, thread())
+            begin = functools.partial(BlockingItems, items, job.turn)  # `iter` may block too.
+            items = _ReadAhead(await thread().run(begin), codec, thread())
         if job.turn is not None:
             job.turn.release(CALL)  # From now on, each item takes its own turn.
         await streams.send_result(items)
@@ -632,7 +629,7 @@ class _ReadAhead(AsyncIterator[Any]):
     `READ_AHEAD_TIME`, the thread pauses until the sender has taken these items.
     """
 
-    def __init__(self, items: Iterator[Any], codec: ItemCodec, thread: CallThread) -> None:
+    def __init__(self, items: BlockingItems, codec: ItemCodec, thread: CallThread) -> None:
         self._codec = codec
         self._items = items
         self._thread = thread
@@ -660,7 +657,7 @@ class _ReadAhead(AsyncIterator[Any]):
     async def aclose(self) -> None:
         """Close the iterator on its thread, after any read in progress has finished."""
         self._is_closed = True
-        self._thread.submit(functools.partial(close_iterator, self._items))
+        self._thread.submit(self._items.close)
 
     def _read(self) -> BaseException | None:
         """Read items, in a worker thread. Return the exception that ends the stream, if any."""
@@ -669,7 +666,7 @@ class _ReadAhead(AsyncIterator[Any]):
         until = clock() + READ_AHEAD_TIME
         try:
             while not self._is_closed and size_bytes < CHUNK_BYTES and count < ITEMS_AT_ONCE_MAX:
-                if (item := next(self._items, _END)) is _END:
+                if (item := next(self._items.unchecked, _END)) is _END:
                     return StopAsyncIteration()
                 raw = self._codec.encode(item)
                 call_soon(self._arrived, raw)
@@ -677,6 +674,7 @@ class _ReadAhead(AsyncIterator[Any]):
                 count += 1
                 if clock() >= until:
                     break
+            self._items.check()
         except BaseException as error:  # noqa: BLE001 - any exception is the outcome of the call
             return as_failure(error)
         return None

@@ -15,15 +15,15 @@ import math
 import threading
 import weakref
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Hashable, Iterator
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
-from liferaft.errors import InterfaceError, UsageError
+from liferaft.errors import InterfaceError
 from liferaft.operating_system import after_fork
-from liferaft.rpc.context.django import is_in_transaction
 from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
 from liferaft.rpc.runtime.threads import Start, call_on_loop, close_iterator, complete, do_nothing
+from liferaft.rpc.runtime.transactions import has_open_transaction, variables_of_caller
 from liferaft.rpc.schema.interface import MethodSignature
 
 logger = logging.getLogger("liferaft.rpc")
@@ -100,7 +100,7 @@ class TurnQueue:
         self.holder: Turn | None = None
         self.reader: Turn | None = None
         self.waiting: Final[OrderedDict[Turn, dict[Hashable, Callable[[], object]]]] = OrderedDict()
-        self._implementation = implementation  # No other object must get its id.
+        self.implementation: Final = implementation  # No other object must get its id.
         self._warned_at: dict[str, float] = {}
 
     @property
@@ -275,75 +275,106 @@ class Turn:
         self.thread = threading.current_thread()
         return function()
 
-    @property
-    def may_pause_here(self) -> bool:
-        """Whether other calls may run while the current thread waits for an item of an argument.
+    def may_pause(self, *, is_blocking: bool) -> bool:
+        """Return whether other calls may run while the calling code waits for an argument's item.
 
-        If the method has passed its stream to another thread, the method itself may be running.
+        If the method has passed its stream to another thread or task, the method may be running.
         """
-        return threading.current_thread() is self.thread and not is_in_transaction()
+        if is_blocking:
+            is_method = threading.current_thread() is self.thread
+        else:
+            is_method = asyncio.current_task() is self.task
+        return is_method and not self.has_open_transaction(variables_of_caller())
+
+    def has_open_transaction(self, variables: Iterable[object]) -> bool:
+        """See `transactions.has_open_transaction`."""
+        return has_open_transaction(self.queue.implementation, variables)
 
 
-class ItemsOutsideTransactions(Iterator[Any]):
-    """Ends a blocking stream of a serial object that yields inside a transaction of Django.
+class BlockingItems(Iterator[Any]):
+    """A blocking iterator that keeps its serial object from one turn to the next in a transaction.
 
-    Other calls use the same thread, and so the same connection. They would join the transaction,
-    and its rollback would undo writes that they have acknowledged.
+    Use it on the object's thread, and always close it. After one or more items of `unchecked`,
+    call `check`; `next` does both.
     """
 
-    def __init__(self, items: Any) -> None:
-        self._items: Iterator[Any] = iter(items)
+    def __init__(self, items: Iterable[Any], turn: Turn | None) -> None:
+        self.unchecked: Final = iter(items)
+        self._turn = turn
 
     def __next__(self) -> Any:
-        """Return the next item; raises `UsageError`."""
-        item = next(self._items)
-        if is_in_transaction():
-            self.close()
-            raise UsageError(
-                "a stream yielded inside a transaction, which other calls of the object would join."
-                " The transaction was rolled back. Yield outside of it, or decorate the class with"
-                " @liferaft.concurrent"
-            )
+        """Return the next item."""
+        item = next(self.unchecked)
+        self.check()
         return item
 
+    def check(self) -> None:
+        """Hold the object if a transaction is open, and release it otherwise."""
+        if (turn := self._turn) is None:
+            return
+        if turn.has_open_transaction([self.unchecked]):
+            turn.hold(self)
+        else:
+            turn.release(self)
+
     def close(self) -> None:
-        """Close the iterator."""
-        close_iterator(self._items)
+        """Close the iterator, which ends its transaction."""
+        close_iterator(self.unchecked)
+        if self._turn is not None:
+            self._turn.release(self)
 
 
 class ItemsInTurns(AsyncIterator[Any]):
-    """Holds a serial object while an iterator computes an item, or is closed.
+    """Holds a serial object while an iterator computes an item, has a transaction, or is closed.
 
-    The item is encoded before the object is released, because the next call may change it.
+    The item is encoded before the object is released, because the next call may change it. Always
+    close this iterator after its first item.
     """
 
     def __init__(self, items: AsyncIterator[Any], turn: Turn, encode: Callable[[Any], Any]) -> None:
         self._items = items
         self._turn = turn
         self._encode = encode
+        self._is_running = False
+        self._is_pause_due = False
 
     async def __anext__(self) -> Any:
         """Return the next item, encoded."""
+        self._is_running = True
         try:
             if not self._turn.hold(self):
                 await self._turn.take(self)
             item = await anext(self._items)
             try:
-                return self._encode(item)
+                encoded = self._encode(item)
             except Exception:
                 await self.aclose()  # The garbage collector would close it during another call.
                 raise
-        finally:
+        except BaseException:
+            self._turn.release(self)
+            raise
+        self._is_running = False
+        if self._turn.queue.waiting:
+            self._pause()
+        elif not self._is_pause_due:
+            # The search for a transaction takes longer than an item, so do it once for a burst.
+            self._is_pause_due = True
+            asyncio.get_running_loop().call_soon(self._pause)
+        return encoded
+
+    def _pause(self) -> None:
+        self._is_pause_due = False
+        if not self._is_running and not self._turn.has_open_transaction([self._items]):
             self._turn.release(self)
 
     async def aclose(self) -> None:
         """Close the iterator."""
-        if (close := getattr(self._items, "aclose", None)) is None:
-            return
+        self._is_running = True
         try:
-            try:
-                await self._turn.insist(self)
-            finally:
-                await close()
+            if (close := getattr(self._items, "aclose", None)) is not None:
+                try:
+                    await self._turn.insist(self)
+                finally:
+                    await close()
         finally:
             self._turn.release(self)

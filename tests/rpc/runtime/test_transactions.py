@@ -1,0 +1,225 @@
+"""No call of a serial object joins the database transaction of a call that has paused."""
+
+import asyncio
+import contextlib
+import sqlite3
+import sys
+import threading
+import types
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import pytest
+from starlette.types import Message
+
+import liferaft
+from liferaft.http import Gateway
+from liferaft.rpc.runtime.transactions import has_open_transaction
+from tests.rpc.runtime.test_turns import served
+
+JOIN_TIME = 0.1
+"""Seconds in which a call would have joined the transaction. It must still wait afterwards."""
+
+
+def new_database() -> sqlite3.Connection:
+    database = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+    database.execute("CREATE TABLE orders (id)")
+    return database
+
+
+class Shop:
+    def __init__(self) -> None:
+        self.has_rolled_back = threading.Event()
+        self._database = new_database()
+
+    @contextlib.contextmanager
+    def _rolled_back(self) -> Iterator[None]:
+        self._database.execute("BEGIN")
+        try:
+            yield
+        finally:
+            self._database.execute("ROLLBACK")
+            self.has_rolled_back.set()
+
+    def order(self) -> Iterator[None]:
+        self._database.execute("INSERT INTO orders VALUES (1)")
+        yield
+
+    def count(self) -> int:
+        return int(self._database.execute("SELECT count(*) FROM orders").fetchone()[0])
+
+    def export(self) -> Iterator[bytes]:
+        with self._rolled_back():
+            yield from [bytes(100_000)] * 100
+
+    async def aexport(self) -> AsyncIterator[bytes]:
+        with self._rolled_back():
+            for _ in range(100):
+                yield bytes(100_000)
+
+    def export_afterwards(self) -> Iterator[bytes]:
+        with self._rolled_back():
+            yield from [bytes(100_000)] * 5
+        yield from [bytes(100_000)] * 100
+
+    def upload(self, rows: Iterator[int]) -> Iterator[None]:
+        with self._rolled_back():
+            yield
+            list(rows)
+
+    async def aupload(self, rows: AsyncIterator[int]) -> AsyncIterator[None]:
+        with self._rolled_back():
+            yield
+            await anext(rows)
+
+
+@pytest.fixture
+def shop() -> Iterator[Shop]:
+    shop = Shop()
+    with contextlib.closing(shop._database):
+        yield shop
+
+
+async def no_row() -> AsyncIterator[int]:
+    await asyncio.Event().wait()
+    yield 1
+
+
+@pytest.mark.parametrize("method", ["export", "aexport", "upload", "aupload"])
+async def test_the_rollback_of_a_stream_leaves_another_write_alone(shop: Shop, method: str) -> None:
+    async with served(shop) as stub:
+        stream = getattr(stub, method)(*([no_row()] if "upload" in method else []))
+        await anext(stream)
+        order = asyncio.ensure_future(anext(stub.order()))
+        await asyncio.wait([order], timeout=JOIN_TIME)
+        await stream.aclose()
+        await order
+
+    assert 1 == shop.count()
+
+
+async def test_a_stream_releases_the_object_when_its_transaction_has_ended(shop: Shop) -> None:
+    async with served(shop) as stub:
+        with liferaft.deadline(60):
+            counts = [await stub.count() async for _ in stub.export_afterwards()]
+
+    assert 105 == len(counts)
+
+
+@pytest.mark.parametrize("method", ["export", "aexport"])
+@pytest.mark.parametrize("stall", ["http.response.start", "http.response.body"])
+async def test_the_gateway_keeps_the_object_until_the_client_leaves(
+    shop: Shop, method: str, stall: str
+) -> None:
+    gateway = Gateway()
+    gateway.host(shop, Shop)
+    requests = asyncio.Queue[Message]()
+    requests.put_nowait({"type": "http.request"})
+    has_stalled = asyncio.Event()
+
+    async def send(message: Message) -> None:
+        if message["type"] == stall:
+            has_stalled.set()
+            await asyncio.Event().wait()
+
+    scope = {
+        "type": "http",
+        "method": "POST",
+        "path": f"/Shop/{method}",
+        "headers": [(b"host", b"localhost")],
+    }
+    with contextlib.closing(gateway):
+        async with served(shop) as stub:
+            export = asyncio.ensure_future(gateway(scope, requests.get, send))
+            await has_stalled.wait()
+            order = asyncio.ensure_future(anext(stub.order()))
+            await asyncio.wait([order], timeout=JOIN_TIME)
+            requests.put_nowait({"type": "http.disconnect"})
+            await export
+            await order
+            await asyncio.to_thread(shop.has_rolled_back.wait)
+
+    assert 1 == shop.count()
+
+
+class Service:
+    """Has no connection of its own, although it has the methods of one."""
+
+    def commit(self) -> None: ...
+
+    def rollback(self) -> None: ...
+
+
+def suspended_in(manager: Any) -> Iterator[None]:
+    def inner(managers: list[Any]) -> Iterator[None]:
+        with managers.pop():
+            yield
+
+    def outer(managers: list[Any]) -> Iterator[None]:
+        yield from inner(managers)
+
+    generator = outer([manager])
+    next(generator)
+    return generator
+
+
+@pytest.mark.parametrize("place", ["attribute", "helper", "class", "module", "with block"])
+def test_a_connection_is_found(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    service: Any = Service()
+    with contextlib.closing(new_database()) as database:
+        variables = [suspended_in(database)] if place == "with block" else []
+        owner, value = {
+            "attribute": (service, database),
+            "helper": (service, types.SimpleNamespace(shards={"a": database})),
+            "class": (Service, database),
+            "module": (sys.modules[__name__], database),
+            "with block": (service, None),
+        }[place]
+        monkeypatch.setattr(owner, "held", value, raising=False)
+
+        assert not has_open_transaction(service, variables)
+        database.execute("BEGIN")
+        assert has_open_transaction(service, variables)
+        variables.clear()
+
+
+def test_a_closed_connection_has_no_transaction() -> None:
+    database = new_database()
+    database.close()
+
+    assert not has_open_transaction(Service(), [database])
+
+
+def test_a_connection_that_cannot_report_its_state_may_have_a_transaction() -> None:
+    assert has_open_transaction(Service(), [Service()])
+
+
+async def test_a_method_that_waits_for_an_item_keeps_a_connection_of_another_module() -> None:
+    hidden = [new_database()]
+
+    class Importer:
+        async def load(self, rows: AsyncIterator[int]) -> None:
+            database = hidden[0]
+            database.execute("BEGIN")
+            has_begun.set()
+            await anext(rows)
+            database.execute("ROLLBACK")
+
+        async def order(self) -> AsyncIterator[None]:
+            hidden[0].execute("INSERT INTO orders VALUES (1)")
+            yield
+
+    async def rows() -> AsyncIterator[int]:
+        await has_begun.wait()
+        orders.append(asyncio.ensure_future(anext(stub.order())))
+        await asyncio.wait(orders, timeout=JOIN_TIME)
+        yield 1
+
+    has_begun = asyncio.Event()
+    orders: list[asyncio.Future[None]] = []
+    with contextlib.closing(hidden[0]):
+        async with served(Importer()) as stub:
+            await stub.load(rows())
+            await orders[0]
+
+        assert [(1,)] == hidden[0].execute("SELECT * FROM orders").fetchall()
