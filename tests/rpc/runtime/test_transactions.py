@@ -15,6 +15,8 @@ from starlette.types import Message
 import liferaft
 from liferaft.http import Gateway
 from liferaft.rpc.runtime.transactions import has_open_transaction
+from liferaft.rpc.runtime.turns import BlockingItems, Turn, TurnQueue
+from liferaft.rpc.schema.interface import Interface
 from tests.rpc.runtime.test_turns import served
 
 JOIN_TIME = 0.1
@@ -140,6 +142,16 @@ async def test_the_gateway_keeps_the_object_until_the_client_leaves(
             await asyncio.to_thread(shop.has_rolled_back.wait)
 
     assert 1 == shop.count()
+
+
+def test_a_blocking_iterator_asks_for_a_transaction_on_its_own_thread(shop: Shop) -> None:
+    queue = TurnQueue(shop)
+    items = BlockingItems(shop.export(), Turn(queue, Interface.of(Shop).methods["export"]))
+
+    next(items)
+    assert queue.holder is not None
+    items.close()
+    assert queue.holder is None
 
 
 class Service:

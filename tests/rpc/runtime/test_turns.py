@@ -224,6 +224,31 @@ async def test_a_reference_shares_the_queue_of_the_served_object() -> None:
 
 
 @LOOPTIME
+async def test_a_reference_that_bypasses_the_queue_of_its_object_is_logged_once(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    class Office:
+        async def desk(self) -> Desk:
+            return desk
+
+        async def itself(self) -> Desk:
+            return own
+
+    class Reception(Office, Desk):
+        pass
+
+    desk, own = Desk(), Reception()
+    async with served(desk), served(own) as stub:
+        await (await stub.itself()).work("a", 0)
+        assert [] == caplog.messages
+        reference = await stub.desk()
+        await reference.work("b", 0)
+        await reference.work("c", 0)
+
+    assert 1 == caplog.text.count("a Desk is served under its own name")
+
+
+@LOOPTIME
 async def test_two_servers_and_a_gateway_share_the_queue_of_one_object() -> None:
     desk = Desk()
     async with served(desk) as first, served(desk) as second, over_http(desk) as client:

@@ -53,7 +53,7 @@ from liferaft.rpc.runtime.references import ReferenceTable, Target
 from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.runtime.stuck_calls import Occupant, StuckCalls
 from liferaft.rpc.runtime.threads import ThreadPool
-from liferaft.rpc.runtime.turns import Turn, TurnQueue
+from liferaft.rpc.runtime.turns import Turn, TurnQueue, warn_of_second_queue
 from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import Interface, MethodSignature
@@ -314,7 +314,8 @@ class ObjectDispatcher:
             return
         function, is_async = target.function(signature)
         job = _Notification(signature.prepare(function, values), None, name=method)
-        job.turn = self._turn_for(signature)
+        if (queue := self.workers.queue) is not None:
+            job.turn = Turn(queue, signature)
         if notification.metadata or target.contexts:
             # Use the call chain only to choose the context. `job.chain` stays empty, because the
             # sender does not wait for a one-way call and so cannot deadlock on it.
@@ -462,7 +463,12 @@ class ObjectDispatcher:
 
     def _target(self, session: bytes, name: str) -> Target:
         """Return the object with this name; raises `NoSuchObject`."""
-        return self.references.target(session, name) if "#" in name else self._own
+        if "#" not in name:
+            return self._own
+        target = self.references.target(session, name)
+        if not self._is_called_back:
+            warn_of_second_queue(target.value, self.workers.queue)
+        return target
 
     async def stop(self) -> None:
         """Cancel running calls, wait for those that cannot be cancelled, and stop the threads."""
@@ -502,6 +508,7 @@ class ObjectDispatcher:
             request.answer(encode_failure(number, error))
             return
         function, is_async = target.function(signature)
+        queue = self.workers.queue
         execution = _Execution(
             signature.prepare(function, values),
             request.deadline,
@@ -511,7 +518,7 @@ class ObjectDispatcher:
             number=number,
             size_bytes=len(request.frame),
             signature=signature,
-            turn=self._turn_for(signature),
+            turn=None if queue is None else Turn(queue, signature),
         )
         if call.metadata or target.contexts:
             execution.chain = call_chain.take_from(call.metadata)
@@ -523,10 +530,6 @@ class ObjectDispatcher:
             execution.given = given
             is_async = self._prepare(execution, target, values)
         self.workers.start(execution, is_async=is_async)
-
-    def _turn_for(self, signature: MethodSignature) -> Turn | None:
-        queue = self.workers.queue
-        return None if queue is None else Turn(queue, signature)
 
     def _decode(self, signature: MethodSignature, arguments: msgspec.Raw) -> tuple[Any, ...]:
         if self.adapters and (adapter := self.adapters.get(signature.key)) is not None:

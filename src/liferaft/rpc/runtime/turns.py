@@ -84,6 +84,18 @@ def queue_of(implementation: object, interface: type) -> "TurnQueue | None":
         return _queues.setdefault(id(implementation), TurnQueue(implementation))
 
 
+def warn_of_second_queue(implementation: object, used: "TurnQueue | None") -> None:
+    """Log once that a reference reaches a serial object without the object's own queue."""
+    own = _queues.get(id(implementation))
+    if own is not None and own is not used and not own.is_bypassed:
+        own.is_bypassed = True
+        logger.warning(
+            "a %s is served under its own name, and another object has returned a reference to it."
+            " Calls by name and by reference may overlap: return its name instead, or use a lock",
+            type(implementation).__name__,
+        )
+
+
 class TurnQueue:
     """The calls of one serial object. The turns change its attributes, while they hold `lock`.
 
@@ -101,6 +113,7 @@ class TurnQueue:
         self.reader: Turn | None = None
         self.waiting: Final[OrderedDict[Turn, dict[Hashable, Callable[[], object]]]] = OrderedDict()
         self.implementation: Final = implementation  # No other object must get its id.
+        self.is_bypassed = False
         self._warned_at: dict[str, float] = {}
 
     @property

@@ -419,44 +419,42 @@ class Workers:
         if job not in self._jobs:
             return
         del self._jobs[job]
-        if job.id:
-            self._ids.remove(job.id)
-            self._nested.discard(job)
         turn = job.turn
-        if turn is None:
-            job.done(outcome)
-        else:
-            self._newly_queued.pop(job, None)
-            self._finish_turn(job, turn, outcome)
+        try:
+            if turn is not None and turn.queue.waiting and not isinstance(outcome, BaseException):
+                self._pass_on_and_reply(job, turn, outcome)
+            else:
+                # Reply first. A single client then does not wait for the release, and the next
+                # call cannot change the attributes of an exception before they are encoded.
+                if self._replies:
+                    self._send_replies()
+                job.done(outcome)
+        finally:
+            if job.id:
+                self._ids.remove(job.id)
+                self._nested.discard(job)
+            if turn is not None:
+                self._newly_queued.pop(job, None)
+                turn.release(CALL)
         if self._idle is not None:
             self._wake_stop()
 
-    def _finish_turn(self, job: Job, turn: Turn, outcome: CallFrame | BaseException) -> None:
-        if isinstance(outcome, BaseException):
-            self._send_replies()
-            try:
-                job.done(outcome)  # This encodes attributes that the next call may change.
-            finally:
-                turn.release(CALL)
-            return
+    def _pass_on_and_reply(self, job: Job, turn: Turn, reply: CallFrame) -> None:
         turn.release(CALL)
-        if turn.queue.waiting:
-            self._replies.append((job, outcome))
-            if self._reply_timer is None:
-                loop = asyncio.get_running_loop()
-                self._reply_timer = loop.call_later(REPLY_DELAY, self._send_replies)
-        else:
-            if self._replies:
-                self._send_replies()
-            job.done(outcome)
+        self._replies.append((job, reply))
+        if not turn.queue.waiting:
+            self._send_replies()
+        elif self._reply_timer is None:
+            loop = asyncio.get_running_loop()
+            self._reply_timer = loop.call_later(REPLY_DELAY, self._send_replies)
 
     def _send_replies(self) -> None:
         if self._reply_timer is not None:
             self._reply_timer.cancel()
             self._reply_timer = None
-            replies, self._replies = self._replies, []
-            for job, outcome in replies:
-                job.done(outcome)
+        replies, self._replies = self._replies, []
+        for job, outcome in replies:
+            job.done(outcome)
 
     def _part_ended(self, part: futures.Future[Any]) -> None:
         del self._parts[part]
