@@ -385,16 +385,17 @@ def test_a_class_whose_wrapper_hides_a_role_in_a_table_is_refused(decorators: st
             def wipe(self): ...
             @liferaft.role("admin")
             def keys(self): ...
+            def _find(self, number, functions=table): ...
         class Overriding(Vault):
             def wipe(self): ...
             def keys(self): ...
     """)
 
-    with pytest.raises(InterfaceError, match="a decorator in Vault hides the role admin"):
+    with pytest.raises(InterfaceError, match="a method of Vault has lost the role admin"):
         Interface.of(own.Vault)
-    with pytest.raises(InterfaceError, match="a decorator in Vault hides the role admin"):
+    with pytest.raises(InterfaceError, match="a method of Vault has lost the role admin"):
         Interface.of(own.Overriding)
-    with pytest.raises(InterfaceError, match="a decorator in Vault hides the role admin"):
+    with pytest.raises(InterfaceError, match="a method of Vault has lost the role admin"):
         roles_on(own.Vault().wipe)
 
 

@@ -36,8 +36,9 @@ class Roles(frozenset[str]):
 
 
 _WRITTEN: Final = "_abc_liferaft_roles"
-"""The attribute of a class that lists the roles on the methods in its body. With this prefix,
-`typing` does not count it among the members of a Protocol."""
+"""The attribute of a class that lists the roles on the methods in its body, each with the names
+that the body had defined before. With this prefix, `typing` does not count the attribute among the
+members of a Protocol."""
 
 
 def mark_roles(decorated: object, names: Iterable[str]) -> None:
@@ -48,7 +49,8 @@ def mark_roles(decorated: object, names: Iterable[str]) -> None:
     while frame is not None and frame.f_code.co_flags & inspect.CO_OPTIMIZED:  # a function
         frame = frame.f_back
     if frame is not None and "__qualname__" in frame.f_locals and not inspect.isclass(decorated):
-        frame.f_locals.setdefault(_WRITTEN, []).append(roles)
+        written = frame.f_locals.setdefault(_WRITTEN, [])
+        written.append((roles, frozenset(frame.f_locals)))
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
@@ -200,21 +202,23 @@ def _is_defined_as(member: object, qualified_name: str) -> bool:
 
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _refuse_lost_roles(owner: type) -> None:
-    """Raise `InterfaceError` if no method shows a role that stands in the body of a class."""
-    if not (written := vars(owner).get(_WRITTEN)):
-        return
-    forms = []
-    for name, member in vars(owner).items():
-        if isinstance(member, property):
-            forms += [member.fget, member.fset, member.fdel]
-        elif hasattr(type(member), "__get__") or callable(member):
-            forms += [member, *overloads_of(owner, name, member)]
-    shown = {id(mark) for each in forms for mark in _hidden_marks(each) + _held_marks(each)}
-    if lost := [name for each in written if id(each) not in shown for name in each]:
-        raise InterfaceError(
-            f"a decorator in {owner.__name__} hides the role {' or '.join(sorted(set(lost)))} of a"
-            " method: put @liferaft.role above that decorator, or let it use functools.wraps"
-        )
+    """Raise `InterfaceError` if a method does not show the role that stands above its `def`."""
+    for roles, earlier in vars(owner).get(_WRITTEN, ()):
+        name = next((each for each in vars(owner) if each not in earlier), "")
+        forms = [vars(owner).get(name)]
+        # A setter and an overload repeat a name.
+        for other, member in vars(owner).items():
+            if type(member) is property and (other in earlier or other == name):
+                forms += [member.fget, member.fset, member.fdel]
+            elif len(overloads := overloads_of(owner, other, member)) > 1:
+                forms += [member, *overloads]
+        shown = [mark for each in forms for mark in _hidden_marks(each) + _held_marks(each)]
+        if roles and not any(mark is roles for mark in shown):
+            raise InterfaceError(
+                f"a method of {owner.__name__} has lost the role {' or '.join(sorted(roles))},"
+                " because it was replaced, or a decorator hides it: put @liferaft.role above that"
+                " decorator, or let the decorator use functools.wraps"
+            )
 
 
 def _held_marks(wrapper: object) -> list[frozenset[str]]:
