@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -139,6 +139,9 @@ class Route:
         return iter(items) if self._is_blocking else _async_items(items)
 
 
+_FIRST_ITEM: Final = "first item"
+
+
 class _Json(bytes):
     """A result that is encoded already."""
 
@@ -177,7 +180,11 @@ class SerialRoute(Route):
             thread = CallThread(functools.partial(turn.submit, self._threads.start))
             result = await self._run(arguments, thread, lambda items: BlockingItems(items, turn))
             if self.is_streaming:
-                return ItemsInTurns(aiter(result), turn, self._freeze)
+                items = ItemsInTurns(aiter(result), turn, self._freeze)
+                # The method may have opened a transaction, so keep the object for the first item.
+                turn.hold(_FIRST_ITEM)
+                asyncio.get_running_loop().call_soon(turn.release, _FIRST_ITEM)
+                return items
             return self._freeze(result)
         finally:
             turn.release(self)

@@ -36,6 +36,15 @@ class Shop:
         finally:
             has_rolled_back.set()
 
+    def export_by_hand(self) -> Iterator[bytes]:
+        transaction.set_autocommit(False)
+        try:
+            yield from [bytes(100_000)] * 100
+        finally:
+            transaction.rollback()
+            transaction.set_autocommit(True)
+            has_rolled_back.set()
+
     def upload(self, rows: Iterator[int]) -> None:
         with transaction.atomic():
             is_uploading.set()
@@ -74,7 +83,9 @@ UPLOAD = """
 
 
 @pytest.mark.parametrize(
-    "program", [EXPORT, UPLOAD], ids=["a stream that yields", "a method that waits for an item"]
+    "program",
+    [EXPORT, EXPORT.replace("export", "export_by_hand"), UPLOAD],
+    ids=["a stream that yields", "without autocommit", "a method that waits for an item"],
 )
 def test_a_transaction_is_not_shared(program: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", SHOP + program]

@@ -14,9 +14,10 @@ from starlette.types import Message
 
 import liferaft
 from liferaft.http import Gateway
-from liferaft.rpc.runtime.transactions import has_open_transaction
+from liferaft.rpc.runtime.transactions import ENTRIES_MAX, REFERENCES_MAX, Connections
 from liferaft.rpc.runtime.turns import BlockingItems, Turn, TurnQueue
 from liferaft.rpc.schema.interface import Interface
+from tests.rpc.runtime import test_turns
 from tests.rpc.runtime.test_turns import served
 
 JOIN_TIME = 0.1
@@ -31,6 +32,8 @@ def new_database() -> sqlite3.Connection:
 
 class Shop:
     def __init__(self) -> None:
+        self.is_exporting = threading.Event()
+        self.may_export = threading.Event()
         self.has_rolled_back = threading.Event()
         self._database = new_database()
 
@@ -58,6 +61,18 @@ class Shop:
         with self._rolled_back():
             for _ in range(100):
                 yield bytes(100_000)
+
+    def export_begun(self) -> Iterator[bytes]:
+        self.is_exporting.set()
+        self.may_export.wait()
+        stack = contextlib.ExitStack()
+        stack.enter_context(self._rolled_back())
+
+        def blocks() -> Iterator[bytes]:
+            with stack:
+                yield from [bytes(100_000)] * 100
+
+        return blocks()
 
     def export_afterwards(self) -> Iterator[bytes]:
         with self._rolled_back():
@@ -98,6 +113,22 @@ async def test_the_rollback_of_a_stream_leaves_another_write_alone(shop: Shop, m
         await order
 
     assert 1 == shop.count()
+
+
+async def test_no_call_runs_between_a_method_and_its_first_item(shop: Shop) -> None:
+    async with served(shop) as stub:
+        stream = stub.export_begun()
+        first = asyncio.ensure_future(anext(stream))
+        await asyncio.to_thread(shop.is_exporting.wait)
+        count = asyncio.ensure_future(stub.count())
+        await asyncio.wait([count], timeout=JOIN_TIME)
+        shop.may_export.set()
+        await first
+        await asyncio.wait([count], timeout=JOIN_TIME)
+
+        assert not count.done()
+        await stream.aclose()
+        await count
 
 
 async def test_a_stream_releases_the_object_when_its_transaction_has_ended(shop: Shop) -> None:
@@ -157,9 +188,15 @@ def test_a_blocking_iterator_asks_for_a_transaction_on_its_own_thread(shop: Shop
 class Service:
     """Has no connection of its own, although it has the methods of one."""
 
+    def cursor(self) -> None: ...
+
     def commit(self) -> None: ...
 
     def rollback(self) -> None: ...
+
+
+def has_open_transaction(implementation: object, variables: list[Any]) -> bool:
+    return Connections(implementation).has_open_transaction(variables)
 
 
 def suspended_in(manager: Any) -> Iterator[None]:
@@ -175,16 +212,22 @@ def suspended_in(manager: Any) -> Iterator[None]:
     return generator
 
 
-@pytest.mark.parametrize("place", ["attribute", "helper", "class", "module", "with block"])
+@pytest.mark.parametrize(
+    "place", ["attribute", "helper", "class", "module", "other class", "other module", "with block"]
+)
 def test_a_connection_is_found(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     service: Any = Service()
     with contextlib.closing(new_database()) as database:
         variables = [suspended_in(database)] if place == "with block" else []
+        local = threading.local()
+        local.database = database
         owner, value = {
             "attribute": (service, database),
-            "helper": (service, types.SimpleNamespace(shards={"a": database})),
+            "helper": (service, types.SimpleNamespace(shards={"a": [local]})),
             "class": (Service, database),
             "module": (sys.modules[__name__], database),
+            "other class": (Shop, database),
+            "other module": (test_turns, database),
             "with block": (service, None),
         }[place]
         monkeypatch.setattr(owner, "held", value, raising=False)
@@ -206,8 +249,33 @@ def test_a_connection_that_cannot_report_its_state_may_have_a_transaction() -> N
     assert has_open_transaction(Service(), [Service()])
 
 
+def test_a_served_object_is_no_connection() -> None:
+    service = Service()
+
+    assert not has_open_transaction(service, [service])
+
+
+@pytest.mark.parametrize("name", ["in_transaction", "is_in_transaction"])
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_session_reports_its_state_by_a_method(name: str, is_open: bool) -> None:
+    session = type("Session", (), {"execute": None, name: lambda _: is_open})()
+
+    assert is_open == has_open_transaction(Service(), [session])
+
+
+def test_a_transaction_object_is_no_connection() -> None:
+    transaction = type("Transaction", (), {"commit": None, "rollback": None})()
+
+    assert not has_open_transaction(Service(), [transaction])
+
+
+def test_the_search_leaves_out_large_data() -> None:
+    assert not has_open_transaction(Service(), [[Service()] * (ENTRIES_MAX + 1)])
+    assert not has_open_transaction(Service(), [*range(REFERENCES_MAX), Service()])
+
+
 async def test_a_method_that_waits_for_an_item_keeps_a_connection_of_another_module() -> None:
-    hidden = [new_database()]
+    hidden = [new_database()] * (ENTRIES_MAX + 1)
 
     class Importer:
         async def load(self, rows: AsyncIterator[int]) -> None:
@@ -235,3 +303,14 @@ async def test_a_method_that_waits_for_an_item_keeps_a_connection_of_another_mod
             await orders[0]
 
         assert [(1,)] == hidden[0].execute("SELECT * FROM orders").fetchall()
+
+
+@pytest.mark.parametrize(
+    ("status", "is_closed", "expected"), [(0, False, False), (2, False, True), (4, True, False)]
+)
+def test_psycopg_reports_the_status_of_libpq(status: int, is_closed: bool, expected: bool) -> None:
+    connection = type("Connection", (Service,), {"__module__": "psycopg"})()
+    connection.closed = is_closed
+    connection.info = types.SimpleNamespace(transaction_status=status)
+
+    assert expected == has_open_transaction(Service(), [connection])

@@ -43,8 +43,11 @@ def call_like_a_request(function: Callable[[], ResultT]) -> ResultT:
 
 
 def is_in_transaction() -> bool:
-    """Return whether this thread is inside a block of `transaction.atomic`."""
-    return "django.db" in sys.modules and any(each.in_atomic_block for each in _connections())
+    """Return whether this thread is inside `transaction.atomic`, or has switched autocommit off."""
+    return "django.db" in sys.modules and any(
+        each.in_atomic_block or (each.connection is not None and not each.autocommit)
+        for each in _connections()
+    )
 
 
 def connection_handler() -> Any:

@@ -615,7 +615,9 @@ async def run_streaming(
             begin = functools.partial(BlockingItems, items, job.turn)  # `iter` may block too.
             items = _ReadAhead(await thread().run(begin), codec, thread())
         if job.turn is not None:
-            job.turn.release(CALL)  # From now on, each item takes its own turn.
+            # Each item takes its own turn. The first does so before this release, because the
+            # method may have opened a transaction.
+            asyncio.get_running_loop().call_soon(job.turn.release, CALL)
         await streams.send_result(items)
 
 

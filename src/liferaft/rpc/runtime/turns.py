@@ -23,7 +23,7 @@ from liferaft.errors import InterfaceError
 from liferaft.operating_system import after_fork
 from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
 from liferaft.rpc.runtime.threads import Start, call_on_loop, close_iterator, complete, do_nothing
-from liferaft.rpc.runtime.transactions import has_open_transaction, variables_of_caller
+from liferaft.rpc.runtime.transactions import Connections, variables_of_caller
 from liferaft.rpc.schema.interface import MethodSignature
 
 logger = logging.getLogger("liferaft.rpc")
@@ -167,20 +167,21 @@ class Turn:
     of them. So a function on a thread keeps the object after the call's task was cancelled.
     """
 
-    __slots__ = ("_keys", "_last", "blocker", "method", "queue", "task", "thread", "wait_count")
+    # Most calls never set these, so the defaults are in the class.
+    wait_count = 0
+    """How often the turn has got the object after a wait."""
+    blocker: MethodSignature | None = None
+    """The method behind which this call was when its client was told that it waits."""
+    task: object = None
+    """The task in which the method runs. `thread` is the same for a method with a stream."""
+    thread: threading.Thread | None = None
+    _last: Future[Any] | None = None
+    _connections: Connections | None = None
 
     def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
         self.queue: Final = queue
         self.method = method
-        self.wait_count = 0
-        """How often the turn has got the object after a wait."""
-        self.blocker: MethodSignature | None = None
-        """The method behind which this call was when its client was told that it waits."""
-        self.task: object = None
-        """The task in which the method runs. `thread` is the same for a method with a stream."""
-        self.thread: threading.Thread | None = None
         self._keys: set[Hashable] = set()
-        self._last: Future[Any] | None = None
 
     @property
     def gives_stream(self) -> bool:
@@ -300,8 +301,9 @@ class Turn:
         return is_method and not self.has_open_transaction(variables_of_caller())
 
     def has_open_transaction(self, variables: Iterable[object]) -> bool:
-        """See `transactions.has_open_transaction`."""
-        return has_open_transaction(self.queue.implementation, variables)
+        """See `Connections`."""
+        self._connections = self._connections or Connections(self.queue.implementation)
+        return self._connections.has_open_transaction(variables)
 
 
 class BlockingItems(Iterator[Any]):
