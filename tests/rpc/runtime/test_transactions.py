@@ -14,7 +14,7 @@ from starlette.types import Message
 
 import liferaft
 from liferaft.http import Gateway
-from liferaft.rpc.runtime.transactions import ENTRIES_MAX, REFERENCES_MAX, Connections
+from liferaft.rpc.runtime.transactions import ENTRIES_MAX, REFERENCES_MAX, has_open_transaction
 from liferaft.rpc.runtime.turns import BlockingItems, Turn, TurnQueue
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.runtime import test_turns
@@ -195,10 +195,6 @@ class Service:
     def rollback(self) -> None: ...
 
 
-def has_open_transaction(implementation: object, variables: list[Any]) -> bool:
-    return Connections(implementation).has_open_transaction(variables)
-
-
 def suspended_in(manager: Any) -> Iterator[None]:
     def inner(managers: list[Any]) -> Iterator[None]:
         with managers.pop():
@@ -267,6 +263,24 @@ def test_a_transaction_object_is_no_connection() -> None:
     transaction = type("Transaction", (), {"commit": None, "rollback": None})()
 
     assert not has_open_transaction(Service(), [transaction])
+
+
+def test_an_installed_application_is_searched(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys.modules[__name__], "__file__", "/site-packages/shop.py")
+    monkeypatch.setattr(Service, "held", Service(), raising=False)
+
+    assert has_open_transaction(Service(), [])
+
+
+def test_the_search_runs_no_code_of_the_application() -> None:
+    def fail(*_: object) -> None:
+        raise KeyError
+
+    rows = type("Rows", (list,), {"__len__": fail})()
+    record = type("Meta", (type,), {"__getattr__": fail})("Record", (), {})()
+    lazy = type("Lazy", (types.ModuleType,), {"__getattribute__": fail})("lazy")
+
+    assert not has_open_transaction(Service(), [rows, record, lazy])
 
 
 def test_the_search_leaves_out_large_data() -> None:

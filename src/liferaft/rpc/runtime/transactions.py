@@ -16,22 +16,23 @@ import inspect
 import itertools
 import sys
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from types import FrameType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from liferaft.rpc.context.django import is_in_transaction
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 
 REFERENCES_MAX: Final = 5_000
-"""One search follows at most this many references, which takes about a millisecond."""
+"""One search follows at most this many references."""
 
-ENTRIES_MAX: Final = 100
+ENTRIES_MAX: Final = 200
 """A larger collection is taken for data, and is not searched."""
 
 _PLAIN: Final = (str, bytes, int, float, type(None), FunctionType, FrameType)
 _COLLECTIONS: Final = (dict, list, tuple, set, frozenset, deque)
 _STATES: Final = ("in_transaction", "is_in_transaction")
+_OTHER_DRIVERS: Final = ("asyncpg", "apsw")  # They lack the `apilevel` of PEP 249.
 
 _PACKAGES_NOT_SEARCHED: Final = ("liferaft", "asyncio", "logging", "typing", "django")
 """They lead to the connections of unrelated objects. `is_in_transaction` asks Django itself."""
@@ -44,43 +45,40 @@ class _Kind(enum.Enum):
     OTHER = enum.auto()
 
 
-class Connections:
-    """The database connections that one call of an object can reach."""
+def has_open_transaction(implementation: object, variables: Iterable[object]) -> bool:
+    """Return whether an object, or its code with these `variables`, may be inside a transaction.
 
-    def __init__(self, implementation: object) -> None:
-        self._implementation = implementation
-        cls = type(implementation)
-        # Modules are large and rarely get a new connection, so they are searched only once.
-        module = getattr(sys.modules.get(cls.__module__), "__dict__", {})
-        self._global = self._reachable_from([*cls.__mro__, *module.values()], has_namespaces=True)
+    A suspended generator stands for its own variables. Call this on the thread of the code, because
+    some libraries have a transaction for each thread.
+    """
+    if not _is_driver_loaded(len(sys.modules)):
+        return False
+    cls = type(implementation)
+    # Each search has its own limit, so that the object's data cannot hide a global connection.
+    near = _connections(implementation, [*variables, *gc.get_referents(implementation)])
+    far = _connections(implementation, [*cls.__mro__, sys.modules.get(cls.__module__)])
+    return is_in_transaction() or any(map(_reports_transaction, itertools.chain(near, far)))
 
-    def has_open_transaction(self, variables: Iterable[object]) -> bool:
-        """Return whether code with these `variables` may be inside a transaction.
 
-        A suspended generator stands for its own variables. Call this on the thread of the code,
-        because some libraries have a transaction for each thread.
-        """
-        roots = [*variables, *gc.get_referents(self._implementation)]
-        near = self._reachable_from(roots, has_namespaces=False)
-        return is_in_transaction() or any(map(_reports_transaction, near + self._global))
-
-    def _reachable_from(self, found: list[Any], *, has_namespaces: bool) -> list[Any]:
-        connections = []
-        seen = {id(self._implementation)}  # It may offer `commit` and `cursor` to its own clients.
-        for each in itertools.islice(found, REFERENCES_MAX):  # The list grows meanwhile.
-            cls: type = type(each)  # `isinstance` would evaluate a lazy proxy.
-            kind = _kind_of(cls)
-            if kind is None or id(each) in seen:
-                continue
-            seen.add(id(each))
-            if kind is _Kind.NAMESPACE:
-                if has_namespaces and _is_of_application(each):
-                    found += vars(each).values()
-            elif kind is not _Kind.COLLECTION or len(each) <= ENTRIES_MAX:
-                found += gc.get_referents(each)
-            if kind is _Kind.CONNECTION:
-                connections.append(each)
-        return connections
+def _connections(implementation: object, found: list[Any]) -> Iterator[Any]:
+    """Yield the connections that can be reached from `found`. This runs none of the user's code."""
+    own_package = type(implementation).__module__.partition(".")[0]
+    seen = {id(implementation)}  # It may offer `commit` and `cursor` to its own clients.
+    for each in itertools.islice(found, REFERENCES_MAX):  # The list grows meanwhile.
+        cls: type = type(each)  # `isinstance` would evaluate a lazy proxy.
+        kind = _kind_of(cls)
+        if kind is None or id(each) in seen:
+            continue
+        seen.add(id(each))
+        if kind is _Kind.CONNECTION:
+            yield each
+        if len(found) >= REFERENCES_MAX:
+            continue
+        if kind is _Kind.NAMESPACE:
+            if _is_of_application(each, own_package):
+                found += _names_in(each).values()
+        elif kind is not _Kind.COLLECTION or _length_of(each) <= ENTRIES_MAX:
+            found += gc.get_referents(each)
 
 
 def variables_of_caller() -> list[object]:
@@ -99,13 +97,35 @@ def _is_own(frame: FrameType) -> bool:
     return str(frame.f_globals.get("__name__")).startswith(("liferaft.", "asyncio."))
 
 
-def _is_of_application(namespace: type | ModuleType) -> bool:
-    """Return whether a class or a module is neither Python's nor that of an installed library."""
-    module = sys.modules.get(namespace.__module__) if isinstance(namespace, type) else namespace
-    names = getattr(module, "__dict__", {})
+@functools.lru_cache(maxsize=1)
+def _is_driver_loaded(module_count: int) -> bool:
+    """Return whether the program can have a connection at all. Most need no search."""
+    del module_count  # It only ends the cache after an import.
+    modules = sys.modules.copy()
+    is_of_pep_249 = any("apilevel" in _names_in(each) for each in modules.values())
+    return is_of_pep_249 or not modules.keys().isdisjoint(_OTHER_DRIVERS)
+
+
+def _names_in(namespace: object) -> Mapping[str, Any]:
+    """Return the `__dict__` of a class or a module. `vars` would execute a lazy module."""
+    if issubclass(type(namespace), ModuleType):
+        return cast("dict[str, Any]", object.__getattribute__(namespace, "__dict__"))
+    return vars(namespace) if issubclass(type(namespace), type) else {}
+
+
+def _length_of(collection: Any) -> int:
+    base = next(each for each in _COLLECTIONS if issubclass(type(collection), each))
+    return base.__len__(collection)
+
+
+def _is_of_application(namespace: Any, own_package: str) -> bool:
+    """Return whether a class or a module is neither Python's nor that of another library."""
+    is_class = issubclass(type(namespace), type)
+    names = _names_in(sys.modules.get(namespace.__module__) if is_class else namespace)
     package = str(names.get("__name__")).partition(".")[0]
-    is_library = "-packages" in str(names.get("__file__"))
-    return not (is_library or package in sys.stdlib_module_names or package == "liferaft")
+    if package in sys.stdlib_module_names or package == "liferaft":
+        return False
+    return package == own_package or "-packages" not in str(names.get("__file__"))
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
@@ -116,9 +136,13 @@ def _kind_of(cls: type) -> _Kind | None:
         return None
     if issubclass(cls, _COLLECTIONS):
         return _Kind.COLLECTION
-    is_of_pep_249 = all(hasattr(cls, name) for name in ("cursor", "commit", "rollback"))
-    is_other = hasattr(cls, "execute") and any(hasattr(cls, name) for name in _STATES)
-    return _Kind.CONNECTION if is_of_pep_249 or is_other else _Kind.OTHER
+    names = {name for base in cls.__mro__ for name in vars(base)}
+    if "execute" in names and not names.isdisjoint(_STATES):
+        return _Kind.CONNECTION
+    # SQLAlchemy's adapters cannot report their state, but its connections and sessions do.
+    is_of_pep_249 = {"cursor", "commit", "rollback"} <= names
+    is_adapter = str(cls.__module__).startswith("sqlalchemy.")
+    return _Kind.CONNECTION if is_of_pep_249 and not is_adapter else _Kind.OTHER
 
 
 def _reports_transaction(connection: Any) -> bool:

@@ -23,7 +23,7 @@ from liferaft.errors import InterfaceError
 from liferaft.operating_system import after_fork
 from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
 from liferaft.rpc.runtime.threads import Start, call_on_loop, close_iterator, complete, do_nothing
-from liferaft.rpc.runtime.transactions import Connections, variables_of_caller
+from liferaft.rpc.runtime.transactions import has_open_transaction, variables_of_caller
 from liferaft.rpc.schema.interface import MethodSignature
 
 logger = logging.getLogger("liferaft.rpc")
@@ -176,7 +176,6 @@ class Turn:
     """The task in which the method runs. `thread` is the same for a method with a stream."""
     thread: threading.Thread | None = None
     _last: Future[Any] | None = None
-    _connections: Connections | None = None
 
     def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
         self.queue: Final = queue
@@ -301,9 +300,8 @@ class Turn:
         return is_method and not self.has_open_transaction(variables_of_caller())
 
     def has_open_transaction(self, variables: Iterable[object]) -> bool:
-        """See `Connections`."""
-        self._connections = self._connections or Connections(self.queue.implementation)
-        return self._connections.has_open_transaction(variables)
+        """See `transactions.has_open_transaction`."""
+        return has_open_transaction(self.queue.implementation, variables)
 
 
 class BlockingItems(Iterator[Any]):

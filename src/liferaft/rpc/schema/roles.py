@@ -208,7 +208,7 @@ def _refuse_lost_roles(owner: type) -> None:
         forms = [vars(owner).get(name)]
         # A setter and an overload repeat a name.
         for other, member in vars(owner).items():
-            if type(member) is property and (other in earlier or other == name):
+            if issubclass(type(member), property) and (other in earlier or other == name):
                 forms += [member.fget, member.fset, member.fdel]
             elif len(overloads := overloads_of(owner, other, member)) > 1:
                 forms += [member, *overloads]
