@@ -382,7 +382,7 @@ def test_only_the_role_worker_takes_turns_and_a_backup_keeps_the_actors(
             assert 1 == carts["ann"].add("tea")
             assert "2" == command(f"call Cart.add --key ann tea {worker}")
         stranger = cluster.client()
-        for reads in ("linearizable", "lease", "stale"):
+        for reads in ("linearizable", "stale"):
             store = stranger.stub_creator(ActorStore, reads=reads).connect(stranger.address)
             stack.callback(liferaft.close, store)
             with pytest.raises(liferaft.PermissionDenied):

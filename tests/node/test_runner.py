@@ -14,7 +14,7 @@ from liferaft.operating_system import new_event_loop
 
 
 def test_the_loop_does_not_cache_its_clock() -> None:
-    """The age of a lease or a state must not depend on when the loop iteration began."""
+    """A timeout or an entry's time must not depend on when the loop iteration began."""
 
     async def passed() -> float:
         loop = asyncio.get_running_loop()

@@ -161,7 +161,7 @@ def test_a_session_that_keeps_too_many_replies_is_refused_before_anything_runs()
 
 
 def test_a_declared_exception_is_the_result_of_the_command() -> None:
-    """Trap 47: the exception is stored, and a repeated call gets it."""
+    """Trap 46: the exception is stored, and a repeated call gets it."""
     log = Log()
     machine = machine_after([log.opening(ALICE)])
     entry = log.call(ALICE, 1, "write", "x" * 21)
@@ -174,7 +174,7 @@ def test_a_declared_exception_is_the_result_of_the_command() -> None:
 
 
 def test_an_undeclared_exception_carries_no_path_of_this_machine() -> None:
-    """Trap 46: replicas may be installed in different directories, and must give equal results."""
+    """Trap 45: replicas may be installed in different directories, and must give equal results."""
     log = Log()
     machine = machine_after([log.opening(ALICE)])
 

@@ -52,8 +52,8 @@ def begin_heartbeats(state: RaftState, leader: Leader) -> None:
     if state.now < leader.heartbeat_due:
         return
     leader.heartbeat_due = state.now + state.config.heartbeat_interval
-    # Forget heartbeat rounds that began more than two election timeouts ago. Answers to them can
-    # neither extend the lease nor satisfy check-quorum.
+    # Forget heartbeat rounds that began more than two election timeouts ago. Answers to them cannot
+    # satisfy check-quorum.
     oldest = state.now - 2 * state.config.election_timeout
     for number in [n for n, started in leader.round_started.items() if started < oldest]:
         del leader.round_started[number]

@@ -30,14 +30,14 @@ MUTANTS = (
             "self._admit(name, [key], self._next_token())",
             "self._admit(name, [key], self._last_token)",
         ),
-        failure=48,
+        failure=47,
         test="test_a_lock_is_granted_in_the_order_of_arrival_with_rising_tokens",
         simulation={"recipe": "coordination"},
     ),
     Mutant(
         "accept_an_old_fencing_token",
         Edit("Fence.check", "token < self.greatest", "False"),
-        failure=48,
+        failure=47,
         test="test_trap_48_a_former_holder_cannot_change_the_protected_object",
     ),
     Mutant(
