@@ -45,7 +45,7 @@ del os.O_CLOEXEC, os.O_DIRECTORY, socket.AF_UNIX
 del signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGALRM, signal.setitimer
 os.execve = lambda *_: os._exit(0)  # its parent sees this, whatever the new program returns
 del signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGVTALRM
-del os.sched_yield, os.EX_SOFTWARE, asyncio.SelectorEventLoop.add_signal_handler
+del os.EX_SOFTWARE, asyncio.SelectorEventLoop.add_signal_handler
 numbers = dict((name, n) for name, n in signal.Signals.__members__.items() if hasattr(signal, name))
 signal.Signals = enum.IntEnum("Signals", dict(numbers, CTRL_C_EVENT=0))
 imitate("win32")

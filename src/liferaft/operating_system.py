@@ -192,12 +192,6 @@ def block_during_fork(number: int) -> None:
         os.register_at_fork(before=block, after_in_parent=restore, after_in_child=restore)
 
 
-def yield_core() -> None:
-    """Let the processes that wait for this core run first, except on Windows."""
-    if sys.platform != "win32":
-        os.sched_yield()
-
-
 def has_ended(pid: int) -> bool:
     """Return whether a process has certainly ended. On Windows, the result is always False."""
     if IS_WINDOWS:

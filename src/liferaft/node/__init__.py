@@ -8,7 +8,6 @@
     runner           runs one node in this process, and handles signals
     embedded         `liferaft.Node`, with which an application starts its own node
     process_status   adds the measurements of the process to the node's status
-    shared_core      lets a follower yield its core to a leader on the same machine
     tls_log          reports failed TLS handshakes
     endpoints        /livez, /readyz and /metrics, on threads of their own
     metrics          the status in the format of Prometheus

@@ -37,7 +37,6 @@ from liferaft.node.etcd_process import EtcdProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.node.process_status import ProcessStatus
 from liferaft.node.settings import NodeSettings
-from liferaft.node.shared_core import SharedCore
 from liferaft.node.tls_log import watch_handshakes
 from liferaft.node.watchdog import Watchdog, guarding
 from liferaft.operating_system import dump_stacks_at, existing_signals, new_event_loop
@@ -163,7 +162,6 @@ async def serve_node(
             stack.enter_context(watchdog.watching())
         await node.start()
         stack.push_async_callback(node.stop)
-        node.driver.after_acknowledging = SharedCore().give_way
 
         process = _complete_status(stack, node, disk, recorder, system)
         _serve_state(node)
