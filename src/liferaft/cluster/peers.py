@@ -13,6 +13,8 @@ The log has the addresses of the members. A node that is far behind may not have
 yet, but must still answer a leader that is not listed in its log. So each envelope has the address
 of its sender, and the node also connects to addresses that it knows only from envelopes
 (`reach_announced`).
+
+`connect` gives a stub for any other object of a node, such as the source of its snapshots.
 """
 
 import asyncio
@@ -26,11 +28,6 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 from typing_extensions import TypeForm, override
 
-from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.cluster.blobs.transfer import BLOB_OBJECT, BlobSource
-from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
-from liferaft.cluster.divergence import Reach as ReachReplica
-from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
 from liferaft.cluster.members.envelope import (
     Delivery,
     NodeInfo,
@@ -38,11 +35,8 @@ from liferaft.cluster.members.envelope import (
     detach_large_data,
     encode_envelope,
 )
-from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.member_table import MemberTable
-from liferaft.cluster.members.revocation import REMOVAL_OBJECT, RemovalSource
-from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
-from liferaft.cluster.status.report import NODE_OBJECT, ConnectionStatus
+from liferaft.cluster.status.report import ConnectionStatus
 from liferaft.errors import AddressError, ProtocolError, Unauthenticated, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
@@ -74,6 +68,9 @@ limit is needed because any client can announce addresses if the nodes use no to
 
 NAME_SHOWN_MAX: Final = 80
 """Names from other processes are cut to this many characters in log lines."""
+
+WARNINGS_MAX: Final = 100
+"""A node logs at most this many different reasons for dropped messages."""
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -119,7 +116,7 @@ class PeerConnections:
             return
         # The arguments are encoded below, in one pass with the frame.
         arguments: Any = (cluster, envelope, data)
-        is_large = data or len(envelope) >= LARGE_BYTES
+        is_large = bool(data) or len(envelope) >= LARGE_BYTES
         if is_large:
             arguments = mark_large_bytes(arguments)
         call = Notify(PEER_OBJECT, "deliver", arguments, None)
@@ -163,9 +160,8 @@ class PeerConnections:
                 continue
             self._disconnect(node_id)
             self.addresses[node_id] = address
-            connection = self._connections[node_id] = self._connection(
-                address, Interface.of(RaftPeer), PEER_OBJECT
-            )
+            connection = self._connection(address, Interface.of(RaftPeer), PEER_OBJECT)
+            self._connections[node_id] = connection
             connection.on_refused = partial(self._report_refusal, node_id)
             if self._is_started:
                 connection.open()
@@ -193,51 +189,20 @@ class PeerConnections:
         self._announced[node_id] = None
         return True
 
-    def reach_snapshots(self, node_id: NodeId) -> AbstractAsyncContextManager[SnapshotSource]:
-        """Connect to the `SnapshotSource` of a node; see `_reach_other`."""
-        return self._reach_other(node_id, SnapshotSource, SNAPSHOT_OBJECT)
-
-    def reach_blobs(self, node_id: NodeId) -> AbstractAsyncContextManager[BlobSource]:
-        """Connect to the `BlobSource` of a node; see `_reach_other`."""
-        return self._reach_other(node_id, BlobSource, BLOB_OBJECT)
-
-    def reach_replica(self, node_id: NodeId) -> AbstractAsyncContextManager[ReplicaComparison]:
-        """Connect to a node to compare the states; see `_reach_other`."""
-        return self._reach_other(node_id, ReplicaComparison, COMPARISON_OBJECT)
-
-    def reach_identity(self, address: str) -> AbstractAsyncContextManager[IdentitySource]:
-        """Connect to the node at an address to ask for its identity."""
-        return self._connect(address, IdentitySource, IDENTITY_OBJECT)
-
-    def reach_shutdown(self, node_id: NodeId) -> AbstractAsyncContextManager[ShutdownPeer]:
-        """Connect to a node to announce that this node stops; see `_reach_other`."""
-        return self._reach_other(node_id, ShutdownPeer, SHUTDOWN_OBJECT)
-
-    def reach_admin(self, address: str) -> AbstractAsyncContextManager[NodeAdmin]:
-        """Connect to the node at an address to ask for its status. It may still be starting."""
-        return self._connect(address, NodeAdmin, NODE_OBJECT, waits_for_start=True)
-
-    def reach_removal(self, address: str) -> AbstractAsyncContextManager[RemovalSource]:
-        """Connect to the node at an address to ask whether this node was removed."""
-        return self._connect(address, RemovalSource, REMOVAL_OBJECT)
-
-    def _reach_other(
-        self, node_id: NodeId, interface: TypeForm[StubT], name: str
+    def connect_to_node(
+        self, interface: TypeForm[StubT], name: str, node_id: NodeId
     ) -> AbstractAsyncContextManager[StubT]:
-        """Connect to one of a node's remote objects other than `RaftPeer`; see `_connect`.
-
-        Raises `Unreachable` if the address of the node is unknown.
-        """
+        """Call `connect` with the address of a node. Raises `Unreachable` if that is unknown."""
         address = self.addresses.get(node_id)
         if address is None:
             raise Unreachable(f"no address of node {node_id} is known")
-        return self._connect(address, interface, name)
+        return self.connect(interface, name, address)
 
     @asynccontextmanager
-    async def _connect(
-        self, address: str, interface: TypeForm[StubT], name: str, *, waits_for_start: bool = False
+    async def connect(
+        self, interface: TypeForm[StubT], name: str, address: str, *, waits_for_start: bool = False
     ) -> AsyncIterator[StubT]:
-        """Connect to an object on a separate connection, so that heartbeats are not delayed.
+        """Connect to the object `name` on a separate connection, so that no heartbeat is delayed.
 
         Unless `waits_for_start` is set, a call raises `NothingListens` as soon as the address
         refuses the connection. So a generous deadline costs no time if the node has ended.
@@ -337,7 +302,8 @@ class Mailbox:
         messages = delivery.messages
         if not messages:
             return
-        own, source = self._cluster(), messages[0].source
+        own = self._cluster()
+        source = messages[0].source
         if not own:
             self._invited(source, delivery.source.address)
             return
@@ -352,7 +318,7 @@ class Mailbox:
             if message.target != self._node_id:
                 self._warn_once(f"messages for node {printable(message.target)}")
                 return
-            if message.source != messages[0].source:
+            if message.source != source:
                 self._warn_once("messages of several nodes in one envelope")
                 return
         target_disk = delivery.target_disk
@@ -360,7 +326,7 @@ class Mailbox:
             self._receiver.receive(delivery)
 
     def _warn_once(self, problem: str) -> None:
-        if problem not in self._warned and len(self._warned) < 100:
+        if problem not in self._warned and len(self._warned) < WARNINGS_MAX:
             self._warned.add(problem)
             _log.warning(
                 "node %s of cluster %s got %s, and dropped them: correct the address in --peers,"
@@ -409,17 +375,11 @@ class Peers:
         token: str = "",
     ) -> None:
         self._member_table = member_table
-        self._connections, self._entry_connections = (
-            PeerConnections(addresses, network=network, random=random, token=token)
-            for _ in range(2)
-        )
-        self.reach_snapshots: Final[Reach] = self._connections.reach_snapshots
-        self.reach_blobs: Final = self._connections.reach_blobs
-        self.reach_replica: Final[ReachReplica] = self._connections.reach_replica
-        self.reach_identity: Final = self._connections.reach_identity
-        self.reach_shutdown: Final = self._connections.reach_shutdown
-        self.reach_admin: Final = self._connections.reach_admin
-        self.reach_removal: Final = self._connections.reach_removal
+        create = partial(PeerConnections, addresses, network=network, random=random, token=token)
+        self._connections = create()
+        self._entry_connections = create()
+        self.connect: Final = self._connections.connect
+        self.connect_to_node: Final = self._connections.connect_to_node
         self.status_of: Final = self._connections.status_of
         self.refusing: Final = self._connections.refusing
         self.unreached: Final = self._connections.unreached
@@ -468,8 +428,10 @@ class Peers:
         # were sent earlier.
         others: list[Message] = []
         for message in messages:
-            is_append = type(message) is AppendEntries and not message.is_heartbeat
-            (with_entries if is_append else others).append(message)
+            if type(message) is AppendEntries and not message.is_heartbeat:
+                with_entries.append(message)
+            else:
+                others.append(message)
         if others:
             self._send(self._connections, target, tuple(others))
         if not with_entries:

@@ -16,6 +16,7 @@ from liferaft.cluster.members.addresses import Addresses, read_stored_peers, wri
 from liferaft.cluster.members.auto_join import Contacts, choose_name
 from liferaft.cluster.members.envelope import NodeInfo
 from liferaft.cluster.members.exclusion import check_not_excluded
+from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.peers import PeerConnections
 from liferaft.cluster.status.events import EventLog
@@ -71,7 +72,8 @@ async def with_auto_join(
     token = read_token(config.token) if config.token else ""
     checked = CheckedNetwork.of_node(network, config.tls)
     connections = PeerConnections({}, network=checked, random=random, token=token)
-    contacts = Contacts(config.cluster_name, others, connections.reach_identity)
+    reach = partial(connections.connect, IdentitySource, IDENTITY_OBJECT)
+    contacts = Contacts(config.cluster_name, others, reach)
     configured = Identity(config.cluster_name, own)
     choice = await choose_name(configured, config.data, contacts, disk=disk, random=random)
     if not choice.is_restored:

@@ -14,10 +14,13 @@ import pytest
 
 from liferaft.cluster.engine.apply_queue import SLICE
 from liferaft.cluster.engine.driver import TIMER_RESOLUTION, Driver
-from liferaft.cluster.engine.snapshots import SnapshotPolicy, Snapshots
-from liferaft.cluster.members.envelope import NodeInfo
-from liferaft.cluster.members.member_table import MemberTable
-from liferaft.cluster.peers import Peers
+from liferaft.cluster.engine.snapshots import (
+    SNAPSHOT_OBJECT,
+    SnapshotPolicy,
+    Snapshots,
+    SnapshotSource,
+)
+from liferaft.cluster.peers import PeerConnections
 from liferaft.cluster.status.events import EventLog
 from liferaft.errors import DiskFailed, LiferaftError
 from liferaft.raft.config import RaftConfig
@@ -114,6 +117,7 @@ async def driven(
     )
     event_log = EventLog("a")
     store = SnapshotStore(disk, "/data", "blue")
+    no_peers = PeerConnections({}, network=MemoryNetwork(), random=Random(1))
     world.driver = Driver(
         core=core,
         log=log,
@@ -126,12 +130,7 @@ async def driven(
             disk=disk,
             cluster=lambda: "blue",
             policy=SnapshotPolicy(),
-            reach=Peers(
-                {},
-                network=MemoryNetwork(),
-                random=Random(1),
-                member_table=MemberTable("a", NodeInfo()),
-            ).reach_snapshots,
+            reach=partial(no_peers.connect_to_node, SnapshotSource, SNAPSHOT_OBJECT),
             post=post,
             position=position,
             wait_between_entries=wait,

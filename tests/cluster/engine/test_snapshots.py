@@ -2,16 +2,19 @@
 
 import asyncio
 import logging
+from functools import partial
 from random import Random
 
 import pytest
 
 from liferaft.cluster.engine.snapshots import (
+    SNAPSHOT_OBJECT,
     TAKE_AGAIN_AFTER,
     Position,
     SnapshotPolicy,
     SnapshotProvider,
     Snapshots,
+    SnapshotSource,
     checked_policy,
 )
 from liferaft.cluster.members.envelope import NodeInfo
@@ -335,7 +338,7 @@ async def test_no_snapshot_is_taken_without_a_configuration() -> None:
         disk=disk,
         cluster=lambda: "blue",
         policy=SnapshotPolicy(entries=1),
-        reach=peers.reach_snapshots,
+        reach=partial(peers.connect_to_node, SnapshotSource, SNAPSHOT_OBJECT),
         post=posted.append,
         wait_between_entries=lambda: asyncio.sleep(0),
         position=lambda: Position(10, 1, members[0]),

@@ -42,7 +42,7 @@ THREE = ("n1", "n2", "n3")
 
 def admin_of(node: ClusterNode) -> AdminService:
     assert node.peers is not None
-    return AdminService(node, reach=node.peers.reach_admin)
+    return AdminService(node, reach=node.reach_admin)
 
 
 # Whole clusters.

@@ -48,7 +48,7 @@ def administer(
 ) -> None:
     node_id = cluster.run(cluster.wait_leader)
     node, context = cluster.world.nodes[node_id], cluster.world.machines[node_id].context
-    admin = AdminService(node, reach=node.peers.reach_admin)
+    admin = AdminService(node, reach=node.reach_admin)
     cluster.run(lambda: asyncio.create_task(work(admin), context=context))
     cluster.sleep(1.5)
 
