@@ -34,6 +34,14 @@ MODULES: Final = (
     "liferaft.check",
 )
 PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}
+PRIVATE: Final = {
+    "Client.aclose",
+    "Client.stub_creator",
+    "LocalCluster.admin",
+    "LocalCluster.spawn",
+    "SimulatedClient.aclose",
+}
+"""The methods without an underscore that only other packages of liferaft call."""
 
 
 def exported() -> dict[str, Any]:
@@ -54,6 +62,7 @@ def members(cls: type) -> dict[str, Any]:
         for name in sorted({name for base in own for name in vars(base)})
         if (name in PROTOCOLS or not name.startswith("_"))
         and (isinstance(found := getattr(cls, name), property) or inspect.isroutine(found))
+        and getattr(found, "__qualname__", "") not in PRIVATE
     }
 
 

@@ -1,42 +1,37 @@
-"""The types in the results and parameters of `liferaft` that a program seldom names.
+"""The types that a program receives from `liferaft`, and names only to annotate or to catch them.
 
-Import them for annotations and `match` statements. They are the parts of the status of a cluster
-and of its actors, the results of `Admin`, and the interface of a `network`.
+These are results of `Actors`, `Admin`, `status`, `describe` and `watch`, the interface of a
+`network`, and the exceptions of a node, which reach an application that runs a `Node`.
 """
 
 from typing import TYPE_CHECKING
 
 from liferaft.actors.history_end import HistoryEnd as HistoryEnd
-from liferaft.actors.status import ActorClassStatus as ActorClassStatus
-from liferaft.actors.status import ActorCode as ActorCode
-from liferaft.actors.status import ActorSize as ActorSize
 from liferaft.actors.status import ActorsStatus as ActorsStatus
-from liferaft.actors.status import Deleted as Deleted
-from liferaft.actors.status import FailedCall as FailedCall
-from liferaft.actors.status import FailingMail as FailingMail
-from liferaft.actors.status import LargeActor as LargeActor
-from liferaft.actors.status import RunningMethod as RunningMethod
-from liferaft.actors.status import WorkerStatus as WorkerStatus
-from liferaft.cluster.admin.interface import TakenSnapshot as TakenSnapshot
+from liferaft.actors.stubs import ActorState as ActorState
+from liferaft.actors.stubs import DeadLetter as DeadLetter
 from liferaft.cluster.status.problems import ProblemKind as ProblemKind
-from liferaft.cluster.status.report import BackupFigures as BackupFigures
-from liferaft.cluster.status.report import ConnectionStatus as ConnectionStatus
-from liferaft.cluster.status.report import Histogram as Histogram
 from liferaft.cluster.status.report import Member as Member
 from liferaft.cluster.status.report import Membership as Membership
-from liferaft.cluster.status.report import MethodFigures as MethodFigures
-from liferaft.cluster.status.report import VersionStatus as VersionStatus
-from liferaft.replicated.state_tree import StateItem as StateItem
-from liferaft.replicated.state_tree import StatePage as StatePage
+from liferaft.cluster.status.report import NodeEvent as NodeEvent
+from liferaft.cluster.status.report import NodeStatus as NodeStatus
+from liferaft.cluster.status.report import Problem as Problem
+from liferaft.errors import DamagedLog as DamagedLog
+from liferaft.errors import DamagedSnapshot as DamagedSnapshot
+from liferaft.errors import DataDirectoryError as DataDirectoryError
+from liferaft.errors import DiskFailed as DiskFailed
+from liferaft.errors import DiskFull as DiskFull
+from liferaft.errors import InvariantViolated as InvariantViolated
+from liferaft.errors import NodeExited as NodeExited
+from liferaft.errors import OutdatedDirectory as OutdatedDirectory
+from liferaft.errors import Removed as Removed
+from liferaft.errors import StorageError as StorageError
+from liferaft.rpc.client.watch import Watch as Watch
+from liferaft.rpc.schema.description import Description as Description
 from liferaft.transport.address import Address as Address
-from liferaft.transport.base import Listener as Listener
 from liferaft.transport.base import Network as Network
 from liferaft.transport.base import Receiver as Receiver
 from liferaft.transport.base import Transport as Transport
-from liferaft.transport.frames import Gathered as Gathered
-from liferaft.transport.leaky import LeakCounts as LeakCounts
-from liferaft.transport.leaky import LeakyStatistics as LeakyStatistics
-from liferaft.transport.tls import Certificate as Certificate
 
 if not TYPE_CHECKING:  # Type checkers cannot evaluate this. For them, `X as X` exports a name.
     __all__ = [name for name, value in vars().items() if isinstance(value, type)]

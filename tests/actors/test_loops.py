@@ -156,12 +156,13 @@ def test_a_script_removes_its_client_when_it_exits(client: liferaft.Client) -> N
 
 BLOCK = """
 import threading
+from liferaft.rpc.runtime.bridge import BackgroundLoop
 liferaft.actors.session.LEAVE_SECONDS = 0.1
 async def block():
     is_blocked.set()
     threading.Event().wait()
 is_blocked = threading.Event()
-threading.Thread(target=liferaft.BackgroundLoop().run, args=[block()], daemon=True).start()
+threading.Thread(target=BackgroundLoop().run, args=[block()], daemon=True).start()
 is_blocked.wait()
 """
 

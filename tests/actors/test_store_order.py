@@ -4,9 +4,9 @@ import pytest
 
 from liferaft import BadInput
 from liferaft.actors.mail import Failed, GivenBack, MailEffects, MailRequest, Slots
+from liferaft.actors.status import Deleted
 from liferaft.actors.store import failed, mailboxes
 from liferaft.sim.checks.actors import check_store
-from liferaft.types import Deleted
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report, timer
 
 DELETION = MailEffects(is_deleted=True)

@@ -14,7 +14,7 @@ from liferaft.actors.mail import (
     Unfit,
     WorkerClass,
 )
-from liferaft.types import ActorCode
+from liferaft.actors.status import ActorCode
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report
 
 

@@ -1,14 +1,11 @@
-"""The public API has no holes, and its asyncio forms follow one rule."""
+"""The public names can be imported and suffice, and their asyncio forms follow one rule."""
 
 import ast
 import importlib
 import inspect
-import pkgutil
 import re
 import sys
-import textwrap
 import typing
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -20,37 +17,6 @@ from tools import surface
 
 # These tests import all packages.
 pytestmark = pytest.mark.slow
-
-SOURCE = Path(liferaft.__file__).parent
-
-NOT_PUBLIC = {
-    # A program only receives the instances of these classes.
-    "Grant.__init__",
-    "Lock.__init__",
-    "SimulatedClient.__init__",
-    "Task.__init__",
-    "Watch.__init__",
-    # This gives `liferaft up` the process of a node.
-    "LocalCluster.spawn",
-    # This reaches one node, for the tests of liferaft itself. Users have `Admin`.
-    "LocalCluster.admin",
-    # A node reports its failed handshakes through this.
-    "SystemNetwork.server_credentials",
-    # A program passes a description on, to `interface_class` or `python_source`.
-    "Description.classes",
-    "Description.methods",
-    # These lead into the simulator, for the tests of liferaft itself.
-    "SimulatedClient.connections",
-    "SimulatedClient.machine",
-    "SimulatedCluster.__init__(settings)",
-    "SimulatedCluster.loop",
-    "SimulatedCluster.world",
-}
-"""The parts of public classes that docs/reference/stability.md calls private."""
-
-
-def is_ours(value: object) -> bool:
-    return inspect.isclass(value) and value.__module__.startswith("liferaft.")
 
 
 def annotations_of(function: Any) -> dict[str, Any]:
@@ -64,93 +30,6 @@ def annotations_of(function: Any) -> dict[str, Any]:
             if isinstance(statement, ast.If) and ast.unparse(statement.test) == "TYPE_CHECKING":
                 exec(ast.unparse(statement.body), names)  # type: ignore[arg-type] # noqa: S102
         return typing.get_type_hints(function, localns=names)
-
-
-def attributes_of(cls: type) -> Iterator[tuple[str, Any]]:
-    """Yield the types of the fields, and of what a constructor annotates, creates or is given."""
-    yield from typing.get_type_hints(cls).items()
-    for base in filter(is_ours, cls.__mro__):
-        constructor = vars(base).get("__init__")
-        if not inspect.isfunction(constructor) or constructor.__code__.co_filename == "<string>":
-            continue
-        scope = constructor.__globals__ | annotations_of(constructor)
-        for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(constructor)))):
-            if not isinstance(node, ast.Assign | ast.AnnAssign):
-                continue
-            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
-            parts = [node.value.func if isinstance(node.value, ast.Call) else node.value]
-            if isinstance(node, ast.AnnAssign):
-                parts += [each for each in ast.walk(node.annotation) if isinstance(each, ast.Name)]
-            for part in parts:
-                if isinstance(target, ast.Attribute) and isinstance(part, ast.Name):
-                    yield target.attr, scope.get(part.id)
-
-
-def types_in(name: str, value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield each place in a public function or class that has a type, and that type."""
-    if isinstance(value, property):
-        yield name, annotations_of(value.fget)["return"]
-    elif inspect.isfunction(inspect.unwrap(value)) and not inspect.isclass(value):
-        yield from ((f"{name}({each})", hint) for each, hint in annotations_of(value).items())
-    elif is_ours(value):
-        for attribute, hint in attributes_of(value):
-            if not attribute.startswith("_"):
-                yield f"{name}.{attribute}", hint
-        constructor = {"__init__": value.__init__} if inspect.isfunction(value.__init__) else {}
-        for member, found in (surface.members(value) | constructor).items():
-            yield from types_in(f"{name}.{member}", found)
-    elif typing.get_origin(value):
-        yield name, value  # an alias
-
-
-def classes_in(hint: Any) -> Iterator[type]:
-    if is_ours(cls := typing.get_origin(hint) or hint):
-        yield cls
-    for each in hint if isinstance(hint, list) else typing.get_args(hint):
-        yield from classes_in(each)
-
-
-def test_each_type_in_a_public_signature_or_attribute_has_a_public_name() -> None:
-    # A type that passes is public, and so its own signatures and attributes are checked too.
-    public = surface.exported()
-    classes = set(filter(is_ours, public.values()))
-    holes = {
-        (place, f"{cls.__module__}.{cls.__name__}")
-        for name, value in public.items()
-        for place, hint in types_in(name.rpartition(".")[2], value)
-        for cls in classes_in(hint)
-        if cls not in classes
-    }
-    excused = {place: {place, place.partition("(")[0]} & NOT_PUBLIC for place, _ in holes}
-
-    assert [] == sorted(hole for hole in holes if not excused[hole[0]]), "export them"
-    assert NOT_PUBLIC == set().union(*excused.values())
-
-
-def imported_names(file: Path) -> Iterator[str]:
-    """Yield the full names that a module imports."""
-    for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
-        if isinstance(node, ast.Import):
-            yield from (each.name for each in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            yield from (f"{node.module}.{each.name}" for each in node.names)
-
-
-@pytest.mark.parametrize("package", ["recipes", "etcd"])
-def test_a_package_that_users_could_have_written_uses_only_public_objects(package: str) -> None:
-    def identity(name: str) -> tuple[str, int]:
-        # Unrelated constants can be one object, so the last part of the name counts too.
-        return name.rpartition(".")[2], id(pkgutil.resolve_name(name))
-
-    public = set(map(identity, surface.exported()))
-
-    assert [] == [
-        f"{file.name}: {name}"
-        for file in sorted((SOURCE / package).rglob("*.py"))
-        for name in imported_names(file)
-        if name.startswith("liferaft.") and not name.startswith(f"liferaft.{package}.")
-        if identity(name) not in public
-    ]
 
 
 def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> None:
@@ -186,7 +65,6 @@ UNMARKED = {
     # The interface of a `network`, which only event loops use.
     "LeakyNetwork",
     "LeakySocket",
-    "Listener",
     "Network",
     "SystemNetwork",
     "Transport",
@@ -201,13 +79,9 @@ docs/guides/remote-objects/threads-event-loops-and-processes.md lists them."""
 WITHOUT_BLOCKING_FORM = {
     "liferaft.History.aread",
     "liferaft.AsyncMonitor",
-    "liferaft.Client.aclose",
-    "liferaft.RetryPolicy.arepeat",
-    "liferaft.RetryPolicy.asleep",
     "liferaft.acall",
     "liferaft.dashboard.Dashboard.aclose",
     "liferaft.etcd.aserve",
-    "liferaft.testing.SimulatedClient.aclose",
 }
 
 

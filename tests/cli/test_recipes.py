@@ -12,7 +12,8 @@ import pytest
 
 from liferaft.cli import queue
 from liferaft.cli.connection import ConnectionOptions
-from liferaft.recipes import BadInput, Fence, Jobs, Session, StaleToken, Store
+from liferaft.errors import BadInput
+from liferaft.recipes import Fence, Jobs, Session, StaleToken, Store
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until

@@ -15,6 +15,7 @@ import pytest
 
 import liferaft
 from liferaft.actors.store import ActorStore
+from liferaft.actors.stubs import ActorState
 from tests.cli import workshop
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
@@ -78,7 +79,7 @@ class Site:
         for key in keys:
             assert (1, {"count": 1}) == (len(self.attempts(key)), self.state(key).attributes)
 
-    def state(self, key: str) -> liferaft.ActorState:
+    def state(self, key: str) -> ActorState:
         found = self.benches.state(key)
         assert found is not None
         return found

@@ -13,6 +13,7 @@ import pytest
 
 import liferaft
 import liferaft.recipes
+import liferaft.types
 
 ROOT = Path(__file__).parents[2]
 
@@ -23,6 +24,7 @@ OTHERS = [
 ]
 MADE_BY_HELPERS = ["recipes.Lock", "recipes.AsyncLock", "recipes.Grant"]
 """Users do not call the constructors of these classes."""
+WITH_ERRORS = [liferaft, liferaft.recipes, liferaft.types, builtins]
 
 
 def names() -> Iterator[str]:
@@ -66,7 +68,7 @@ def test_each_parameter_and_result_is_described_and_each_error_exists(name: str)
         assert has_result == ("\nReturns:\n" in text or "\nYields:\n" in text), each
         assert not re.search(r"Raises\s+`", text), f"{each} needs the section Raises"
         for error in entries(text, "Raises"):
-            assert any(hasattr(m, error) for m in (liferaft, liferaft.recipes, builtins)), each
+            assert any(hasattr(module, error) for module in WITH_ERRORS), each
 
 
 @pytest.mark.parametrize("name", WITH_EXAMPLE)

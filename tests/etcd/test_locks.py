@@ -8,9 +8,9 @@ import pytest
 from grpclib.const import Cardinality
 
 from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.errors import BadInput
 from liferaft.etcd.locks import Locks
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes import BadInput
 from tests.etcd.harness import Client, EtcdCluster, connected
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]

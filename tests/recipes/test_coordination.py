@@ -3,7 +3,8 @@
 import pytest
 
 import liferaft
-from liferaft.recipes import BadInput, Fence, LimitReached, LockLost, NotGranted, StaleToken
+from liferaft.errors import BadInput, LimitReached
+from liferaft.recipes import Fence, LockLost, NotGranted, StaleToken
 from liferaft.recipes.coordination import NAMES_PER_PAGE, SESSION_CLAIMS_MAX, Coordination, Kind
 from liferaft.testing.clock import ManualClock
 from tests.recipes.harness import BAD_SECONDS, refused

@@ -1,6 +1,6 @@
 """`Counter`: named integers."""
 
-from liferaft.recipes import BadInput
+from liferaft.errors import BadInput
 from liferaft.recipes.counter import Counter
 from tests.recipes.harness import refused
 

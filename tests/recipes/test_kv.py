@@ -6,14 +6,13 @@ from contextlib import suppress
 import pytest
 
 import liferaft
+from liferaft.errors import BadInput, LimitReached
 from liferaft.recipes import (
-    BadInput,
     Compacted,
     Compare,
     Delete,
     FutureRevision,
     KeyValue,
-    LimitReached,
     NoSuchKey,
     NoSuchLease,
     Put,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from liferaft.recipes import BadInput, LimitReached
+from liferaft.errors import BadInput, LimitReached
 from liferaft.recipes import limiter as module
 from liferaft.recipes.limiter import RateLimiter, Share
 from liferaft.testing.clock import ManualClock

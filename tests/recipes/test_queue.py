@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.recipes import BadInput, JobLost
+from liferaft.errors import BadInput
+from liferaft.recipes import JobLost
 from liferaft.recipes.queue import DEAD_SECONDS, KEY_SECONDS, Job, JobQueue
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.testing.clock import ManualClock

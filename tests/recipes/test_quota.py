@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from liferaft import RECIPES
-from liferaft.recipes import BadInput, Delete, KeyValue, Put, QuotaExceeded, Transaction
+from liferaft.errors import BadInput, QuotaExceeded
+from liferaft.recipes import Delete, KeyValue, Put, Transaction
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.counter import Counter
 from liferaft.recipes.queue import DEAD_SECONDS, JobQueue

@@ -1,7 +1,6 @@
 """`Schedule`: each run time is claimed once, whatever the clocks and the definitions say."""
 
-from liferaft.recipes import Run
-from liferaft.recipes.schedule import RUNS_KEPT, Definition, Schedule, ScheduleStatus
+from liferaft.recipes.schedule import RUNS_KEPT, Definition, Run, Schedule, ScheduleStatus
 from liferaft.testing.clock import ManualClock
 
 YEAR = 365 * 24 * 3600

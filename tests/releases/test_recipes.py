@@ -14,7 +14,7 @@ import pytest
 
 import liferaft
 from liferaft import RECIPES
-from liferaft.recipes import BadInput
+from liferaft.errors import BadInput
 from liferaft.recipes.counter import Counter
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.versions.determinism import environment_of

@@ -157,6 +157,7 @@ LATE_EVENT = """
 import asyncio, atexit, ctypes, socket, threading
 import liferaft
 from liferaft import operating_system
+from liferaft.rpc.runtime.bridge import BackgroundLoop
 
 async def wake_after_the_interpreter():
     reader, writer = socket.socketpair()
@@ -169,7 +170,7 @@ async def wake_after_the_interpreter():
 
 
 def test_an_event_after_the_end_of_the_interpreter_does_not_crash_the_background_loop() -> None:
-    program = "liferaft.BackgroundLoop().run(wake_after_the_interpreter()); print(double(1))"
+    program = "BackgroundLoop().run(wake_after_the_interpreter()); print(double(1))"
     assert "2" == output_of(LATE_EVENT, START, program)
 
 
@@ -240,12 +241,14 @@ def test_the_exit_does_not_wait_for_a_closed_loop_or_that_of_the_parent() -> Non
 
 def test_a_blocked_loop_does_not_prevent_the_exit() -> None:
     program = """
+        from liferaft.rpc.runtime.bridge import BackgroundLoop
+
         async def block():
             is_blocked.set()
             threading.Event().wait()
 
         is_blocked = threading.Event()
-        threading.Thread(target=liferaft.BackgroundLoop().run, args=[block()], daemon=True).start()
+        threading.Thread(target=BackgroundLoop().run, args=[block()], daemon=True).start()
         is_blocked.wait()
     """
     assert "" == output_of(START, program)

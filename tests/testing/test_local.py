@@ -11,7 +11,7 @@ from typing_extensions import override
 
 import liferaft
 from examples.bank.bank import Bank
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.testing.local import LocalClusterFactory, RunningCluster, object_options
 from liferaft.testing.processes import LocalCluster
@@ -80,7 +80,7 @@ class Careless:
 async def test_a_mistake_of_the_class_fails_the_test(
     local_cluster: LocalClusterFactory, method: str, size: int, message: str
 ) -> None:
-    with pytest.raises(liferaft.InvariantViolated, match=message):  # noqa: PT012 - at the exit
+    with pytest.raises(InvariantViolated, match=message):  # noqa: PT012 - at the exit
         async with local_cluster.on_loop(Careless, size=size) as cluster:
             stub = await liferaft.aconnect(Careless, cluster.address)
             await getattr(stub, method)()

@@ -9,7 +9,14 @@ import pytest
 
 import liferaft
 from liferaft.cluster.status.report import NodeStatus
-from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, Refused
+from liferaft.errors import (
+    ConfigurationError,
+    InvariantViolated,
+    LiferaftError,
+    NoLeader,
+    OutcomeUnknown,
+    Refused,
+)
 from liferaft.testing.processes import LocalCluster, NodeDidNotStart, agreed_leader, free_addresses
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"
@@ -196,5 +203,5 @@ async def test_a_module_that_prints_starts_and_its_mistake_outlives_a_killed_nod
                 await (await cluster.admin("n1")).take_snapshot()
             await cluster.kill("n1")
 
-    with pytest.raises(liferaft.InvariantViolated, match="no snapshot could be taken"):
+    with pytest.raises(InvariantViolated, match="no snapshot could be taken"):
         await spoil_and_kill()

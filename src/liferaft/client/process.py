@@ -29,8 +29,7 @@ class Process:
     """The process in which a helper runs: its clocks, names, tasks, signals and exit.
 
     A helper takes it from `Client.process`, and does not ask the operating system itself. The
-    simulator and `LocalActors` have subclasses, so the same helper runs in virtual time. See
-    docs/guides/replicated/helpers-for-your-own-class.md.
+    simulator and `LocalActors` have subclasses, so the same helper runs in virtual time.
     """
 
     def monotonic(self) -> float:

@@ -15,10 +15,8 @@ The package needs `liferaft[http]`.
 
 try:
     from liferaft.http.gateway import Gateway
-    from liferaft.http.guard import OriginGuard
-    from liferaft.http.listener import Listener
 except ModuleNotFoundError as error:
     error.add_note("liferaft.http needs an extra: pip install 'liferaft[http]'")
     raise
 
-__all__ = ["Gateway", "Listener", "OriginGuard"]
+__all__ = ["Gateway"]

@@ -1,9 +1,9 @@
 """Locks, elections, a key-value store, queues, schedules, rate limits and counters.
 
-Each recipe is an ordinary replicated class that uses only the public API, and a helper for its
-clients. `liferaft up` and `liferaft node` host the classes. Each helper also has a form for
-asyncio, such as `AsyncSession`. Of the classes, only `KeyValue` has a public name;
-`liferaft.RECIPES` has all of them, for tests and embedded nodes.
+Each recipe is an ordinary replicated class, and a helper for its clients. `liferaft up` and
+`liferaft node` host the classes. Each helper also has a form for asyncio, such as `AsyncSession`.
+Of the classes, only `KeyValue` has a public name; `liferaft.RECIPES` has all of them, for tests
+and embedded nodes.
 
     module         class          helper      use
     coordination   Coordination   Session     locks, semaphores, elections, registries, barriers
@@ -24,10 +24,6 @@ from typing import TYPE_CHECKING, Any, Final
 # Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
 # table takes their place. A test compares the two.
 if TYPE_CHECKING:
-    from liferaft.errors import BadInput as BadInput
-    from liferaft.errors import LimitReached as LimitReached
-    from liferaft.errors import QuotaExceeded as QuotaExceeded
-    from liferaft.recipes.coordination import Claim as Claim
     from liferaft.recipes.coordination import Claims as Claims
     from liferaft.recipes.coordination import Fence as Fence
     from liferaft.recipes.errors import Compacted as Compacted
@@ -60,32 +56,22 @@ if TYPE_CHECKING:
     from liferaft.recipes.helpers.store import Change as Change
     from liferaft.recipes.helpers.store import Store as Store
     from liferaft.recipes.helpers.values import Duplicate as Duplicate
-    from liferaft.recipes.kv import KEYS_MAX as KEYS_MAX
-    from liferaft.recipes.kv import OPERATIONS_MAX as OPERATIONS_MAX
-    from liferaft.recipes.kv import Changed as Changed
-    from liferaft.recipes.kv import Changes as Changes
     from liferaft.recipes.kv import Compare as Compare
     from liferaft.recipes.kv import Delete as Delete
     from liferaft.recipes.kv import Entry as Entry
-    from liferaft.recipes.kv import KeyEvent as KeyEvent
     from liferaft.recipes.kv import KeyValue as KeyValue
-    from liferaft.recipes.kv import Lease as Lease
     from liferaft.recipes.kv import Operation as Operation
     from liferaft.recipes.kv import Outcome as Outcome
     from liferaft.recipes.kv import Page as Page
     from liferaft.recipes.kv import Put as Put
     from liferaft.recipes.kv import Range as Range
-    from liferaft.recipes.kv import Status as Status
     from liferaft.recipes.kv import Transaction as Transaction
     from liferaft.recipes.kv import end_of as end_of
-    from liferaft.recipes.queue import Counts as Counts
     from liferaft.recipes.queue import Job as Job
-    from liferaft.recipes.quota import Quota as Quota
     from liferaft.recipes.schedule import Run as Run
 else:
     _NAMES: Final = {
-        "errors": "BadInput LimitReached QuotaExceeded",
-        "recipes.coordination": "Claim Claims Fence",
+        "recipes.coordination": "Claims Fence",
         "recipes.errors": """
             Compacted FutureRevision JobLost LeaseLost LockLost Lost NoSuchKey NoSuchLease
             NotGranted StaleToken TimeLimitExceeded
@@ -100,11 +86,9 @@ else:
         "recipes.helpers.store": "AsyncStore Change Store",
         "recipes.helpers.values": "Duplicate",
         "recipes.kv": """
-            Changed Changes Compare Delete Entry KEYS_MAX KeyEvent KeyValue Lease OPERATIONS_MAX
-            Operation Outcome Page Put Range Status Transaction end_of
+            Compare Delete Entry KeyValue Operation Outcome Page Put Range Transaction end_of
         """,
-        "recipes.queue": "Counts Job",
-        "recipes.quota": "Quota",
+        "recipes.queue": "Job",
         "recipes.schedule": "Run",
     }
     _MODULES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}

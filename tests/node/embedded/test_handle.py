@@ -19,6 +19,7 @@ from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.testing.processes import free_addresses
+from liferaft.types import DataDirectoryError, NodeExited, StorageError
 from tests.docs.pages import wait_until
 from tests.node.embedded.hosted import Alarm, Awaits, Exits, HangsOnce, NeverStarts, Raises
 from tests.node.test_secure_cluster import Secrets
@@ -74,7 +75,7 @@ async def test_a_node_in_memory_takes_snapshots_and_drops_old_segments(
 
 async def test_a_second_worker_is_told_how_to_share_the_node(tmp_path: Path) -> None:
     async with Node(TodoList, data=tmp_path) as first:
-        with pytest.raises(liferaft.DataDirectoryError, match=r"--workers.*liferaft\.connect"):
+        with pytest.raises(DataDirectoryError, match=r"--workers.*liferaft\.connect"):
             await Node(TodoList, data=tmp_path).astart()
 
         assert 1 == (await acall(first.stub(Todo).add, "milk")).id
@@ -109,7 +110,7 @@ async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_
 
             assert wait_until(lambda: "node a was killed by signal 9" in caplog.text)
             assert (False, False) == (a.is_running, a.is_leader)
-            with pytest.raises(liferaft.NodeExited, match="signal 9"):
+            with pytest.raises(NodeExited, match="signal 9"):
                 await a.await_leader()
             assert 2 == (await todo.add("bread")).id
 
@@ -144,7 +145,7 @@ def test_the_failure_of_a_running_node_keeps_its_class(tmp_path: Path) -> None:
         (tmp_path / "data").rename(tmp_path / "moved")
 
         assert wait_until(lambda: not node.is_running)
-    assert isinstance(node.failure, liferaft.StorageError)
+    assert isinstance(node.failure, StorageError)
 
 
 @pytest.mark.parametrize(
@@ -152,7 +153,7 @@ def test_the_failure_of_a_running_node_keeps_its_class(tmp_path: Path) -> None:
     [
         (Awaits, liferaft.InterfaceError, "Awaits.run cannot be replicated"),
         (Raises, liferaft.ConfigurationError, r'(?s)raised KeyError.*hosted.py", line'),
-        (Exits, liferaft.NodeExited, "exited with status 7"),
+        (Exits, NodeExited, "exited with status 7"),
         (Alarm, liferaft.AddressError, "is in use"),
     ],
 )

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from liferaft import acall
-from liferaft.recipes import AsyncCron, BadInput, Firing
+from liferaft.errors import BadInput
+from liferaft.recipes import AsyncCron, Firing
 from liferaft.recipes.helpers.cron import Missed
 from liferaft.recipes.schedule import Schedule
 from liferaft.sim.client import SimulatedClient

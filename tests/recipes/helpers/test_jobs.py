@@ -9,7 +9,8 @@ from datetime import date
 import pytest
 from typing_extensions import override
 
-from liferaft.recipes import AsyncJobs, BadInput, JobLost, NotGranted, Task
+from liferaft.errors import BadInput
+from liferaft.recipes import AsyncJobs, JobLost, NotGranted, Task
 from liferaft.recipes.queue import JobQueue
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import commands, cut_off, simulated

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 import liferaft
-from liferaft.recipes import AsyncSession, BadInput, Grant, LockLost, NotGranted
+from liferaft.errors import BadInput
+from liferaft.recipes import AsyncSession, Grant, LockLost, NotGranted
 from liferaft.sim.environment.loop import running_loop
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import commands, cut_off, simulated

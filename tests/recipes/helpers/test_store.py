@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from liferaft.recipes import AsyncStore, BadInput, Change, LeaseLost, Put
+from liferaft.errors import BadInput
+from liferaft.recipes import AsyncStore, Change, LeaseLost, Put
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import cut_off, simulated
 

@@ -15,7 +15,8 @@ import msgspec
 import pydantic
 import pytest
 
-from liferaft.recipes import BadInput, Duplicate
+from liferaft.errors import BadInput
+from liferaft.recipes import Duplicate
 from liferaft.recipes.helpers.values import Values
 
 

@@ -7,6 +7,7 @@ import httpx
 import pytest
 
 import liferaft
+from liferaft.errors import InvariantViolated
 from liferaft.http.gateway import Gateway
 from liferaft.testing.local import LocalClusterFactory, RunningCluster
 from tests.replicated.board import Board
@@ -75,5 +76,5 @@ def test_the_fixture_finds_a_forgotten_changed(local_cluster: LocalClusterFactor
         assert 0 != cluster._run(cluster.local.wait_ended("n1"))
         liferaft.close(board)
 
-    with pytest.raises(liferaft.InvariantViolated, match=r"Board\.put_silently.* in the query"):
+    with pytest.raises(InvariantViolated, match=r"Board\.put_silently.* in the query"):
         cluster.__exit__(None, None, None)

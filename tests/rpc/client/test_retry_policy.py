@@ -9,9 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 import liferaft
-from liferaft import RECIPES, NoLeader, Overloaded, PermissionDenied, RetryPolicy
+from liferaft import RECIPES, NoLeader, Overloaded, PermissionDenied
 from liferaft.recipes import AsyncRateLimit, AsyncSession, KeyValue
 from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.testing.simulated import SimulatedCluster
 

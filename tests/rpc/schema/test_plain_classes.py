@@ -30,6 +30,7 @@ from liferaft.errors import (
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface, describe
 from tests.rpc.modules import module_of
 from tools.memory_network import MemoryNetwork
@@ -52,10 +53,10 @@ def connect() -> Iterator[Connect]:
         yield connected
 
 
-def description_of(cls: type) -> liferaft.Description:
+def description_of(cls: type) -> Description:
     """Return the description as a client receives it."""
     encoded = msgspec.msgpack.encode(describe(cls.__name__, Interface.of(cls)))
-    return msgspec.msgpack.decode(encoded, type=liferaft.Description)
+    return msgspec.msgpack.decode(encoded, type=Description)
 
 
 def described(cls: type, *types: object) -> type:

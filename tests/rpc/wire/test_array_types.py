@@ -10,7 +10,7 @@ import pytest
 from numpy.typing import NDArray
 
 import liferaft
-from liferaft.rpc.schema.description import MethodDescription, Plain
+from liferaft.rpc.schema.description import Description, MethodDescription, Plain
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.values import ValueCodec
@@ -178,4 +178,4 @@ def test_a_description_cannot_name_anything_else(constraints: dict[str, Any]) ->
     method = MethodDescription("get", "", "", [], array, [])
 
     with pytest.raises(liferaft.ProtocolError, match="invalid description"):
-        liferaft.python_source(liferaft.Description("Model", "Model", "", [method], {}))
+        liferaft.python_source(Description("Model", "Model", "", [method], {}))

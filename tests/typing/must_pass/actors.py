@@ -4,6 +4,7 @@ from typing import Protocol, assert_type
 
 import liferaft
 from liferaft.testing import LocalActors, LocalActorsFactory
+from liferaft.types import ActorState, DeadLetter
 
 
 class Cart:
@@ -45,7 +46,7 @@ def blocking() -> None:
     for contents in liferaft.watch(carts["ann"].contents):
         assert_type(contents, dict[str, int])
     assert_type(list(carts), list[str])
-    assert_type(carts.state("ann"), liferaft.ActorState | None)
+    assert_type(carts.state("ann"), ActorState | None)
     with liferaft.Worker([Cart], concurrency=4):
         pass
 
@@ -61,7 +62,7 @@ async def awaiting() -> None:
     async for price in liferaft.watch(carts["ann"].price, "tea"):
         assert_type(price, float)
     async for letter in carts.adead_letters():
-        assert_type(letter, liferaft.DeadLetter)
+        assert_type(letter, DeadLetter)
     async with liferaft.Worker([Cart]):
         pass
 

@@ -9,6 +9,7 @@ import liferaft
 from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
 from liferaft.rpc.runtime.interception import Invocation, Proceed
+from liferaft.types import Description
 
 T = TypeVar("T")
 
@@ -94,6 +95,6 @@ def block(address: str) -> int:
 def host(address: str) -> None:
     with liferaft.serve(Derived(), Base, address, interceptors=[rate_limit(10)]) as stub:
         stub.host(Derived(), Derived, name="other")
-    described: liferaft.Description = liferaft.describe(address)
+    described: Description = liferaft.describe(address)
     source: str = liferaft.python_source(described)
     assert source
