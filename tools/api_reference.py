@@ -16,6 +16,17 @@ DOCS: Final = Path(__file__).parents[1] / "docs"
 INDEX: Final = "reference/api.md"
 ITEM: Final = re.compile(r"^- `([\w.]+)`: (.*(?:\n  .*)*)\n?", re.MULTILINE)
 NAME: Final = re.compile(r"`([\w.]+)`")
+PRIVATE: Final = {
+    "Client.aclose",
+    "Client.adescribe",
+    "Client.process",
+    "Client.stub_creator",
+    "LocalCluster.admin",
+    "LocalCluster.spawn",
+    "SimulatedClient.aclose",
+    "SimulatedClient.process",
+}
+"""The members without an underscore that only other packages of liferaft use."""
 
 
 class Section(NamedTuple):
@@ -89,7 +100,9 @@ class Docstrings(griffe.Extension):
             )
 
     def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
-        """Add the methods that exist only at run time."""
+        """Hide the private members, and add the methods that exist only at run time."""
+        for name in [name for name in cls.members if f"{cls.name}.{name}" in PRIVATE]:
+            cls.del_member(name)
         attributes = [each for each in cls.members.values() if isinstance(each, griffe.Attribute)]
         for each in attributes:
             if wrapped := re.fullmatch(r"blocking\w*\(([\w.]+)\)", str(each.value)):

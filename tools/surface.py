@@ -19,6 +19,7 @@ from cyclopts import App, Argument
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.main import COMMANDS, create_app
+from tools.api_reference import PRIVATE
 from tools.cli_reference import arguments_of, is_shared, subcommands
 
 FILE: Final = Path(__file__).parents[1] / "tests" / "architecture" / "surface.txt"
@@ -34,14 +35,6 @@ MODULES: Final = (
     "liferaft.check",
 )
 PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}
-PRIVATE: Final = {
-    "Client.aclose",
-    "Client.stub_creator",
-    "LocalCluster.admin",
-    "LocalCluster.spawn",
-    "SimulatedClient.aclose",
-}
-"""The methods without an underscore that only other packages of liferaft call."""
 
 
 def exported() -> dict[str, Any]:

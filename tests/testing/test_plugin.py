@@ -25,9 +25,10 @@ def test_without_faults(simulated_cluster):
 """
 FIXTURES_FIRST = """
 import liferaft, pytest
+from liferaft.client.client import stand_in_for
 
 def is_guarded():
-    return liferaft.Client().stand_in is not None
+    return stand_in_for(liferaft.Client()) is not None
 
 @pytest.fixture(scope="module")
 def shared():

@@ -129,7 +129,7 @@ class Threads:
 @functools.singledispatch
 def threads_for(_process: Process) -> Threads:
     """Return new threads in a process. Each subclass of `Process` registers its own kind."""
-    # This is not a method of `Process`, which is public and in a package below the actors.
+    # This is not a method of `Process`, which is in a package below the actors.
     return Threads()
 
 

@@ -3,7 +3,6 @@
 import copy
 import os
 from collections.abc import Hashable
-from contextlib import closing
 from dataclasses import asdict
 from typing import Any, Final, TypeVar
 
@@ -18,7 +17,6 @@ from liferaft.rpc.client.stub_creator import (
 )
 from liferaft.rpc.context import replica
 from liferaft.rpc.context.reads import Reads
-from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface
@@ -76,14 +74,6 @@ class Client:
         self._is_cluster = names_a_peer(config, chosen.address)
         self._settings = repr(chosen), self._options["token"]
 
-    @property
-    def stand_in(self) -> "Client | None":
-        """The client that a running test puts in the place of this one, or None.
-
-        It serves only the recipes and actors. A client with `address` or `config` never has one.
-        """
-        return default_clients[-1] if default_clients and self._is_default else None
-
     def connect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
         """Return a blocking stub, as `liferaft.connect` does."""
         return self._own_creator(interface, name).connect(self.address)
@@ -111,11 +101,6 @@ class Client:
             accept_only_nodes(creator)
         return creator
 
-    def describe(self, name: str = "") -> Description:
-        """Return the description of an object, as `liferaft.describe` does."""
-        with closing(BackgroundLoop()) as loop:
-            return loop.run(self.adescribe(name))
-
     async def adescribe(self, name: str = "") -> Description:
         """Return the description of an object, as `liferaft.adescribe` does."""
         directory = await self._own_creator(ObjectDirectory, DIRECTORY_OBJECT).aconnect(
@@ -127,7 +112,7 @@ class Client:
             await core_of(directory).aclose()
 
     async def aclose(self, stub: object) -> None:
-        """Close a stub from `aconnect`."""
+        """Close a stub of a helper. Applications call `liferaft.aclose`."""
         await core_of(stub).aclose()
 
 
@@ -136,10 +121,12 @@ default_clients: Final[list[Client]] = []
 
 
 def stand_in_for(cluster: str | Client) -> Client | None:
-    """Return the client of a running test, unless `cluster` names an address or a file."""
-    if not isinstance(cluster, str):
-        return cluster.stand_in
-    return default_clients[-1] if default_clients and not cluster else None
+    """Return the client of a running test, unless `cluster` names an address or a file.
+
+    That client serves only the recipes and actors.
+    """
+    is_default = not cluster if isinstance(cluster, str) else cluster._is_default  # noqa: SLF001 - private
+    return default_clients[-1] if default_clients and is_default else None
 
 
 def client_of(cluster: str | Client) -> Client:

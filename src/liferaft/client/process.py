@@ -8,17 +8,15 @@ import secrets
 import socket
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager
 from itertools import dropwhile
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from liferaft.client.termination import catching_sigterm
-from liferaft.interrupts import signal_of
 from liferaft.operating_system import exit_with_descendants, lease_clock
 from liferaft.rpc.context import deadline
-from liferaft.rpc.context.django import close_old_connections
 
 ResultT = TypeVar("ResultT")
 
@@ -76,14 +74,6 @@ class Process:
         # A message can contain surrogates, for example from a file name. UTF-8 cannot encode them.
         return "".join(whole.format()).encode(errors="replace").decode()
 
-    @staticmethod
-    def signal_of(error: BaseException) -> int | None:
-        """Return the signal whose handler has raised `error`, such as SIGINT for Ctrl-C.
-
-        Returns None for an `Exception`, and for anything that the running code has raised itself.
-        """
-        return signal_of(error)
-
     def catching_sigterm(self, callback: Callable[[int], object]) -> AbstractContextManager[None]:
         """Call `callback(1)` for the first SIGTERM during a block, `callback(2)` for the second.
 
@@ -92,15 +82,6 @@ class Process:
         the main thread is not in such a block.
         """
         return catching_sigterm(callback)
-
-    @contextlib.contextmanager
-    def running_handler(self) -> Iterator[None]:
-        """Surround a user's blocking handler on its thread: closes Django's old connections."""
-        close_old_connections()
-        try:
-            yield
-        finally:
-            close_old_connections()
 
     def id(self) -> int:
         """Return the id of the process that `exit` ends."""

@@ -36,8 +36,7 @@ class SimulatedClient(Client):
         """The open connections, by the `id` of their stub."""
         self._world = world
         self.timeout = timeout
-        process = _SimulatedProcess(self, Random(f"{world.seed} {name}"))
-        self.process: Process = process  # The subclass is not public.
+        self.process = _SimulatedProcess(self, Random(f"{world.seed} {name}"))
 
     @override
     async def aconnect(self, interface: TypeForm[Any], name: str = "") -> Any:

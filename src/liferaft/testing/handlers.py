@@ -12,6 +12,7 @@ from typing import Any
 from typing_extensions import override
 
 from liferaft.actors.threads import Threads
+from liferaft.client.client import stand_in_for
 from liferaft.client.process import Process
 from liferaft.errors import UsageError
 from liferaft.recipes.helpers.blocking import Blocking
@@ -32,7 +33,7 @@ class Handler(ABC):
         self._function = function
         self.is_blocking = isinstance(source, Blocking)
         self._helper = source._helper if self.is_blocking else source  # noqa: SLF001
-        if not self._helper._given.stand_in:  # noqa: SLF001 - not a public attribute
+        if not stand_in_for(self._helper._given):  # noqa: SLF001 - not a public attribute
             raise UsageError("this helper names a real cluster: make it without cluster=")
         if self.is_blocking and inspect.iscoroutinefunction(function):
             name = type(source).__name__

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
 
-from liferaft.client.client import Client
+from liferaft.client.client import Client, stand_in_for
 from liferaft.errors import (
     ClusterReplaced,
     NoSuchObject,
@@ -61,7 +61,7 @@ class AsyncHelper(Generic[ObjectT]):
 
     def __init__(self, interface: type[ObjectT], cluster: Cluster) -> None:
         self._given: Final = Client(cluster) if isinstance(cluster, str) else cluster
-        self._stand_in = self._given.stand_in
+        self._stand_in = stand_in_for(self._given)
         self._client = self._stand_in or self._given
         self._interface = interface
         self._stub: ObjectT | None = None
@@ -117,18 +117,18 @@ class AsyncHelper(Generic[ObjectT]):
             if self._loop.is_closed() or self._is_closed:
                 self._reset()
             # A test and its actors have different loops, where a deployment has two processes.
-            elif not (self._stand_in or self._given.stand_in):
+            elif not (self._stand_in or stand_in_for(self._given)):
                 raise UsageError(
                     f"this {type(self).__name__} is in use on another event loop; nothing was sent."
                     " Create one for each loop, or share the blocking form between threads"
                 )
-        if self._given.stand_in is not self._stand_in:
+        if stand_in_for(self._given) is not self._stand_in:
             self._change_cluster()
         self._loop, self._pid = loop, os.getpid()
 
     def _change_cluster(self) -> None:
         """Follow the beginning or the end of a test. The grants from before are lost."""
-        self._stand_in = self._given.stand_in
+        self._stand_in = stand_in_for(self._given)
         self._client = self._stand_in or self._given
         self._cancel_tasks()
         self._reset()  # A stub closes its connection when it is collected.

@@ -27,11 +27,13 @@ from contextlib import (
 from contextvars import ContextVar
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias, TypeVar, cast
 
+from liferaft.client.client import stand_in_for
 from liferaft.errors import StubClosed, UsageError
 from liferaft.recipes.errors import Lost
 from liferaft.recipes.helpers.base import AsyncHelper, log
 from liferaft.recipes.helpers.grant import Grant, lose
 from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, ends_worker, is_interruption
+from liferaft.rpc.context.django import like_a_request
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
@@ -94,7 +96,7 @@ class Blocking(Generic[HelperT]):
                 loop.run(close())
 
     def _started(self) -> BackgroundLoop:
-        stand_in = self._helper._given.stand_in  # noqa: SLF001 - the same helper
+        stand_in = stand_in_for(self._helper._given)  # noqa: SLF001 - the same helper
         if stand_in is not None and stand_in._is_simulated:  # noqa: SLF001 - not public
             name = type(self).__name__
             raise UsageError(
@@ -145,7 +147,7 @@ class Blocking(Generic[HelperT]):
             raise UsageError(advice)
 
         def answer(request: _Request) -> None:
-            with call.answering(request), self._around_handler(is_attempt=is_attempt):
+            with call.answering(request), _around_handler(is_attempt=is_attempt):
                 request.result = function(request.value)
                 if inspect.iscoroutine(request.result):
                     # The work was not done, so it must not count as a success.
@@ -184,14 +186,9 @@ class Blocking(Generic[HelperT]):
 
         with self._call(hold, is_attempt=is_attempt) as call:
             for request in call.requests():
-                with call.answering(request), self._around_handler(is_attempt=is_attempt):
+                with call.answering(request), _around_handler(is_attempt=is_attempt):
                     yield request.value
             call.result()
-
-    def _around_handler(self, *, is_attempt: bool) -> AbstractContextManager[None]:
-        # Other blocks, such as that of a lock, are a part of their caller's request.
-        process = self._helper._client.process  # noqa: SLF001 - the same helper
-        return process.running_handler() if is_attempt else nullcontext()
 
     def _iterate(self, make: Callable[[HelperT], AsyncIterator[ValueT]]) -> Iterator[ValueT]:
         # After a fork, this replaces `self._helper`, so it must come first.
@@ -235,6 +232,11 @@ class Blocking(Generic[HelperT]):
             finally:
                 for call in begun:
                     call.finish()
+
+
+def _around_handler(*, is_attempt: bool) -> AbstractContextManager[None]:
+    # Other blocks, such as that of a lock, are a part of their caller's request.
+    return like_a_request() if is_attempt else nullcontext()
 
 
 _inherited: Final[list[object]] = []

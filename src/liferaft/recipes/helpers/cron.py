@@ -15,6 +15,7 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, Literal, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+from liferaft.client.client import stand_in_for
 from liferaft.errors import BadInput, ConfigurationError
 from liferaft.recipes.errors import check_name, check_range
 from liferaft.recipes.helpers.base import (
@@ -141,7 +142,7 @@ class AsyncCron(AsyncWorker[Schedule]):
             BadInput: if `count` is out of range.
         """
         check_range("count", count, 0, 100_000)
-        client = self._given.stand_in or self._given
+        client = stand_in_for(self._given) or self._given
         times = islice(self._times(client.process.now()), count)
         return [datetime.fromtimestamp(each, self._zone) for each in times]
 

@@ -9,8 +9,8 @@ import signal
 import threading
 from typing import Final
 
-from liferaft.client.process import Process
 from liferaft.errors import LiferaftError
+from liferaft.interrupts import signal_of
 
 _STOP_SIGNALS: Final = [
     each for each in signal.Signals if each.name in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
@@ -35,12 +35,12 @@ def is_interruption(error: BaseException) -> bool:
         case KeyboardInterrupt():
             return threading.current_thread() is threading.main_thread()
         case _:
-            return isinstance(error, GeneratorExit) or Process.signal_of(error) in _STOP_SIGNALS
+            return isinstance(error, GeneratorExit) or signal_of(error) in _STOP_SIGNALS
 
 
 def ends_worker(error: BaseException) -> bool:
     """Return whether the exception must reach the worker's caller, even if it costs an attempt."""
-    number = Process.signal_of(error)
+    number = signal_of(error)
     if isinstance(error, SystemExit) and number in _TIMER_SIGNALS:
         return False  # A script that runs as a job limits its own time in this way.
     return number is not None or is_interruption(error)

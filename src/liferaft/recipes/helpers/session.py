@@ -16,6 +16,7 @@ from typing import TypeVar
 
 from typing_extensions import override
 
+from liferaft.client.client import stand_in_for
 from liferaft.recipes.coordination import TTL_MIN, Claim, Claims, Coordination, Kind
 from liferaft.recipes.errors import LockLost, check_name, check_seconds
 from liferaft.recipes.helpers.base import (
@@ -272,7 +273,7 @@ class AsyncSession(AsyncHelper[Coordination]):
                 size.
             LimitReached: if the session, the name or the quota has no room for another claim.
         """
-        stand_in = self._given.stand_in
+        stand_in = stand_in_for(self._given)
         while True:
             async with self._claimed(name, "lock", 1, value, timeout) as grant:
                 try:
@@ -281,7 +282,7 @@ class AsyncSession(AsyncHelper[Coordination]):
                 except LockLost:
                     if not grant.is_lost:
                         raise  # The function has lost another lock.
-                    if self._given.stand_in is not stand_in:
+                    if stand_in_for(self._given) is not stand_in:
                         raise  # A test has begun or ended: this would be another cluster.
                     log.warning("lost the leadership of %r; standing for election again", name)
 

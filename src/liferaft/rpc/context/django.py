@@ -8,7 +8,8 @@ import importlib
 import logging
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 from liferaft.rpc.context.user_code import failed_to_load
@@ -31,15 +32,26 @@ def set_up_django() -> None:
             ) from error
 
 
+@contextmanager
+def like_a_request() -> Iterator[None]:
+    """Close this thread's old connections before and after a block."""
+    _close_old_connections()
+    try:
+        yield
+    finally:
+        _close_old_connections()
+
+
 def call_like_a_request(function: Callable[[], ResultT]) -> ResultT:
     """Call a function, and close this thread's old connections before and after it."""
     if "django.db" not in sys.modules:
         return function()
-    close_old_connections()
+    # Not `like_a_request`: contextlib assigns to the exception, which a frozen dataclass refuses.
+    _close_old_connections()
     try:
         return function()
     finally:
-        close_old_connections()
+        _close_old_connections()
 
 
 def is_in_transaction() -> bool:
@@ -65,7 +77,7 @@ def _connections() -> list[Any]:
     return [each for each in opened if not each.allow_thread_sharing]
 
 
-def close_old_connections() -> None:
+def _close_old_connections() -> None:
     """Close this thread's connections that are broken, or older than `CONN_MAX_AGE`."""
     for connection in _connections():
         if connection.in_atomic_block:
