@@ -4,6 +4,7 @@ import ast
 import importlib
 import inspect
 import re
+import subprocess
 import sys
 import typing
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft import recipes
+from liferaft import recipes, testing
 from tools import surface
 
 # These tests import all packages.
@@ -46,7 +47,15 @@ def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> No
     ]
 
 
-@pytest.mark.parametrize("package", [liferaft, recipes], ids=lambda each: each.__name__)
+@pytest.mark.processes
+@pytest.mark.parametrize("module", surface.MODULES)
+def test_a_new_program_can_import_each_public_name(module: str) -> None:
+    # No static check reads the tables. `*` loads each name of `__all__`, and in a new process no
+    # earlier import hides a cycle.
+    subprocess.run([sys.executable, "-c", f"from {module} import *"], check=True)
+
+
+@pytest.mark.parametrize("package", [liferaft, recipes, testing], ids=lambda each: each.__name__)
 def test_type_checkers_see_the_names_that_exist_at_run_time(package: Any) -> None:
     (block,) = (
         each for each in ast.parse(inspect.getsource(package)).body if isinstance(each, ast.If)

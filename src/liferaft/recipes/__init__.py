@@ -71,25 +71,25 @@ if TYPE_CHECKING:
     from liferaft.recipes.schedule import Run as Run
 else:
     _NAMES: Final = {
-        "recipes.coordination": "Claims Fence",
-        "recipes.errors": """
+        "liferaft.recipes.coordination": "Claims Fence",
+        "liferaft.recipes.errors": """
             Compacted FutureRevision JobLost LeaseLost LockLost Lost NoSuchKey NoSuchLease
             NotGranted StaleToken TimeLimitExceeded
         """,
-        "recipes.helpers.counters": "AsyncCounters Counters",
-        "recipes.helpers.cron": "AsyncCron Cron Firing",
-        "recipes.helpers.grant": "Grant",
-        "recipes.helpers.jobs": "AsyncJobs Jobs Task",
-        "recipes.helpers.lock": "AsyncLock Lock",
-        "recipes.helpers.rate_limit": "AsyncRateLimit RateLimit",
-        "recipes.helpers.session": "AsyncSession Session",
-        "recipes.helpers.store": "AsyncStore Change Store",
-        "recipes.helpers.values": "Duplicate",
-        "recipes.kv": """
+        "liferaft.recipes.helpers.counters": "AsyncCounters Counters",
+        "liferaft.recipes.helpers.cron": "AsyncCron Cron Firing",
+        "liferaft.recipes.helpers.grant": "Grant",
+        "liferaft.recipes.helpers.jobs": "AsyncJobs Jobs Task",
+        "liferaft.recipes.helpers.lock": "AsyncLock Lock",
+        "liferaft.recipes.helpers.rate_limit": "AsyncRateLimit RateLimit",
+        "liferaft.recipes.helpers.session": "AsyncSession Session",
+        "liferaft.recipes.helpers.store": "AsyncStore Change Store",
+        "liferaft.recipes.helpers.values": "Duplicate",
+        "liferaft.recipes.kv": """
             Compare Delete Entry KeyValue Operation Outcome Page Put Range Transaction end_of
         """,
-        "recipes.queue": "Job",
-        "recipes.schedule": "Run",
+        "liferaft.recipes.queue": "Job",
+        "liferaft.recipes.schedule": "Run",
     }
     _MODULES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}
     __all__ = sorted(_MODULES)  # noqa: PLE0605 - it is a list
@@ -97,7 +97,7 @@ else:
     def __getattr__(name: str) -> Any:
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        value = getattr(importlib.import_module(f"liferaft.{_MODULES[name]}"), name)
+        value = getattr(importlib.import_module(_MODULES[name]), name)
         globals()[name] = value
         return value
 

@@ -19,52 +19,42 @@ import importlib
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
 
+pytest_plugins: Final = ("liferaft.testing.fixtures",)
+
+# Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
+# table takes their place. A test compares the two.
 if TYPE_CHECKING:
-    from liferaft.sim.client import SimulatedClient
-    from liferaft.sim.worker import SimulatedWorker
-    from liferaft.testing.actors import LocalActors, LocalActorsFactory
-    from liferaft.testing.clock import ManualClock
+    from liferaft.sim.client import SimulatedClient as SimulatedClient
+    from liferaft.sim.worker import SimulatedWorker as SimulatedWorker
+    from liferaft.testing.actors import LocalActors as LocalActors
+    from liferaft.testing.actors import LocalActorsFactory as LocalActorsFactory
+    from liferaft.testing.clock import ManualClock as ManualClock
     from liferaft.testing.fixtures import local_actors as local_actors
     from liferaft.testing.fixtures import local_cluster as local_cluster
     from liferaft.testing.fixtures import simulated_cluster as simulated_cluster
-    from liferaft.testing.local import LocalClusterFactory, RunningCluster
-    from liferaft.testing.processes import LocalCluster
-    from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
+    from liferaft.testing.local import LocalClusterFactory as LocalClusterFactory
+    from liferaft.testing.local import RunningCluster as RunningCluster
+    from liferaft.testing.processes import LocalCluster as LocalCluster
+    from liferaft.testing.simulated import SimulatedCluster as SimulatedCluster
+    from liferaft.testing.simulated import SimulatedClusterFactory as SimulatedClusterFactory
+else:
+    _NAMES: Final = {
+        "liferaft.sim.client": "SimulatedClient",
+        "liferaft.sim.worker": "SimulatedWorker",
+        "liferaft.testing.actors": "LocalActors LocalActorsFactory",
+        "liferaft.testing.clock": "ManualClock",
+        "liferaft.testing.fixtures": "local_actors local_cluster simulated_cluster",
+        "liferaft.testing.local": "LocalClusterFactory RunningCluster",
+        "liferaft.testing.processes": "LocalCluster",
+        "liferaft.testing.simulated": "SimulatedCluster SimulatedClusterFactory",
+    }
+    if not find_spec("pytest"):
+        del _NAMES["liferaft.testing.fixtures"]
+    _MODULES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}
+    __all__ = sorted(_MODULES)  # noqa: PLE0605 - it is a list
 
-__all__ = [
-    "LocalActors",
-    "LocalActorsFactory",
-    "LocalCluster",
-    "LocalClusterFactory",
-    "ManualClock",
-    "RunningCluster",
-    "SimulatedClient",
-    "SimulatedCluster",
-    "SimulatedClusterFactory",
-    "SimulatedWorker",
-]
-
-_FIXTURES: Final = (
-    ("local_actors", "local_cluster", "simulated_cluster") if find_spec("pytest") else ()
-)
-__all__ += _FIXTURES  # noqa: PLE0605 - they exist only with pytest
-
-pytest_plugins: Final = ("liferaft.testing.fixtures",)
-
-_MODULES: Final = {
-    "ManualClock": "clock",
-    **dict.fromkeys(("LocalActors", "LocalActorsFactory"), "actors"),
-    **dict.fromkeys(("LocalClusterFactory", "RunningCluster"), "local"),
-    "LocalCluster": "processes",
-    **dict.fromkeys(
-        ("SimulatedClient", "SimulatedCluster", "SimulatedClusterFactory", "SimulatedWorker"),
-        "simulated",
-    ),
-    **dict.fromkeys(_FIXTURES, "fixtures"),
-}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _MODULES:
-        raise AttributeError(f"module 'liferaft.testing' has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+    # There is no `__dir__`, because pytest reads each name that a plugin lists.
+    def __getattr__(name: str) -> Any:
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(importlib.import_module(_MODULES[name]), name)
