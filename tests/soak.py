@@ -92,7 +92,7 @@ def _schedules(seconds: float) -> bool:
     paths = (
         "tests/replicated/schedules",
         "tests/cluster/members/test_auto_join_schedules.py",
-        "tests/client/test_promise.py",
+        "tests/admin/test_promise.py",
         "tests/replicated/serving/test_reads_under_faults.py",
         "tests/sim/test_workloads.py::test_reads_through_views_are_linearizable_under_faults",
     )

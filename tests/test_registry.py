@@ -332,7 +332,7 @@ with liferaft.serve(Echo(), "127.0.0.1:0") as server:
 print(*sys.modules)
 """
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    unneeded = {"liferaft.recipes", "liferaft.registry", "liferaft.settings", "liferaft.client"}
+    unneeded = {"liferaft.recipes", "liferaft.registry", "liferaft.client"}
 
     assert (True, set()) == ("liferaft.api" in modules, unneeded.intersection(modules))
 

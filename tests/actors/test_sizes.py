@@ -7,7 +7,7 @@ import liferaft
 from liferaft.actors.mail import Failed, MailEffects, MailRequest, Page, PageDrop
 from liferaft.actors.store import actor_store, failed
 from liferaft.actors.store.ledger import ClassFigures, Space
-from liferaft.recipe_warnings import quota_warnings
+from liferaft.admin.recipe_warnings import quota_warnings
 from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.sim.checks.actors import check_store

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.admin.health import summarize
 from liferaft.cli import main
 from liferaft.cli.status import describe
-from liferaft.client.health import summarize
 from liferaft.cluster.status.report import VersionStatus
 from liferaft.errors import ConfigurationError
 from liferaft.testing.processes import free_addresses
 from liferaft.testing.simulated import SimulatedCluster
-from tests.client.reports import cluster_status, leader
+from tests.admin.reports import cluster_status, leader
 from tests.docs.pages import wait_until
 from tests.node.embedded.hosted import Alarm
 from tests.replicated.tills import Till

@@ -2,10 +2,10 @@
 
 import pytest
 
+from liferaft.client.settings import parse_peers
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.raft.types import Configuration
-from liferaft.settings import parse_peers
 
 THREE = {"n1": "127.0.0.1:7401", "n3": "127.0.0.1:7403", "n2": "127.0.0.1:7402"}
 

@@ -34,7 +34,7 @@ from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import Settings
 from liferaft.storage.disk import SystemDisk
 from liferaft.testing.simulated import SimulatedCluster
-from tests.client.reports import cluster_status
+from tests.admin.reports import cluster_status
 from tests.replicated.schedules.harness import machine_of, until
 from tests.stubs import stub_of
 

@@ -12,8 +12,8 @@ import liferaft
 from liferaft import History, LimitReached, QuotaExceeded, acall, asend
 from liferaft.actors.store import ActorStore, ledger
 from liferaft.actors.worker import room
+from liferaft.admin.recipe_warnings import actor_warnings
 from liferaft.cluster import space
-from liferaft.recipe_warnings import actor_warnings
 from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import Manifest
 from liferaft.storage.snapshots.store import KEPT_AFTER_READ

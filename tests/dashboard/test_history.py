@@ -2,10 +2,10 @@
 
 import json
 
-from liferaft.client.health import summarize
+from liferaft.admin.health import summarize
 from liferaft.cluster.status.report import ConnectionStatus
 from liferaft.dashboard.history import History
-from tests.client.reports import follower, leader
+from tests.admin.reports import follower, leader
 
 ADDRESSES = {"n1": "n1:7400", "n2": "n2:7400"}
 

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from liferaft.client.settings import parse_peers
 from liferaft.errors import (
     AddressError,
     ConfigurationError,
@@ -18,7 +19,6 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import SectionKind, read_sections, write_sections
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.settings import parse_peers
 from liferaft.sim.dictionary import Dictionary
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.frames import joined

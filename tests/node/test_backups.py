@@ -13,8 +13,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import liferaft
+from liferaft.admin.health import ClusterStatus
+from liferaft.admin.recipe_warnings import backup_warnings
 from liferaft.cli import main
-from liferaft.client.health import ClusterStatus
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.status.report import BackupFigures, Problem
 from liferaft.cluster.status.tolerance import judge_members
@@ -22,14 +23,13 @@ from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, DiskFull
 from liferaft.node.backups import SMALL_BYTES, BackupPolicy, Backups
 from liferaft.node.metrics import exposition
-from liferaft.recipe_warnings import backup_warnings
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import id_of, pack
 from liferaft.storage.disk import SystemDisk
 from liferaft.testing.simulated import SimulatedCluster
+from tests.admin.reports import leader
 from tests.backups import VALUES
-from tests.client.reports import leader
 from tests.cluster.harness import NodeCluster
 from tests.docs.pages import wait_until
 from tests.stubs import stub_of

@@ -23,7 +23,7 @@ from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.child import ChildProcess
 from liferaft.node.etcd_process import EtcdProcess, _send
 from liferaft.testing.processes import free_addresses
-from tests.client.reports import leader
+from tests.admin.reports import leader
 from tests.etcd.harness import EtcdCluster, connected, eventually
 
 

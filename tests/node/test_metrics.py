@@ -24,8 +24,8 @@ from liferaft.recipes.schedule import Schedule
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.processes import free_addresses
+from tests.admin.reports import leader
 from tests.cli.provisioned import NODES, Provisioned, get
-from tests.client.reports import leader
 from tests.docs.pages import ROOT, wait_until
 from tests.docs.test_reference import names
 from tests.running import running

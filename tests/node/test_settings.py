@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from liferaft.cli.main import create_app
+from liferaft.client.settings import NODE_NAMES, environment_without_settings
 from liferaft.errors import ConfigurationError
 from liferaft.node.settings import NodeSettings, read_settings
-from liferaft.settings import NODE_NAMES, environment_without_settings
 
 
 @pytest.fixture

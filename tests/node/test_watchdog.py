@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import liferaft
-from liferaft.client.node_connection import probe
+from liferaft.admin.node_connection import probe
 from liferaft.testing.processes import LocalCluster
 from tests.cli.harness import run
 

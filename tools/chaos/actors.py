@@ -22,10 +22,10 @@ import msgspec
 import liferaft
 from liferaft.actors.store import ActorStore
 from liferaft.client.client import local_client
+from liferaft.client.settings import environment_without_settings
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError, NotStarted, Refused, Unreachable
 from liferaft.node.child import ChildProcess
-from liferaft.settings import environment_without_settings
 from liferaft.testing.processes import LocalCluster
 from tools.chaos.accounts import EFFECTS_VARIABLE, VERSION_VARIABLE, Account, Statement
 from tools.chaos.blobs import count_blobs

@@ -12,11 +12,11 @@ from typing import Final, TypeVar
 import liferaft
 from liferaft.actors.store import ActorStore
 from liferaft.client.client import local_client
+from liferaft.client.settings import environment_without_settings
 from liferaft.errors import ChangeRefused, LiferaftError
 from liferaft.node.child import ChildProcess
 from liferaft.raft.types import NodeId
 from liferaft.recipes.quota import QUOTA_BYTES_MAX
-from liferaft.settings import environment_without_settings
 from liferaft.testing.processes import LocalCluster
 
 ActorT = TypeVar("ActorT")

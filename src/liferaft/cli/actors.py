@@ -23,6 +23,7 @@ from liferaft.actors.status import (
 )
 from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, ActorState, DeadLetter, PendingTimer
+from liferaft.admin.recipe_warnings import actor_warnings, quota_warnings
 from liferaft.api import close
 from liferaft.cli.call import read_arguments
 from liferaft.cli.connection import UNSET, ConnectionOptions
@@ -32,7 +33,6 @@ from liferaft.cli.output import Json, details, local_time, printable, report, sh
 from liferaft.cli.remote import RemoteObject, check_arguments
 from liferaft.cli.status import problem_lines
 from liferaft.errors import BadInput
-from liferaft.recipe_warnings import actor_warnings, quota_warnings
 from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.rpc.runtime.stub import method_of_stub
 

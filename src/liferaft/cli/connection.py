@@ -6,7 +6,7 @@ from typing import Final
 from cyclopts import Parameter
 
 from liferaft.client.client import Client
-from liferaft.settings import ClientSettings
+from liferaft.client.settings import ClientSettings
 
 
 @Parameter(name="*", group="Connection options")

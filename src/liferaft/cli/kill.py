@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
+from liferaft.admin.monitor import status
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.up import RESTART_PAUSE
 from liferaft.cli.up_data import DATA_DEFAULT, UpData
 from liferaft.client.client import local_client
-from liferaft.client.monitor import status
 from liferaft.errors import ConfigurationError, NoLeader
 from liferaft.operating_system import kill_process, may_have_open
 from liferaft.storage.directory import lock_path

@@ -259,7 +259,7 @@ def _add_settings(_app: "App", words: tuple[str, ...], arguments: "ArgumentColle
     # This option marks the commands that have `ConnectionOptions`.
     if not is_for_node and "--token-file" not in options:
         return
-    from liferaft import settings  # noqa: PLC0415 - slow to import
+    from liferaft.client import settings  # noqa: PLC0415 - slow to import
 
     read = settings.read_client_settings
     if is_for_node:

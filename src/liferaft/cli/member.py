@@ -7,10 +7,10 @@ import time
 
 from cyclopts import App
 
+from liferaft.admin.admin import Admin
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, printable, report, table
-from liferaft.client.admin import Admin
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Member, Membership
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from liferaft.client.settings import CONFIG_DEFAULT
 from liferaft.errors import ConfigurationError
 from liferaft.node.certificates import (
     AUTHORITY,
@@ -29,7 +30,6 @@ from liferaft.node.certificates import (
     renew_certificate,
 )
 from liferaft.operating_system import create_private
-from liferaft.settings import CONFIG_DEFAULT
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.names import is_ip
 

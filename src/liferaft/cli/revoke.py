@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
+from liferaft.admin.admin import Admin
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.client.admin import Admin
+from liferaft.client.settings import find_config
 from liferaft.errors import ConfigurationError
-from liferaft.settings import find_config
 
 
 def revoke(

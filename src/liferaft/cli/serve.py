@@ -23,6 +23,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.supervisor import StopRequest, Supervisor, supervised_command
 from liferaft.client.client import has_only_nodes
+from liferaft.client.settings import find_config, read_client_settings, read_sources
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.loader import find_named
@@ -37,7 +38,6 @@ from liferaft.rpc.runtime.workers import runs_on_loop
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.callee_stub import CalleeStub, WithThreads, running_methods
-from liferaft.settings import find_config, read_client_settings, read_sources
 from liferaft.transport.address import NAME_PREFIX
 from liferaft.transport.descriptors import raise_limit
 

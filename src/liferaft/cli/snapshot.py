@@ -11,11 +11,12 @@ import msgspec
 from cyclopts import App, Parameter
 
 from liferaft.actors.dump import readable
+from liferaft.admin.admin import AsyncAdmin
 from liferaft.cli.check import parse_memory
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
-from liferaft.client.admin import AsyncAdmin
+from liferaft.client.settings import find_config, parse_peers
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.members.revocation import with_revocations
@@ -25,7 +26,6 @@ from liferaft.operating_system import check_plain_file, is_root, limit_memory
 from liferaft.raft.types import Configuration
 from liferaft.replicated.dump import dump_backup, lost_keys
 from liferaft.replicated.snapshot import check_sections
-from liferaft.settings import find_config, parse_peers
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, open_backup

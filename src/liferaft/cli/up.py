@@ -21,13 +21,14 @@ from msgspec.structs import replace
 from rich.console import Console
 from rich.text import Text
 
+from liferaft.admin.monitor import POLL_INTERVAL, astatus
 from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, printable, report
 from liferaft.cli.reloading import changed_files
 from liferaft.cli.up_data import DATA_DEFAULT, START_ANEW, Contents, UpData
 from liferaft.client.client import local_client
-from liferaft.client.monitor import POLL_INTERVAL, astatus
+from liferaft.client.settings import ADDRESS_DEFAULT, find_config, read_client_settings
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Problem
 from liferaft.errors import AddressError, ConfigurationError
@@ -42,7 +43,6 @@ from liferaft.operating_system import (
     on_signal,
 )
 from liferaft.replicated.hosted_object import ReplicatedObject
-from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
 from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
 from liferaft.transport.address import parse_address, parse_addresses
 from liferaft.transport.exposure import Exposure, check_exposure

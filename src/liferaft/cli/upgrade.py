@@ -4,11 +4,11 @@ import sys
 from functools import partial
 from pathlib import Path
 
+from liferaft.admin.admin import Admin
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, report
 from liferaft.cli.upgrade_check import check_upgrade
-from liferaft.client.admin import Admin
 from liferaft.errors import ConfigurationError
 from liferaft.node.loader import load_objects
 

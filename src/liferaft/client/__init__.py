@@ -1,12 +1,11 @@
-"""The classes with which a program uses, observes and changes a cluster.
+"""The address and the credentials of a cluster, and the process in which a client runs.
 
-- `client`: `Client`: the address and the credentials, from the configuration
-- `process`: `Process`: the clocks, tasks and signals that a helper uses, and a simulation replaces
-- `termination`: one handler of SIGTERM for all workers of the process
-- `monitor`: `status` and `AsyncMonitor` ask all nodes for their status
-- `health`: judges these answers: the health, the problems, and what to do
-- `admin`: `Admin` and `AsyncAdmin` change the members, and save backups
-- `node_connection`: a connection to one node that says at once why it fails
+The recipes' helpers, `Actors` and `Admin` all take a `Client`, and get their stubs from it. Tests
+and the simulator replace it, together with its `Process`. Each application loads this package, so
+it imports nothing of consensus or of a node. Status and changes of a cluster are in `admin`.
 
-Every application imports `client`, so that module imports nothing that only a node needs.
+    client        `Client`: makes stubs with the configured address and credentials
+    settings      reads arguments, variables and the configuration file, for clients and nodes
+    process       `Process`: the clocks, tasks and signals that a helper uses
+    termination   one handler of SIGTERM for all workers of the process
 """

@@ -9,6 +9,13 @@ from typing import Any, Final, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft.client.process import Process
+from liferaft.client.settings import (
+    ClientSettings,
+    ConfigPath,
+    find_config,
+    names_a_peer,
+    read_client_settings,
+)
 from liferaft.errors import UsageError
 from liferaft.rpc.client.stub_creator import (
     CallerStubCreator,
@@ -21,13 +28,6 @@ from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
-from liferaft.settings import (
-    ClientSettings,
-    ConfigPath,
-    find_config,
-    names_a_peer,
-    read_client_settings,
-)
 from liferaft.transport.tls import Tls
 
 InterfaceT = TypeVar("InterfaceT")

@@ -27,9 +27,9 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
-from liferaft.client.admin import AsyncAdmin
+from liferaft.admin.admin import AsyncAdmin
+from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client, with_only_nodes
-from liferaft.client.monitor import AsyncMonitor
 from liferaft.dashboard.history import History, key_of
 from liferaft.dashboard.objects import Objects
 from liferaft.errors import LiferaftError, NoSuchObject, PermissionDenied, Refused

@@ -11,9 +11,9 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from liferaft.admin.health import ClusterStatus
+from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client
-from liferaft.client.health import ClusterStatus
-from liferaft.client.monitor import AsyncMonitor
 from liferaft.cluster.status.report import NodeEvent, NodeStatus, Problem
 from liferaft.errors import LiferaftError
 

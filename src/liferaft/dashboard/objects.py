@@ -10,13 +10,13 @@ from liferaft.actors.history_end import HistoryEnd, indexed_items, summary_of
 from liferaft.actors.status import ActorClassStatus, ActorsStatus, FailingMail
 from liferaft.actors.store import ActorStore
 from liferaft.actors.stubs import Actors, DeadLetter, PendingTimer
+from liferaft.admin.recipe_warnings import backup_warnings, read_warnings
 from liferaft.api import aclose
 from liferaft.client.client import Client
 from liferaft.cluster.status.report import NodeStatus, Problem
 from liferaft.dashboard.history import History, NodeView
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
-from liferaft.recipe_warnings import backup_warnings, read_warnings
 from liferaft.recipes.coordination import Claim, Coordination
 from liferaft.recipes.kv import KeyValue, end_of
 from liferaft.recipes.queue import JobQueue, QueueStatus, State

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Final
 
-from liferaft.client.health import ClusterStatus
-from liferaft.client.monitor import AsyncMonitor
+from liferaft.admin.health import ClusterStatus
+from liferaft.admin.monitor import AsyncMonitor
 from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend, id_of
 from liferaft.etcd.errors import EtcdError, Status

@@ -10,9 +10,9 @@ from typing import Final, Literal
 
 import uvicorn
 
+from liferaft.admin.monitor import AsyncMonitor
 from liferaft.api import aclose
 from liferaft.client.client import Client
-from liferaft.client.monitor import AsyncMonitor
 from liferaft.etcd.backend import Backend
 from liferaft.etcd.gateway import gateway_app
 from liferaft.etcd.grpc import GrpcServer

@@ -19,6 +19,7 @@ from typing import Final
 
 import msgspec
 
+from liferaft.client.settings import ClientSettings
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.members.revocation import Revocations
 from liferaft.cluster.status.problems import ProblemKind
@@ -26,7 +27,6 @@ from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.child import ChildProcess
 from liferaft.operating_system import refuse_on_windows
-from liferaft.settings import ClientSettings
 from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import close_on_fork
 from liferaft.transport.exposure import Exposure

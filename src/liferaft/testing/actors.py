@@ -37,6 +37,7 @@ from liferaft.actors.threads import Threads, threads_for
 from liferaft.actors.worker.worker import Worker
 from liferaft.client.client import Client, default_clients
 from liferaft.client.process import Process
+from liferaft.client.settings import ClientSettings
 from liferaft.errors import NotYet, StubClosed, UsageError
 from liferaft.recipes.errors import SECONDS_MAX, check_seconds
 from liferaft.recipes.helpers.base import describe
@@ -47,7 +48,6 @@ from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.replicated.timers import TIMER_SECONDS_MAX
 from liferaft.rpc.runtime.threads import complete
 from liferaft.rpc.schema.interface import Interface
-from liferaft.settings import ClientSettings
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.direct_stub import direct_stub
 from liferaft.testing.django import TURN_WAIT, SharedDatabase

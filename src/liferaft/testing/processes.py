@@ -20,6 +20,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from liferaft import api
+from liferaft.client.settings import environment_without_settings
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus
@@ -36,7 +37,6 @@ from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
 from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
-from liferaft.settings import environment_without_settings
 from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.transport.leaky import Leak
 

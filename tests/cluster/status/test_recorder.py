@@ -8,7 +8,7 @@ from liferaft.cluster.status.observer import DriverTurn
 from liferaft.cluster.status.recorder import Recorder
 from liferaft.cluster.status.report import Histogram, NodeStatus
 from liferaft.raft.effects import Accepted, Effect, RoleChanged
-from tests.client.reports import leader
+from tests.admin.reports import leader
 
 
 def test_each_appended_command_counts_as_pending_and_then_as_applied_or_lost() -> None:

@@ -1,6 +1,6 @@
 """The kinds of problems that `liferaft status` reports, with their sentences and remedies.
 
-A node reports the problems that it can see itself. `client.health` adds those that only the
+A node reports the problems that it can see itself. `admin.health` adds those that only the
 statuses of several nodes show. Both make them here, from a kind and facts.
 """
 

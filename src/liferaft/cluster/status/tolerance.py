@@ -2,7 +2,7 @@
 
 That number is a promise: if it is N, any N voters can be killed now, and the cluster still commits.
 So it counts only voters that could elect a leader among themselves.
-tests/client/test_promise.py checks the promise in the simulator.
+tests/admin/test_promise.py checks the promise in the simulator.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -9,6 +9,7 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 
 from typing_extensions import TypeForm
 
+from liferaft.client.settings import CONFIG_VARIABLE
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, StubClosed, UsageError
 from liferaft.node.embedded.classes import source_of
 from liferaft.node.embedded.messages import Start
@@ -20,7 +21,6 @@ from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.access import read_token
-from liferaft.settings import CONFIG_VARIABLE
 from liferaft.transport.address import parse_address
 
 InterfaceT = TypeVar("InterfaceT")

@@ -5,13 +5,13 @@ import re
 
 import pytest
 
-from liferaft import recipe_warnings
+from liferaft.admin import recipe_warnings
+from liferaft.admin.health import ClusterStatus, summarize
 from liferaft.cli.status import describe
-from liferaft.client.health import ClusterStatus, summarize
 from liferaft.cluster.status.events import EventKind
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import ConnectionStatus, NodeStatus, Problem
-from tests.client.reports import NODES, follower, leader, members_of
+from tests.admin.reports import NODES, follower, leader, members_of
 from tests.docs.pages import PAGES, ROOT
 
 WORKS, DOWN = ConnectionStatus(), ConnectionStatus("network", "connection refused")

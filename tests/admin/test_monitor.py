@@ -13,13 +13,13 @@ import pytest
 
 import liferaft
 from liferaft import AsyncMonitor
-from liferaft.client import node_connection
+from liferaft.admin import node_connection
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus, StatusSource
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.transport import names
 from liferaft.transport.tls import Credentials
+from tests.admin.reports import follower
 from tests.certificates import Files
-from tests.client.reports import follower
 
 
 class Source:

@@ -6,11 +6,11 @@ from random import Random
 import pytest
 
 from liferaft import acall
-from liferaft.client.health import ClusterStatus
+from liferaft.admin.health import ClusterStatus
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.client.reports import cluster_status
+from tests.admin.reports import cluster_status
 from tests.replicated.schedules.harness import FIRST_SEED, SEEDS
 
 SETTLED = 6.0

@@ -8,9 +8,9 @@ from collections import Counter
 from contextlib import closing
 from typing import Final, Self
 
+from liferaft.admin.health import ClusterStatus, most_current, summarize
+from liferaft.admin.node_connection import NodeConnection
 from liferaft.client.client import Client
-from liferaft.client.health import ClusterStatus, most_current, summarize
-from liferaft.client.node_connection import NodeConnection
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NODE_OBJECT, ConnectionStatus, NodeStatus, StatusSource
 from liferaft.errors import (

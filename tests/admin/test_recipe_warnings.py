@@ -8,7 +8,12 @@ from msgspec.structs import replace
 import liferaft
 from liferaft.actors.mail import Done, Failed, MailEffects, Raised, Slots, WorkerClass
 from liferaft.actors.status import ActorCode
-from liferaft.recipe_warnings import actor_warnings, queue_warnings, quota_warnings, read_warnings
+from liferaft.admin.recipe_warnings import (
+    actor_warnings,
+    queue_warnings,
+    quota_warnings,
+    read_warnings,
+)
 from liferaft.recipes.quota import Quota
 from tests.actors.store_bench import OUTLINE, Bench, Hand, mail, report, sent, timer
 from tests.docs.pages import PAGES

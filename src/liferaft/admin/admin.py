@@ -13,8 +13,8 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from msgspec.structs import replace
 from typing_extensions import TypeForm
 
+from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client
-from liferaft.client.monitor import AsyncMonitor
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.status.report import NODE_OBJECT, Membership, VersionStatus

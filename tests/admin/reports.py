@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from liferaft.client.health import ClusterStatus, summarize
+from liferaft.admin.health import ClusterStatus, summarize
 from liferaft.cluster.status.report import ConnectionStatus, Member, MemberState, NodeStatus
 from liferaft.testing.simulated import SimulatedCluster
 

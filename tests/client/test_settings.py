@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from liferaft.cli import main
+from liferaft.client.settings import find_config, read_client_settings
 from liferaft.errors import ConfigurationError
-from liferaft.settings import find_config, read_client_settings
 
 pytestmark = pytest.mark.slow  # Only root can give a file to another user.
 
