@@ -19,6 +19,7 @@ from cyclopts import App, Argument
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.main import COMMANDS, create_app
+from tools.api_reference import PRIVATE
 from tools.cli_reference import arguments_of, is_shared, subcommands
 
 FILE: Final = Path(__file__).parents[1] / "tests" / "architecture" / "surface.txt"
@@ -54,6 +55,7 @@ def members(cls: type) -> dict[str, Any]:
         for name in sorted({name for base in own for name in vars(base)})
         if (name in PROTOCOLS or not name.startswith("_"))
         and (isinstance(found := getattr(cls, name), property) or inspect.isroutine(found))
+        and getattr(found, "__qualname__", "") not in PRIVATE
     }
 
 
