@@ -1,24 +1,16 @@
-"""`describe`, `call` and `shell` for objects whose interface the program does not have."""
+"""`describe` and `call` for objects whose interface the program does not have."""
 
 import dataclasses
 import io
 import json
 from collections.abc import Iterator
-from typing import Any, Protocol
+from typing import Protocol
 
 import pytest
-from prompt_toolkit.application import create_app_session
-from prompt_toolkit.completion import CompleteEvent
-from prompt_toolkit.document import Document
-from prompt_toolkit.input import create_pipe_input
-from prompt_toolkit.output import DummyOutput
 
 import liferaft
-from liferaft.cli import main, shell
-from liferaft.cli.connection import ConnectionOptions
+from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.remote import RemoteServer
-from liferaft.cli.shell import Interpreter, completions
 from tests.rpc.modules import module_of
 from tests.rpc.schema.test_plain_classes import PUMP
 
@@ -213,126 +205,3 @@ def test_call_without_a_server(capsys: pytest.CaptureFixture[str]) -> None:
     message = capsys.readouterr().err
     assert "cannot connect to unix:/nowhere/at/all" in message
     assert 1 == message.count("/nowhere/at/all")
-
-
-def test_shell_executes_lines_from_a_pipe(
-    address: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    lines = (
-        '# a comment\n\ntodo.add("milk", priority=2)\nupwards(1)\ntotal([1, 2])\nclear()\nexit\nx'
-    )
-    monkeypatch.setattr("sys.stdin", io.StringIO(lines))
-
-    assert 0 == say("shell", address)
-    assert "Item(id=1, text='milk', priority=2)\n1\n2\n3\n3\n" == capsys.readouterr().out
-
-
-def test_shell_stops_at_the_first_error_in_a_pipe(
-    address: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("sys.stdin", io.StringIO("todo.get(3)\ntodo.items()\n"))
-
-    assert ExitStatus.NEGATIVE == say("shell", address)
-    assert "! NoItem: no item 3\n" == capsys.readouterr().out
-
-
-async def interpreter_at(
-    address: str, shown: list[str]
-) -> tuple[RemoteServer, Interpreter, dict[str, Any]]:
-    host = RemoteServer(ConnectionOptions(address=address))
-    objects = {name: await host.object(name) for name in await host.names()}
-    return host, Interpreter(objects, timeout=10, show=shown.append), objects
-
-
-@pytest.mark.parametrize(
-    ("line", "message"),
-    [
-        ('__import__("os").system("true")', "name the object of the method"),
-        ('todo.add(open("x"))', "open('x') is not a literal"),
-        ("todo.add(text)", "text is not a literal"),
-        ("todo.add(**{})", "** is not supported"),
-        ("todo.add", "this is not a call"),
-        ("todo.add('x'", "this is not a call"),
-        ("todo.add(3)", "Expected `str`, got `int`"),
-        ("todo.add('x', 'y')", "Expected `int`, got `str`"),
-        ("todo.nothing()", "todo has no method 'nothing'"),
-        ("nobody.add()", "there is no object 'nobody'"),
-        ("todo.total(3)", "pass the items of a stream as a list"),
-        ("todo.fail()", "ValueError: a fault"),
-        ("help nobody", "there is no object 'nobody'"),
-    ],
-)
-async def test_the_shell_can_continue_after_an_error(
-    line: str, message: str, two_objects: str
-) -> None:
-    shown: list[str] = []
-    host, interpreter, _ = await interpreter_at(two_objects, shown)
-    lines = iter([line, "todo.items()"])
-
-    async def next_line() -> str:
-        try:
-            return next(lines)
-        except StopIteration:
-            raise EOFError from None
-
-    async with host:
-        assert not await interpreter.run(next_line, ignore_errors=True)
-    assert message in shown[0]
-
-    assert "[]" == shown[1]
-
-
-async def test_help_describes_objects_and_methods(two_objects: str) -> None:
-    shown: list[str] = []
-    host, interpreter, _ = await interpreter_at(two_objects, shown)
-    async with host:
-        for topic in ("help", "help todo", "help todo.add"):
-            await interpreter.execute(topic)
-
-    assert "other: add, items, clear, upwards, total, get, fail" in shown[0]
-    assert "A list of things to do." in shown[1]
-    assert "Add one, last." in shown[2]
-
-
-async def test_completion_of_objects_methods_and_parameters(two_objects: str) -> None:
-    expected: dict[str, list[str]] = {
-        "t": ["todo."],
-        "he": ["help"],
-        "help o": ["other."],
-        "todo.a": ["add("],
-        "todo.add(": ["text=", "priority="],
-        "todo.add('x', pr": ["priority="],
-        "no.": [],
-        "f(": [],
-    }
-    host, _, objects = await interpreter_at(two_objects, [])
-    async with host:
-        given = {
-            line: [text for _, text, _ in completions(line, objects)]
-            for line in (
-                "t",
-                "he",
-                "help o",
-                "todo.a",
-                "todo.add(",
-                "todo.add('x', pr",
-                "no.",
-                "f(",
-            )
-        }
-
-    assert expected == given
-
-
-async def test_the_prompt_reads_lines_and_completes_them(two_objects: str) -> None:
-    host, _, objects = await interpreter_at(two_objects, [])
-    async with host:
-        with create_pipe_input() as keys, create_app_session(input=keys, output=DummyOutput()):
-            keys.send_text("todo.clear()\r")
-            prompt = shell.prompt(objects)
-            line = await prompt.prompt_async()
-        assert prompt.completer is not None
-        given = prompt.completer.get_completions(Document("todo.cl"), CompleteEvent())
-
-    assert "todo.clear()" == line
-    assert [("clear(", -2)] == [(each.text, each.start_position) for each in given]

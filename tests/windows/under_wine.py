@@ -51,7 +51,7 @@ NODE = "--id n1 --peers n1=127.0.0.1:7401 --data data"
 class Terminal:
     """A command that runs under Wine. `output` has its stdout and stderr so far."""
 
-    def __init__(self, command: str, directory: Path, keys: str) -> None:
+    def __init__(self, command: str, directory: Path) -> None:
         print("$", command)  # noqa: T201 - pytest shows it after a failure
         self.output = ""
         self._has_ended = False
@@ -67,8 +67,7 @@ class Terminal:
             start_new_session=True,
         )
         assert self._process.stdin is not None
-        with self._process.stdin as keyboard:
-            keyboard.write(keys)
+        self._process.stdin.close()
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 
@@ -123,14 +122,14 @@ class Folder:
     def write(self, name: str, text: str) -> None:
         (self.path / name).write_text(text, encoding="utf-8")
 
-    def start(self, command: str, shown: str = "", keys: str = "") -> Terminal:
-        terminal = Terminal(command, self.path, keys)
+    def start(self, command: str, shown: str = "") -> Terminal:
+        terminal = Terminal(command, self.path)
         self._stack.callback(terminal.close)
         terminal.expect(shown)
         return terminal
 
-    def run(self, command: str, status: int = 0, keys: str = "") -> str:
-        terminal = self.start(command, keys=keys)
+    def run(self, command: str, status: int = 0) -> str:
+        terminal = self.start(command)
         assert status == terminal.wait(), terminal.output
         assert "Traceback" not in terminal.output
         return terminal.output
@@ -232,7 +231,6 @@ def test_texts_of_errors_and_results(folder: Folder) -> None:
 
     assert "in use" in folder.run("liferaft serve things:Box", 2)
     assert '"日本"\n' == folder.run("liferaft call echo 日本")
-    assert "日本" in folder.run("liferaft shell", keys='Box.echo("日本")\n')
 
 
 def test_a_server_survives_clients_that_reset_their_connections(folder: Folder) -> None:

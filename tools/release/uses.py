@@ -10,7 +10,6 @@ import base64
 import contextlib
 import importlib
 import json
-import os
 import re
 import socket
 import subprocess
@@ -60,12 +59,12 @@ def use_core() -> None:
 
 
 def use_cli() -> None:
-    """Start a cluster, hold a lock, use the shell, and write the pages of the simulator."""
+    """Start a cluster, hold a lock, call a method, and write the pages of the simulator."""
     address = ",".join(free_addresses(3))
     with _running("up", "--address", address, until="The cluster is ready"):
         assert _run("lock", "--address", address, "deploy", "--", "echo", "held") == "held\n"
         assert "leader" in _run("status", address)
-        _type_into_shell(address, b"Counter.add('visits', 0xFFFF)\r", until=b"65535")
+        assert _run("call", address, "Counter.add", "visits", "7") == "7\n"
     assert "03:00" in _run("cron", "report", "0 3 * * *", "--next", "1")
     _run("sim", "--seed", "1", "--trace", "run.html")
     assert "<script" in Path("run.html").read_text(encoding="utf-8")
@@ -282,21 +281,6 @@ def _running(*words: str, until: str) -> Iterator[None]:
         finally:
             process.terminate()
             process.communicate()
-
-
-def _type_into_shell(address: str, text: bytes, *, until: bytes) -> None:
-    """Run `liferaft shell` on a terminal, because only then does it use prompt_toolkit."""
-    ours, theirs = os.openpty()
-    with (
-        os.fdopen(ours, "r+b", buffering=0) as terminal,
-        subprocess.Popen([COMMAND, "shell", address], stdin=theirs, stdout=theirs) as process,
-    ):
-        os.close(theirs)
-        try:
-            terminal.write(text)
-            assert any(until in line for line in terminal)
-        finally:
-            process.kill()
 
 
 @contextlib.contextmanager

@@ -5,7 +5,7 @@
     lock, cron, kv, queue, quota   use the recipes; `elect` and `locks` are in lock
     worker, actors                 run and manage actors
     serve                          serves one object
-    call, describe, shell, http    work with any server, without its interface
+    call, describe, http           work with any server, without its interface
     up, up_data, kill              run a cluster for development, and kill its nodes
     run_node, member, demo         run and change clusters; `transfer` is in member
     init, provisioning             write the configuration and the secrets of a cluster

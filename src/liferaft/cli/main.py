@@ -49,7 +49,6 @@ COMMANDS: Final = {
     "serve": (OBJECTS, "Serve an object of your class."),
     "call": (OBJECTS, "Call a method and print its result as JSON."),
     "describe": (OBJECTS, "Print the interface of an object as Python source."),
-    "shell": (OBJECTS, "Call methods interactively."),
     "http": (OBJECTS, "Serve the objects of a server over HTTP and JSON."),
     "certs": (OBJECTS, "Create and change certificates and tokens."),
     "demo": (CLUSTERS, "Run a cluster, kill its leader, and check that no data is lost."),
@@ -75,7 +74,7 @@ MODULES: Final = {"node": "run_node", "transfer": "member", "elect": "lock", "lo
 """The subcommands whose module has another name than the subcommand."""
 
 ADDRESS_FIRST: Final = frozenset(
-    {"call", "describe", "shell", "http"}
+    {"call", "describe", "http"}
     | {"status", "dashboard", "member", "transfer", "upgrade", "snapshot"}
 )
 """The subcommands that take the address also as their first argument. The others do not, because
@@ -87,7 +86,6 @@ They show the texts of other processes only in the log, which has its own filter
 
 EXTRAS: Final = {
     "cyclopts": "cli",
-    "prompt_toolkit": "cli",
     "rich": "cli",
     "watchfiles": "cli",
     "uvicorn": "http",

@@ -1,8 +1,8 @@
 """Calls a server's objects without a local copy of their interfaces, with arguments from text.
 
-Used by `call`, `describe`, `http` and `shell`. The server sends a description of each object, from
-which the stub is made. Arguments are parsed as JSON or Python literals. They are never evaluated,
-and nothing is imported by a name that came over the network.
+Used by `call`, `describe` and `http`. The server sends a description of each object, from which the
+stub is made. Arguments are parsed as JSON. They are never evaluated, and nothing is imported by a
+name that came over the network.
 """
 
 import asyncio
@@ -291,27 +291,3 @@ def read_json(text: str | bytes, hint: Any, where: str) -> Any:
         return msgspec.json.decode(text, type=hint)
     except msgspec.ValidationError as error:
         raise InvalidArgument(f"{where}: {error}") from error
-
-
-def read_literal(value: object, hint: Any, where: str) -> Any:
-    """Convert a literal to the annotated type; raises `InvalidArgument` if it does not fit."""
-    if is_stream(hint):
-        return _items(value, hint, where)
-    try:
-        return msgspec.convert(value, hint)
-    except msgspec.ValidationError as error:
-        raise InvalidArgument(f"{where}: {error}") from error
-
-
-def _items(value: object, hint: Any, where: str) -> AsyncIterator[Any]:
-    stream = StreamType.of(hint)
-    if stream is None or not isinstance(value, (list, tuple)):
-        raise InvalidArgument(f"{where}: pass the items of a stream as a list")
-    # Convert all items now, so that a wrong one is refused before the call has begun.
-    items = [read_literal(item, stream.item, where) for item in value]
-
-    async def iterate() -> AsyncIterator[Any]:
-        for item in items:
-            yield item
-
-    return iterate()

@@ -17,7 +17,7 @@ class _Escaping:
     """A text stream that escapes control characters."""
 
     def __init__(self, stream: TextIO) -> None:
-        # rich writes its colors to the attribute with this name, and prompt_toolkit to `buffer`.
+        # rich writes its colors to the attribute with this name.
         self.rich_proxied_file = stream
 
     def write(self, text: str) -> int:

@@ -205,9 +205,8 @@ class MethodSignature:
         # Build the text before the codecs. Both steps reject unsupported types, but only this step
         # names the parameter in its error.
         describer = TypeDescriber(_outlines)
-        self.short_text = method_text(_outline(describer, where, name, found))
-        """The signature without the definitions of its classes."""
-        self.text = self.short_text + describer.definitions()
+        short_text = method_text(_outline(describer, where, name, found))
+        self.text = short_text + describer.definitions()
         self.key = f"{cls.__name__} {self.text}"
         """Identifies the method among those of all interfaces of a connection."""
         declared = _parameters(where, found)
