@@ -74,6 +74,9 @@ class Table:
     async def give_up(self) -> None:
         raise KeyboardInterrupt
 
+    async def leave(self) -> None:
+        sys.exit()
+
     def ping(self) -> int:
         return 1
 
@@ -136,9 +139,15 @@ def test_an_interrupt_in_a_served_method_ends_the_loop(kind: type[BaseException]
         runner.run(call_on_this_loop("compute"))
 
 
-async def test_a_method_that_raises_on_the_main_thread_ends_only_its_call() -> None:
-    with pytest.raises(liferaft.RemoteError, match="KeyboardInterrupt"):
-        await call_on_this_loop("give_up")
+async def test_a_method_that_exits_on_the_main_thread_ends_only_its_call() -> None:
+    with pytest.raises(liferaft.RemoteError, match="SystemExit"):
+        await call_on_this_loop("leave")
+
+
+def test_a_keyboard_interrupt_of_a_method_on_the_main_thread_is_ctrl_c() -> None:
+    runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+    with pytest.raises(KeyboardInterrupt), runner:
+        runner.run(call_on_this_loop("give_up"))
 
 
 @pytest.mark.parametrize("method", ["compute", "compute_rows"])

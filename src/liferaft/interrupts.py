@@ -1,13 +1,12 @@
 """Interrupts: the exceptions that signal handlers raise, such as Ctrl-C and pytest's timeout.
 
 Python raises them on the main thread, in the code that happens to run. The class does not identify
-one, because a user's method can raise `SystemExit` or `KeyboardInterrupt` too. The traceback does.
-ARCHITECTURE.md has the rule.
+one, because a user's method can raise `SystemExit` too. The traceback does. Only
+`KeyboardInterrupt` always counts as Ctrl-C there. ARCHITECTURE.md has the rule.
 """
 
 import asyncio
 import contextvars
-import dis
 import inspect
 import signal
 import threading
@@ -28,7 +27,6 @@ DELAY_MAX: Final = 1.0
 
 _SIGNALS: Final = tuple(each for each in signal.Signals if each.name.startswith("SIG"))
 """On Windows, `Signals` also has CTRL_C_EVENT, which `getsignal` refuses."""
-_RAISE: Final = bytes([dis.opmap["RAISE_VARARGS"]])
 
 
 def signal_of(error: BaseException) -> int | None:
@@ -45,12 +43,9 @@ def signal_of(error: BaseException) -> int | None:
     while entry is not None:
         if (number := _signal_handled_by(entry.tb_frame)) is not None:
             return number
-        if entry.tb_next is None and type(error) is KeyboardInterrupt:
-            # Python's own handler has no frame. Its exception begins without a `raise` statement.
-            is_raised = entry.tb_frame.f_code.co_code.startswith(_RAISE, entry.tb_lasti)
-            return None if is_raised else signal.SIGINT
         entry = entry.tb_next
-    return None
+    # Python's own handler has no frame, so a method that raises this class looks the same.
+    return signal.SIGINT if type(error) is KeyboardInterrupt else None
 
 
 def _signal_handled_by(frame: FrameType) -> int | None:

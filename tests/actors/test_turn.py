@@ -66,13 +66,7 @@ async def test_a_declared_exception_commits(cluster: SimulatedCluster) -> None:
 @simulated
 async def test_no_exception_of_a_method_ends_its_worker(cluster: SimulatedCluster) -> None:
     worker = cluster.worker([Probe])
-    for error in (
-        SystemExit,
-        KeyboardInterrupt,
-        asyncio.CancelledError,
-        StopIteration,
-        GeneratorExit,
-    ):
+    for error in (SystemExit, asyncio.CancelledError, StopIteration, GeneratorExit):
 
         def fail(_: Probe, error: type[BaseException] = error) -> None:
             raise error

@@ -45,7 +45,6 @@ class Book:
             raise ValueError(line) from MemoryError()
         raise {
             "exit": SystemExit(3),
-            "interrupt": KeyboardInterrupt(),
             "generator": GeneratorExit(),
             "value": ValueError("no such line"),
             "memory": MemoryError(),
@@ -73,7 +72,6 @@ def opened(log: Log) -> ReplicatedMachine:
     ("kind", "name"),
     [
         ("exit", "SystemExit"),
-        ("interrupt", "KeyboardInterrupt"),
         ("generator", "GeneratorExit"),
         ("frozen", "Frozen"),
     ],

@@ -520,7 +520,7 @@ def test_an_exception_that_cannot_be_formatted_is_sent_and_logged(
     assert "raise Mapped" in caplog.text
 
 
-@pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt, MemoryError])
+@pytest.mark.parametrize("error", [SystemExit, MemoryError])
 def test_any_exception_while_decoding_ends_only_the_call(
     error: type[BaseException], monkeypatch: pytest.MonkeyPatch
 ) -> None:
