@@ -101,8 +101,8 @@ def test_failed_messages_are_not_also_failing_calls() -> None:
 def test_a_queue_is_a_warning_until_its_last_dead_letter_is_gone_also_among_many() -> None:
     lab = Lab()
     for number in range(150):
-        lab.stub.put(f"+{number}", "")
-    lab.stub.put("-q", "", attempts=1)
+        lab.stub.put(f"+{number}", b"")
+    lab.stub.put("-q", b"", attempts=1)
     kill_ready_jobs(lab, "-q")
     lab.clock.advance(100)
     (warning,) = queue_warnings(lab.stub.status())
@@ -116,7 +116,7 @@ def test_a_queue_is_a_warning_until_its_last_dead_letter_is_gone_also_among_many
 
 async def test_warnings_of_the_whole_cluster_come_before_those_of_classes_and_queues() -> None:
     lab = Lab()
-    lab.stub.put("q", "", attempts=1)
+    lab.stub.put("q", b"", attempts=1)
     kill_ready_jobs(lab, "q")
     bench = Bench()
     call(Hand(bench), "fff")

@@ -1,5 +1,7 @@
 """`liferaft lock`, `elect`, `cron`, `kv` and `queue`, with real processes and signals."""
 
+import dataclasses
+import enum
 import json
 import os
 import pty
@@ -284,6 +286,34 @@ def test_a_job_keeps_its_digits_and_put_tells_whether_it_added_one(
     assert taken.endswith('"value":[1e999,0.10]}')
     with pytest.raises(BadInput, match="not UTF-8"):
         queue.put("raw", "\udcff", connection=connection)
+
+
+class Size(enum.IntEnum):
+    SMALL = 1
+
+
+@dataclasses.dataclass
+class Image:
+    size: Size
+    data: bytes
+
+
+def test_jobs_pass_between_the_command_line_and_typed_python(
+    up: Up, capsys: pytest.CaptureFixture[str]
+) -> None:
+    connection = ConnectionOptions(address=up.address)
+    text = '{"size":"SMALL","data":"eA=="}'
+    queue.put("typed", text, connection=connection)
+    with Jobs("typed", Image, cluster=up.address) as jobs:
+        with jobs.take() as task:
+            assert Image(Size.SMALL, b"x") == task.value
+        job_id = jobs.put(task.value)
+    queue.show("typed", job_id, connection=connection, json=True)
+    queue.take("typed", connection=connection)
+    _, shown, taken = capsys.readouterr().out.splitlines()
+
+    assert text == json.loads(shown)["body"]
+    assert text == taken
 
 
 def test_a_dead_letter_is_shown_without_control_characters_and_all_are_dropped(

@@ -1,5 +1,6 @@
 """`liferaft snapshot` with paths that are no plain files, and with forged backups."""
 
+import json
 import os
 import struct
 import subprocess
@@ -16,6 +17,7 @@ import liferaft
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.raft.types import Configuration
+from liferaft.recipes.queue import JobQueue
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import SectionKind, read_sections, write_sections
 from liferaft.storage.blobs.values import NO_BLOBS, Manifest, id_of, pack
@@ -23,6 +25,7 @@ from liferaft.storage.checksum import checksum
 from liferaft.storage.compression import zstd
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, read_state, write_snapshot
+from liferaft.testing.clock import ManualClock
 
 MIB = 2**20
 NOWHERE = "127.0.0.1:1"
@@ -177,6 +180,16 @@ def test_dump_reports_a_malformed_value_as_damage(tmp_path: Path, pieces: list[b
     file = forge(tmp_path / "b", state_with(*pieces))
 
     assert ExitStatus.DAMAGED == main.run(["snapshot", "dump", file])
+
+
+def test_dump_shows_a_job_as_json(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    queue = JobQueue()
+    ManualClock(queue).stub.put("mail", msgspec.msgpack.encode({"to": "ann"}))
+    file = forge(tmp_path / "b", ReplicatedMachine({"JobQueue": queue}).snapshot())
+
+    assert ExitStatus.OK == main.run(["snapshot", "dump", file])
+    (job,) = json.loads(capsys.readouterr().out)["objects"]["JobQueue"]["_jobs"]
+    assert '{"to":"ann"}' == job["data"]
 
 
 @pytest.mark.slow

@@ -37,7 +37,7 @@ needs_prometheus = pytest.mark.skipif(not shutil.which("promtool"), reason="apt 
 
 def test_the_reference_has_every_metric_and_the_shipped_files_use_no_other() -> None:
     clock = ManualClock(JobQueue())
-    clock.stub.put("mail", "")
+    clock.stub.put("mail", b"")
     gauges = {"JobQueue": clock.gauges(), "Schedule": ManualClock(Schedule()).gauges()}
     actors = ManualClock(ActorStore())
     actors.stub.add_worker(

@@ -42,20 +42,20 @@ def lab() -> Lab:
 
 
 def test_jobs_are_taken_by_priority_then_by_age_and_not_before_their_delay(lab: Lab) -> None:
-    lab.stub.put("other", "x", priority=9)
-    lab.stub.put("q", "late", priority=9, delay=5)
+    lab.stub.put("other", b"x", priority=9)
+    lab.stub.put("q", b"late", priority=9, delay=5)
     for body, priority in (("a", 0), ("b", -1), ("c", 1), ("d", 0)):
-        lab.stub.put("q", body, priority)
-    assert "cadb" == "".join(lab.take().body for _ in range(4))
+        lab.stub.put("q", body.encode(), priority)
+    assert b"cadb" == b"".join(lab.take().data for _ in range(4))
     lab.clock.advance(4.9)
     assert 0 == lab.stub.take("q", 10)
     lab.clock.advance(0.1)
 
-    assert "late" == lab.take().body
+    assert b"late" == lab.take().data
 
 
 def test_a_job_returns_when_it_is_not_extended_and_the_old_worker_has_lost_it(lab: Lab) -> None:
-    lab.stub.put("q", "a", backoff=0)
+    lab.stub.put("q", b"a", backoff=0)
     first = lab.take()
     lab.clock.advance(9)
     lab.stub.extend(first.id, first.token, 10)
@@ -72,7 +72,7 @@ def test_a_job_returns_when_it_is_not_extended_and_the_old_worker_has_lost_it(la
 
 
 def test_the_back_off_doubles_and_the_last_failure_makes_a_dead_letter(lab: Lab) -> None:
-    job_id, _ = lab.stub.put("q", "a", attempts=3, backoff=2)
+    job_id, _ = lab.stub.put("q", b"a", attempts=3, backoff=2)
     for pause in (2, 4):
         lab.stub.fail(job_id, lab.take().token, "no")
         lab.clock.advance(pause - 0.5)
@@ -88,7 +88,7 @@ def test_the_back_off_doubles_and_the_last_failure_makes_a_dead_letter(lab: Lab)
 
 def test_jobs_of_one_dead_worker_return_separately_and_as_suspects(lab: Lab) -> None:
     for body in "abcd":
-        lab.stub.put("q", body, backoff=100)
+        lab.stub.put("q", body.encode(), backoff=100)
         lab.take()
     lab.clock.advance(10)
     delayed = lab.stub.jobs("q", "delayed")
@@ -97,7 +97,7 @@ def test_jobs_of_one_dead_worker_return_separately_and_as_suspects(lab: Lab) -> 
 
 
 def test_a_job_stays_a_suspect_until_a_worker_has_survived_it(lab: Lab) -> None:
-    job_id, _ = lab.stub.put("q", "a", backoff=0)
+    job_id, _ = lab.stub.put("q", b"a", backoff=0)
     assert not lab.take().is_suspect
     lab.clock.advance(10.1)
     lab.stub.give_back(job_id, lab.take().token)
@@ -109,7 +109,7 @@ def test_a_job_stays_a_suspect_until_a_worker_has_survived_it(lab: Lab) -> None:
 
 
 def test_a_pause_keeps_a_job_from_other_workers(lab: Lab) -> None:
-    job_id, _ = lab.stub.put("q", "a", backoff=0)
+    job_id, _ = lab.stub.put("q", b"a", backoff=0)
     lab.stub.give_back(job_id, lab.take().token, pause=3)
     lab.clock.advance(2.9)
     assert 0 == lab.stub.take("q", 10)
@@ -123,19 +123,19 @@ def test_a_pause_keeps_a_job_from_other_workers(lab: Lab) -> None:
 
 
 def test_a_job_that_is_given_back_keeps_its_attempts(lab: Lab) -> None:
-    job_id, _ = lab.stub.put("q", "a", attempts=1)
+    job_id, _ = lab.stub.put("q", b"a", attempts=1)
     lab.stub.give_back(job_id, lab.take().token)
 
     assert 1 == lab.take().attempt
 
 
 def test_a_key_adds_a_job_once_and_keys_and_dead_letters_expire(lab: Lab) -> None:
-    job_id, _ = lab.stub.put("q", "a", key="order 7")
+    job_id, _ = lab.stub.put("q", b"a", key="order 7")
     lab.stub.complete(job_id, lab.take().token)
-    assert (job_id, False) == lab.stub.put("q", "a", key="order 7")
+    assert (job_id, False) == lab.stub.put("q", b"a", key="order 7")
     assert [] == lab.stub.queues()
     lab.clock.advance(KEY_SECONDS + 1)
-    assert (job_id + 1, True) == lab.stub.put("q", "a", key="order 7", attempts=1)
+    assert (job_id + 1, True) == lab.stub.put("q", b"a", key="order 7", attempts=1)
     lab.take()
     lab.clock.advance(DEAD_SECONDS + 11)
 
@@ -146,13 +146,13 @@ def test_a_key_adds_a_job_once_and_keys_and_dead_letters_expire(lab: Lab) -> Non
 
 @pytest.mark.parametrize("ending", ["complete", "give_back", "fail", "die"])
 def test_a_unique_key_is_free_from_the_first_attempt_on(lab: Lab, ending: str) -> None:
-    first, _ = lab.stub.put("q", "a", delay=1, unique="u", attempts=1 if ending == "die" else 5)
-    assert (first, False) == lab.stub.put("q", "b", unique="u")
-    assert lab.stub.put("other", "b", unique="u")[1]
+    first, _ = lab.stub.put("q", b"a", delay=1, unique="u", attempts=1 if ending == "die" else 5)
+    assert (first, False) == lab.stub.put("q", b"b", unique="u")
+    assert lab.stub.put("other", b"b", unique="u")[1]
     lab.clock.advance(1)
-    assert (first, False) == lab.stub.put("q", "b", unique="u")
+    assert (first, False) == lab.stub.put("q", b"b", unique="u")
     token = lab.take().token
-    second, is_added = lab.stub.put("q", "b", unique="u")
+    second, is_added = lab.stub.put("q", b"b", unique="u")
     assert is_added
     if ending in ("fail", "die"):
         lab.stub.fail(first, token, "no")
@@ -161,19 +161,19 @@ def test_a_unique_key_is_free_from_the_first_attempt_on(lab: Lab, ending: str) -
         getattr(lab.stub, ending)(first, token)
 
     # The first job neither takes the key back, nor frees it for the second.
-    assert (second, False) == lab.stub.put("q", "c", unique="u")
+    assert (second, False) == lab.stub.put("q", b"c", unique="u")
     lab.stub.delete("q", first)
-    assert (second, False) == lab.stub.put("q", "c", unique="u")
+    assert (second, False) == lab.stub.put("q", b"c", unique="u")
     lab.stub.delete("q", second)
-    assert lab.stub.put("q", "c", unique="u")[1]
+    assert lab.stub.put("q", b"c", unique="u")[1]
 
 
 def test_a_put_that_met_a_unique_key_can_be_repeated_with_its_key(lab: Lab) -> None:
-    first, _ = lab.stub.put("q", "a", key="one", unique="u")
-    assert (first, False) == lab.stub.put("q", "a", key="two", unique="u")
+    first, _ = lab.stub.put("q", b"a", key="one", unique="u")
+    assert (first, False) == lab.stub.put("q", b"a", key="two", unique="u")
     lab.stub.complete(first, lab.take().token)
 
-    assert (first, False) == lab.stub.put("q", "a", key="two", unique="u")
+    assert (first, False) == lab.stub.put("q", b"a", key="two", unique="u")
     lab.clock.advance(KEY_SECONDS + 1)
     lab.object._last_id = lab.object._last_number = 0
     lab.object._activity.clear()
@@ -187,7 +187,7 @@ def kill_ready_jobs(lab: Lab, queue: str = "q") -> None:
 
 def test_all_dead_letters_are_retried_in_slices_and_once_although_they_die_again(lab: Lab) -> None:
     for number in range(250):
-        lab.stub.put("q", "", priority=number % 3, attempts=1)
+        lab.stub.put("q", b"", priority=number % 3, attempts=1)
     kill_ready_jobs(lab)
     counts, last_token = [], 0
     for _ in range(4):
@@ -200,23 +200,13 @@ def test_all_dead_letters_are_retried_in_slices_and_once_although_they_die_again
 
 def test_deleting_all_dead_letters_leaves_other_jobs_and_other_queues(lab: Lab) -> None:
     for queue in ("p", "q", "qq"):
-        lab.stub.put(queue, "", attempts=1)
+        lab.stub.put(queue, b"", attempts=1)
         kill_ready_jobs(lab, queue)
-    alive, _ = lab.stub.put("q", "")
+    alive, _ = lab.stub.put("q", b"")
 
     assert [1, 0] == [lab.stub.drop_dead("q")[0] for _ in range(2)]
     assert [(0, 1), (1, 0), (0, 1)] == [(each.ready, each.dead) for each in lab.stub.queues()]
     assert [True, False] == [lab.stub.job(queue, alive) is not None for queue in ("q", "p")]
-
-
-def test_the_upgrade_counts_the_jobs_of_an_earlier_version(lab: Lab) -> None:
-    lab.stub.put("q", "job")
-    expected = lab.stub.status()
-    lab.object._totals = []
-
-    lab.object.liferaft_upgrade(4)
-
-    assert expected == lab.stub.status()
 
 
 def test_the_status_has_the_size_and_the_retried_jobs_of_each_queue(lab: Lab) -> None:
@@ -224,8 +214,8 @@ def test_the_status_has_the_size_and_the_retried_jobs_of_each_queue(lab: Lab) ->
         (found,) = (each for each in lab.stub.status() if each.counts.queue == "q")
         return found.retrying, found.attempts
 
-    lab.stub.put("other", "x" * 5000)
-    job_id, _ = lab.stub.put("q", "a", attempts=2)
+    lab.stub.put("other", b"x" * 5000)
+    job_id, _ = lab.stub.put("q", b"a", attempts=2)
     token = lab.take().token
     assert (0, 1) == figures()
     lab.stub.fail(job_id, token, "error")
@@ -242,7 +232,7 @@ def test_the_status_has_the_size_and_the_retried_jobs_of_each_queue(lab: Lab) ->
 
 
 def test_an_empty_queue_is_in_the_status_while_it_has_workers(lab: Lab) -> None:
-    job_id, _ = lab.stub.put("q", "a")
+    job_id, _ = lab.stub.put("q", b"a")
     lab.stub.complete(job_id, lab.take().token)
     assert [1] == [each.workers for each in lab.stub.status()]
     lab.clock.advance(59)
@@ -257,7 +247,7 @@ def test_an_empty_queue_is_in_the_status_while_it_has_workers(lab: Lab) -> None:
 
 def test_the_figures_of_empty_queues_need_limited_memory(lab: Lab) -> None:
     for number in range(150):
-        job_id, _ = lab.stub.put(str(number), "")
+        job_id, _ = lab.stub.put(str(number), b"")
         job = lab.stub.take(str(number), 10)
         assert isinstance(job, Job)
         lab.stub.complete(job_id, job.token)
@@ -268,7 +258,7 @@ def test_the_figures_of_empty_queues_need_limited_memory(lab: Lab) -> None:
 
 def test_a_job_calls_one_ticket_and_more_only_if_that_worker_does_not_come(lab: Lab) -> None:
     tickets = [lab.ticket() for _ in range(6)]
-    lab.stub.put("q", "a")
+    lab.stub.put("q", b"a")
     assert 1 == sum(map(lab.is_called, tickets))
     lab.clock.advance(0.3)
     assert 3 == sum(map(lab.is_called, tickets))
@@ -280,7 +270,7 @@ def test_a_job_calls_one_ticket_and_more_only_if_that_worker_does_not_come(lab: 
 
 def test_many_due_jobs_become_ready_in_slices_and_are_listed_in_pages(lab: Lab) -> None:
     for number in range(250):
-        lab.stub.put("q", "", priority=number % 2, delay=1)
+        lab.stub.put("q", b"", priority=number % 2, delay=1)
     lab.clock.advance(1)
     assert 100 == lab.stub.counts("q").ready
     lab.clock.advance(1)
@@ -297,7 +287,7 @@ def test_many_due_jobs_become_ready_in_slices_and_are_listed_in_pages(lab: Lab) 
     "arguments",
     [
         {"queue": ""},
-        {"body": "x" * 300_000},
+        {"data": b"x" * 300_000},
         {"key": ""},
         {"unique": ""},
         {"attempts": 0},
@@ -308,4 +298,4 @@ def test_many_due_jobs_become_ready_in_slices_and_are_listed_in_pages(lab: Lab) 
 )
 def test_a_bad_job_is_refused(lab: Lab, arguments: dict[str, Any]) -> None:
     with refused(lab.object, BadInput):
-        lab.stub.put(**{"queue": "q", "body": ""} | arguments)
+        lab.stub.put(**{"queue": "q", "data": b""} | arguments)

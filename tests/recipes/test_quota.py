@@ -31,8 +31,8 @@ def test_a_text_counts_at_least_with_its_memory(text: str) -> None:
 
 
 def test_the_default_quota_refuses_large_jobs_long_before_a_small_machine_is_full() -> None:
-    queue, body = JobQueue(), "x" * 250_000
-    stub = ManualClock(queue).stub
+    body = b"x" * 250_000
+    stub = ManualClock(JobQueue()).stub
 
     with pytest.raises(QuotaExceeded, match="liferaft quota JobQueue SIZE"):
         [stub.put("q", body) for _ in range(600)]
@@ -58,24 +58,24 @@ def test_an_impossible_quota_is_refused(limit_bytes: int) -> None:
 
 def test_keys_count_without_their_jobs_and_the_error_names_them() -> None:
     stub = ManualClock(queue := JobQueue()).stub
-    stub.delete("q", stub.put("q", "done", key="first")[0])
-    stub.put("q", "waits", unique="u")
+    stub.delete("q", stub.put("q", b"done", key="first")[0])
+    stub.put("q", b"waits", unique="u")
     close_quota(stub)
 
     with refused(queue, QuotaExceeded, "1 keys of the last 24 hours"):
-        stub.put("q", "again", key="second", unique="u")
+        stub.put("q", b"again", key="second", unique="u")
 
 
 def test_a_full_queue_refuses_only_new_jobs_and_gets_all_its_space_back() -> None:
     clock = ManualClock(queue := JobQueue())
     stub: Any = clock.stub
-    stub.put("q", "done", key="k")
-    stub.put("q", "fails", attempts=1)
-    stub.put("q", "times out €", attempts=1, unique="u")
+    stub.put("q", b"done", key="k")
+    stub.put("q", b"fails", attempts=1)
+    stub.put("q", b"times out", attempts=1, unique="u")
     close_quota(stub)
     with refused(queue, QuotaExceeded):
-        stub.put("q", "")
-    stub.put("q", "a repetition", key="k")
+        stub.put("q", b"")
+    stub.put("q", b"a repetition", key="k")
 
     stub.set_quota(0)
     done, failing, _ = (stub.take("q", 10) for _ in range(3))
@@ -91,7 +91,7 @@ def test_a_full_queue_refuses_only_new_jobs_and_gets_all_its_space_back() -> Non
 
 def test_an_error_and_its_traceback_count_for_the_quota() -> None:
     stub: Any = ManualClock(JobQueue()).stub
-    stub.put("q", "", attempts=1)
+    stub.put("q", b"", attempts=1)
     job, before = stub.take("q", 10), stub.quota().used_bytes
     stub.fail(job.id, job.token, "e" * 400, "t" * 600)
 
@@ -175,12 +175,12 @@ def gauges(clock: ManualClock[JobQueue], name: str) -> dict[str, float]:
 
 def test_the_oldest_job_is_the_one_that_is_ready_for_the_longest_time() -> None:
     clock = ManualClock(JobQueue())
-    clock.stub.put("q", "delayed", delay=100)
+    clock.stub.put("q", b"delayed", delay=100)
     clock.advance(10)
     assert {"q": 0} == gauges(clock, "queue_oldest_job_seconds")
-    clock.stub.put("q", "unimportant", priority=-1)
+    clock.stub.put("q", b"unimportant", priority=-1)
     clock.advance(95)
-    clock.stub.put("q", "urgent", priority=1)
+    clock.stub.put("q", b"urgent", priority=1)
     assert {"q": pytest.approx(95)} == gauges(clock, "queue_oldest_job_seconds")
     clock.stub.delete("q", clock.stub.jobs("q", "ready")[-1].id)
 
@@ -193,7 +193,7 @@ def test_the_oldest_job_is_the_one_that_is_ready_for_the_longest_time() -> None:
 def test_only_a_hundred_queues_have_metrics() -> None:
     clock = ManualClock(JobQueue())
     for number in range(130):
-        clock.stub.put(f"q{number}", "")
+        clock.stub.put(f"q{number}", b"")
 
     assert 100 == len(gauges(clock, "queue_oldest_job_seconds"))
     assert {"": 30} == gauges(clock, "queue_unlisted_jobs")

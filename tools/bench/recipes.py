@@ -103,7 +103,7 @@ def _time_queue(count: int, timed: Timed) -> None:
     queue = clock.stub
     queue.set_quota(QUOTA_BYTES_MAX)
     for number in range(count):
-        timed("put of a job", partial(queue.put, "q", "{}", number % 3, 1.0))
+        timed("put of a job", partial(queue.put, "q", b"\x80", number % 3, 1.0))
     clock.advance(0.995)
     for _ in range(100):
         timed("a slice of due jobs", lambda: clock.advance(0.01))

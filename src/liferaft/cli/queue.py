@@ -15,6 +15,7 @@ from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, details, local_time, print_data, report, shortened, table
 from liferaft.errors import BadInput
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
+from liferaft.recipes.job_json import JSON_MARK
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
 
 QueueName = Annotated[str, Parameter(help="Name of the queue.")]
@@ -68,21 +69,18 @@ def put(
         ) from None
     try:
         # `Raw` checks the JSON, and keeps its text. Decoding it could round a number.
-        job = msgspec.json.decode(text, type=msgspec.Raw)
+        job = bytes(msgspec.json.decode(text, type=msgspec.Raw))
     except ValueError:
-        job = msgspec.Raw(msgspec.json.encode(text))
-    with Jobs(name, msgspec.Raw, cluster=connection.client()) as jobs:
-        job_id = jobs.put(
-            job,
-            priority=priority,
-            delay=delay,
-            key=key,
-            unique=unique,
-            attempts=attempts,
-            backoff=backoff,
+        job = msgspec.json.encode(text)
+    stub = connection.client().connect(JobQueue, JobQueue.__name__)
+    try:
+        job_id, is_added = stub.put(
+            name, JSON_MARK + job, priority, delay, key, attempts, backoff, unique
         )
-    said = f"job {job_id}" if job_id else f"job {job_id} has the same key: nothing was added"
-    report(json, {"id": int(job_id), "added": bool(job_id)}, said)
+    finally:
+        close(stub)
+    said = f"job {job_id}" if is_added else f"job {job_id} has the same key: nothing was added"
+    report(json, {"id": job_id, "added": is_added}, said)
     return ExitStatus.OK
 
 
@@ -188,7 +186,7 @@ def list_jobs(
     states: tuple[State, ...] = (state,) if state else ("running", "ready", "delayed", "dead")
     with Jobs(name, cluster=connection.client()) as jobs:
         found = [job for each in states for job in jobs.jobs(each)]
-    report(json, found, _table(found))
+    report(json, list(map(_fields, found)), _table(found))
     return ExitStatus.OK
 
 
@@ -207,8 +205,11 @@ def show(
     """
     with Jobs(name, cluster=connection.client()) as jobs:
         found = jobs.job(job)
-    report(json, found, _described(found) if found else f"job {job} is not in {name}")
-    return ExitStatus.OK if found else ExitStatus.NEGATIVE
+    if found is None:
+        report(json, None, f"job {job} is not in {name}")
+        return ExitStatus.NEGATIVE
+    report(json, _fields(found), _described(found))
+    return ExitStatus.OK
 
 
 @queue.command
@@ -246,13 +247,14 @@ def dead(
     with Jobs(name, cluster=connection.client()) as jobs:
         if letter is None:
             letters = list(jobs.dead_letters())
-            report(json, letters, _table(letters) if letters else f"{name} has no dead letters")
+            text = _table(letters) if letters else f"{name} has no dead letters"
+            report(json, list(map(_fields, letters)), text)
             return ExitStatus.OK
         found = jobs.job(letter)
     if found is None or found.state != "dead":
         report(json, None, f"{name} has no dead letter {letter}")
         return ExitStatus.NEGATIVE
-    report(json, found, _described(found))
+    report(json, _fields(found), _described(found))
     return ExitStatus.OK
 
 
@@ -290,6 +292,13 @@ def drop(
     return report_count(count, "dropped", is_all=is_all, json=json)
 
 
+def _fields(job: Job) -> dict[str, object]:
+    """Return a job for `--json`, with JSON text in place of its encoded value."""
+    fields = msgspec.structs.asdict(job)
+    del fields["data"]
+    return fields | {"body": job.body}
+
+
 def _table(jobs: list[Job]) -> str:
     rows = [
         (j.id, j.state, j.priority, j.attempt, shortened(j.body, 60), shortened(j.error))
@@ -319,7 +328,8 @@ def _described(job: Job) -> str:
 
 
 def _queues(connection: ConnectionOptions) -> list[Counts]:
-    stub, found = connection.client().connect(JobQueue), list[Counts]()
+    stub = connection.client().connect(JobQueue)
+    found: list[Counts] = []
     try:
         while page := stub.queues(found[-1].queue if found else ""):
             found += page

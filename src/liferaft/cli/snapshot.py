@@ -4,8 +4,9 @@ import asyncio
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from itertools import chain
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 from cyclopts import App, Parameter
@@ -23,7 +24,8 @@ from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.node.settings import read_settings
 from liferaft.operating_system import check_plain_file, is_root, limit_memory
 from liferaft.raft.types import Configuration
-from liferaft.replicated.dump import dump_backup, lost_keys
+from liferaft.recipes.job_json import json_text
+from liferaft.replicated.dump import Encoded, dump_backup, lost_keys
 from liferaft.replicated.snapshot import check_sections
 from liferaft.settings import find_config, parse_peers
 from liferaft.storage.directory import Identity
@@ -126,7 +128,7 @@ def dump(file: Path, /, *, memory: Memory = MEMORY_DEFAULT) -> int:
             backup.verify(show)
         with progress_line() as show, _decoding(backup, memory):
             on_progress = None if sys.stdout.isatty() else show
-            sys.stdout.writelines(dump_backup(backup, readable, on_progress))
+            sys.stdout.writelines(dump_backup(backup, _readable, on_progress))
     print()
     _warn_of_lost_values(backup.summary())
     return ExitStatus.OK
@@ -318,3 +320,14 @@ def _description(summary: BackupSummary) -> str:
         f" bytes, checksum {summary.checksum:08x}{values if summary.values else ''}; its voters"
         f" were {voters}"
     )
+
+
+def _readable(object_name: str, attribute: str, value: Any) -> Any:
+    """Return an attribute for printing, with the values of jobs and actors marked for decoding."""
+    match object_name, attribute, value:
+        # A user's class may have the same names, so the first row must look like a job.
+        case "JobQueue", "_jobs", [[{"data": bytes()}, *_], *_]:
+            jobs = chain.from_iterable(value)
+            return [job | {"data": Encoded(job["data"], json_text)} for job in jobs]
+        case _:
+            return readable(object_name, attribute, value)

@@ -15,7 +15,8 @@ asyncio, such as `AsyncSession`. Of the classes, only `KeyValue` has a public na
 
 The helpers are in the package `helpers`. `errors` has the exceptions, `table` the sorted tables
 that hold large states, `quota` the limit on their memory, and `todo` the to-do list of the
-documentation. `liferaft.catalog` lists the classes. Read `counter` first: it is the shortest.
+documentation. `job_json` shows a job as JSON.
+`liferaft.catalog` lists the classes. Read `counter` first: it is the shortest.
 """
 
 import importlib

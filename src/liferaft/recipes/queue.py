@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
 from liferaft.recipes import table
 from liferaft.recipes.errors import JobLost, check_name, check_range, check_room, check_seconds
+from liferaft.recipes.job_json import json_text
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import (
     Gauge,
@@ -43,7 +44,7 @@ from liferaft.rpc.schema.interface import raises, role
 
 State = Literal["dead", "delayed", "ready", "running"]
 
-BODY_CHARACTERS_MAX: Final = 256 * 1024
+DATA_BYTES_MAX: Final = 256 * 1024
 ERROR_CHARACTERS_MAX: Final = 1000
 TRACEBACK_CHARACTERS_MAX: Final = 4000
 QUOTA_BYTES: Final = 64 * MIB
@@ -84,7 +85,7 @@ _TOO_LONG: Final = "the visibility timeout passed: the worker died, or lost its 
 
 
 class Job(Struct, frozen=True, gc=False):
-    """A job. `attempt` counts how often it was taken.
+    """A job. `data` is its encoded value, and `attempt` counts how often it was taken.
 
     `token` belongs to the last attempt. `due` is the log time at which the state ends, or 0.
     `ready_wall` is the time at which the job last became ready.
@@ -95,7 +96,7 @@ class Job(Struct, frozen=True, gc=False):
 
     id: int
     queue: str
-    body: str
+    data: bytes
     priority: int
     attempts_max: int
     backoff: float
@@ -114,6 +115,11 @@ class Job(Struct, frozen=True, gc=False):
     def key(self) -> int:
         """The key in the table of jobs."""
         return self.id
+
+    @property
+    def body(self) -> str:
+        """The value as JSON text."""
+        return json_text(self.data)
 
 
 class Counts(Struct, frozen=True):
@@ -227,7 +233,7 @@ _RowT = TypeVar("_RowT", _Place, _Letter)
 class JobQueue:
     """Queues with priorities, delays, retries and dead letters. A queue needs no creation."""
 
-    liferaft_version = 4
+    liferaft_version = 5
 
     def __init__(self) -> None:
         self._jobs: table.Table[Job] = []
@@ -248,7 +254,7 @@ class JobQueue:
     def put(
         self,
         queue: str,
-        body: str,
+        data: bytes,
         priority: int = 0,
         delay: float = 0.0,
         key: str | None = None,
@@ -265,7 +271,7 @@ class JobQueue:
         within `KEY_SECONDS`, or has a job with the same `unique` key that was never taken.
         """
         check_name("the queue's name", queue)
-        check_range("the length of the job", len(body), 0, BODY_CHARACTERS_MAX)
+        check_range("the size of the job in bytes", len(data), 0, DATA_BYTES_MAX)
         check_range("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
         check_seconds("delay", delay)
         check_range("attempts", attempts, 1, 1000)
@@ -285,7 +291,7 @@ class JobQueue:
             return waiting.id, False
         # A restored state must not reuse the ids of jobs that were put after its backup.
         job_id = max(self._last_id + 1, generation())
-        job = Job(job_id, queue, body, priority, attempts, backoff, now(), unique or "")
+        job = Job(job_id, queue, data, priority, attempts, backoff, now(), unique or "")
         self._check_quota(job_bytes(job) + key_bytes)
         self._last_id = job_id
         self._enter(job, "delayed" if delay else "ready", delay)
@@ -368,7 +374,7 @@ class JobQueue:
     def retry(self, queue: str, job_id: int) -> bool:
         """Give a dead letter all its attempts again; return whether the job was a dead letter."""
         job = table.find(self._jobs, job_id)
-        if job is None or (job.queue, job.state) != (queue, "dead"):
+        if job is None or job.queue != queue or job.state != "dead":
             return False
         self._leave(job)
         self._enter(replace(job, attempt=0, traceback=""), "ready")
@@ -467,13 +473,6 @@ class JobQueue:
         others = table.count(self._places, (page[-1].queue + "\0",)) if page else 0
         yield Gauge("liferaft_queue_unlisted_jobs", "Jobs of queues without metrics.", others)
 
-    def liferaft_upgrade(self, version: int) -> None:
-        """Add the totals that the state of an earlier version lacks."""
-        if version == 4:
-            self._totals = []
-            for job in table.rows(self._jobs, 0):
-                self._add_to_totals(job, 1)
-
     def _status_of(self, queue: str) -> QueueStatus:
         counts = self.counts(queue)
         totals = table.find(self._totals, queue) or _Totals(queue)
@@ -486,7 +485,8 @@ class JobQueue:
     def _check_quota(self, added_bytes: int) -> None:
         if not self._quota.has_room(added_bytes):
             # Keys outlive their jobs, so the quota can be full while all queues are empty.
-            jobs, keys = (sum(map(len, each)) for each in (self._jobs, self._keys))
+            jobs = sum(map(len, self._jobs))
+            keys = sum(map(len, self._keys))
             advice = f"complete or delete some of the {jobs:,} jobs"
             if keys:
                 advice += f", wait until the {keys:,} keys of the last 24 hours expire"
@@ -500,18 +500,14 @@ class JobQueue:
 
     def _count_job(self, job: Job, sign: int) -> None:
         """Add a job to the quota and to the totals of its queue, or with -1 subtract it."""
-        self._quota.used_bytes += sign * job_bytes(job)
-        self._add_to_totals(job, sign)
-
-    def _add_to_totals(self, job: Job, sign: int) -> None:
         added_bytes = sign * job_bytes(job)
+        self._quota.used_bytes += added_bytes
         failed_attempts = job.attempt - 1 if job.state == "running" else job.attempt
         is_retrying = failed_attempts > 0 and job.state != "dead"
         old = table.find(self._totals, job.queue) or _Totals(job.queue)
         new = _Totals(job.queue, old.size_bytes + added_bytes, old.retrying + sign * is_retrying)
-        # Until the upgrade, the totals lack the jobs of an earlier version, and could fall below 0.
         if new.size_bytes > 0:
-            table.store(self._totals, replace(new, retrying=max(new.retrying, 0)))
+            table.store(self._totals, new)
         else:
             table.remove(self._totals, job.queue)
 
@@ -540,7 +536,7 @@ class JobQueue:
 
     def _running(self, job_id: int, token: int) -> Job:
         job = table.find(self._jobs, job_id)
-        if job is None or (job.state, job.token) != ("running", token):
+        if job is None or job.state != "running" or job.token != token:
             raise JobLost(
                 f"job {job_id} was deleted, or its visibility timeout has passed. Nothing was"
                 " changed: stop the work on it"
@@ -659,8 +655,8 @@ def job_bytes(job: Job) -> int:
     """Return the memory that a job counts for the quota."""
     unique_bytes = bytes_of_key(job.queue, job.unique) if job.unique else 0
     # Three rows name the queue, and after a snapshot each has its own copy.
-    texts_bytes = 3 * text_bytes(job.queue) + text_bytes(job.body, job.error, job.traceback)
-    return _JOB_BYTES + texts_bytes + unique_bytes
+    texts_bytes = 3 * text_bytes(job.queue) + text_bytes(job.error, job.traceback)
+    return _JOB_BYTES + len(job.data) + texts_bytes + unique_bytes
 
 
 def bytes_of_key(queue: str, name: str) -> int:

@@ -84,7 +84,7 @@ async def test_a_pool_continues_after_failures_and_a_job_wakes_one_worker(
         assert 4 == commands(cluster) - before  # put, take, complete, and the next take
         assert ["OSError: no such mailbox"] == [job.error async for job in jobs.dead_letters()]
         assert "attempt 2 of job" in caplog.text
-        with pytest.raises(BadInput, match="JSON has no form for the type object"):
+        with pytest.raises(BadInput, match="cannot restore a value of type `object`"):
             await jobs.put(object())
         pool.cancel()
         await asyncio.wait([pool])

@@ -7,9 +7,9 @@ from collections import OrderedDict, defaultdict
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from pathlib import Path
 from typing import Any, NamedTuple, TypedDict
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -17,6 +17,7 @@ import pytest
 
 from liferaft.recipes import BadInput, Duplicate
 from liferaft.recipes.helpers.values import Values
+from liferaft.recipes.job_json import JSON_MARK, json_text
 
 
 class Color(enum.StrEnum):
@@ -57,7 +58,7 @@ class Tree(msgspec.Struct):
 
 @dataclass
 class Export:
-    path: Path
+    text: Text
 
 
 RICH: list[tuple[Any, Any]] = [
@@ -86,9 +87,10 @@ RICH: list[tuple[Any, Any]] = [
     ("kind", "value"),
     [
         *RICH,
-        (Any, [None, True, 1.0, -0.0, 10**100, "\0é😀", {"a": [{}, []]}]),
-        (object, {"a": 1}),
+        (Any, [None, True, 1.0, -0.0, math.inf, "\0é😀", {"a": [{}, []]}]),
+        (Any, {1: (b"x", date(2030, 1, 2)), "1": {2}}),
         (Address, {"to": "ann"}),
+        (datetime, datetime(2030, 1, 2, tzinfo=ZoneInfo("Europe/Berlin"))),
     ],
 )
 def test_a_value_arrives_unchanged(kind: object, value: object) -> None:
@@ -97,37 +99,44 @@ def test_a_value_arrives_unchanged(kind: object, value: object) -> None:
     assert repr(value) == repr(values.decode(values.encode(value), 1))
 
 
-@pytest.mark.parametrize("value", [value for _, value in RICH], ids=repr)
-def test_without_a_type_only_plain_values_are_accepted(value: object) -> None:
-    with pytest.raises(BadInput, match=r"value\['a'\]\[1\].* Nothing was added: .*name its type"):
-        Values(Any).encode({"a": [0, value]})
+@pytest.mark.parametrize(("kind", "value"), [*RICH, (Mail | UrgentMail, UrgentMail("ann"))])
+def test_the_json_of_a_job_can_be_put_again(kind: object, value: object) -> None:
+    values: Values = Values(kind)
+    text = json_text(values.encode(value))
+
+    assert repr(value) == repr(values.decode(JSON_MARK + text.encode(), 1))
+
+
+def nested(depth: int) -> object:
+    value: object = (1,)
+    for _ in range(depth):
+        value = [value]
+    return value
 
 
 @pytest.mark.parametrize(
     ("kind", "value", "message"),
     [
-        (Any, [math.nan], "value[0] is nan, which JSON cannot hold"),
-        (list[float], [math.inf], "value[0] is inf, which JSON cannot hold"),
-        (Any, {"a": "\udc80"}, "value['a'] cannot be encoded: 'utf-8' codec"),
-        (Any, [{"\udc80": 1}], "value[0] cannot be encoded"),
-        (Any, [10**5000], "value[0] cannot be encoded"),
-        (Any, [Text("a")], "value[0] cannot be encoded: JSON has no form for the type Text"),
-        (Any, {1: "a", "1": "b"}, "the int key 1 of value would not arrive"),
-        (Any, OrderedDict(a=1), "value has the type OrderedDict, but would arrive as dict"),
-        (Any, defaultdict(list), "has the type defaultdict"),
-        (Any, msgspec.Raw(b"1"), "has the type Raw"),
-        (Mail, UrgentMail("ann"), "value has the type UrgentMail, but would arrive as Mail"),
-        (Mail, {"to": "ann"}, "value has the type dict, but would arrive as Mail"),
-        (Mail, Mail("ann", (1,)), "value.extra has the type tuple"),
-        (list[Address], [{"to": 1}], "Expected `str`, got `int` - at `$[0].to`"),
-        (Address, {"to": "ann", "cc": "bob"}, "the str key 'cc' of value would not arrive"),
-        (set[str], {Color.RED}, "has the type Color, but would arrive as str"),
-        (float, 2**53 + 1, "value is 9007199254740993, but would arrive as 9007199254740992.0"),
+        (Any, {"a": [0, Mail("ann")]}, "cannot restore a value of type `Mail`"),
+        (Any, {Color.RED: 1}, "cannot restore a value of type `Color`"),
+        (Any, {"a": "\udc80"}, "'utf-8' codec"),
+        (Any, [10**100], "put(value): "),
+        (Any, [Text("a")], "`Text`"),
+        (Any, [Duplicate(7)], "`Duplicate`"),
+        (Any, OrderedDict(a=1), "`OrderedDict`"),
+        (Any, defaultdict(list), "`defaultdict`"),
+        (Any, nested(130), "nested more than 128 deep"),
+        (Mail, UrgentMail("ann"), "a subclass that would arrive as `Mail`"),
+        (Mail, {"to": "ann"}, "Expected `Mail`, got `dict`"),
+        (list[Address], [{"to": 1}], "Expected `str`, got `int` - at `[0].to`"),
+        (Address, {"to": "ann", "cc": "bob"}, "`cc` would be lost"),
+        (set[str], {Color.RED}, "Expected `str`, got `Color`"),
+        (float, 2**53 + 1, "an `int` that a `float` would round"),
     ],
     ids=lambda _: "",
 )
 def test_a_value_that_would_change_is_refused(kind: object, value: object, message: str) -> None:
-    with pytest.raises(BadInput, match=re.escape(message)):
+    with pytest.raises(BadInput, match=f"{re.escape(message)}.* Nothing was added"):
         Values(kind).encode(value)
 
 
@@ -135,18 +144,50 @@ def test_a_value_that_contains_itself_is_refused() -> None:
     circle: list[object] = []
     circle.append(circle)
 
-    with pytest.raises(BadInput, match="contains itself"):
+    with pytest.raises(BadInput, match="Nothing was added"):
         Values(Any).encode(circle)
 
 
-def test_an_int_may_stand_for_a_float_and_a_duplicate_for_its_id() -> None:
-    assert ["1", "[7]"] == [Values(float).encode(1), Values(Any).encode([Duplicate(7)])]
-
-
-@pytest.mark.parametrize("kind", [Path, list[Export], Mail | Export, "Mail"], ids=str)
-def test_a_type_without_a_form_in_json_is_refused_before_any_job_fails(kind: object) -> None:
+@pytest.mark.parametrize("kind", [Text, list[Export], object, "Mail"], ids=str)
+def test_a_type_that_cannot_be_stored_is_refused_before_any_job_fails(kind: object) -> None:
     with pytest.raises(BadInput, match="a queue cannot have values of the type"):
         Values(kind)
+
+
+def test_a_waiting_job_keeps_its_meaning_when_members_and_fields_move() -> None:
+    class NewLevel(enum.IntEnum):
+        LOW = 1
+        HIGH = 2
+
+    class NewPoint(NamedTuple):
+        y: int
+        x: int
+
+    data = Values[Any](tuple[Level, Point]).encode((Level.HIGH, Point(x=1, y=2)))
+    level, point = Values[Any](tuple[NewLevel, NewPoint]).decode(data, 1)
+
+    assert NewLevel.HIGH is level
+    assert NewPoint(x=1, y=2) == point
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        Values[Any](UrgentMail).encode(UrgentMail("ann")),
+        JSON_MARK + b'{"to": "ann", "level": 1}',
+        JSON_MARK + b"{",
+        b"",
+    ],
+)
+def test_a_worker_refuses_unknown_fields_and_invalid_data(data: bytes) -> None:
+    with pytest.raises(BadInput, match="job 1 does not fit this worker's type Mail"):
+        Values(Mail).decode(data, 1)
+
+
+def test_a_number_from_the_command_line_keeps_its_digits() -> None:
+    data = JSON_MARK + b"0.12345678901234567890"
+
+    assert Decimal("0.12345678901234567890") == Values[Decimal](Decimal).decode(data, 1)
 
 
 class Order(pydantic.BaseModel, strict=True):
@@ -156,26 +197,24 @@ class Order(pydantic.BaseModel, strict=True):
 
 
 def test_a_pydantic_model_arrives_equal_or_is_refused() -> None:
-    values, order = Values[list[Order]](list[Order]), Order(day=date(2030, 1, 31), no=7)
+    values = Values[list[Order]](list[Order])
+    order = Order(day=date(2030, 1, 31), no=7, extra=(1,))
 
     assert [order] == values.decode(values.encode([order]), 1)
-    with pytest.raises(BadInput, match=r"value\[0\].extra has the type tuple"):
-        values.encode([Order(day=order.day, no=7, extra=(1,))])
+    (from_json,) = values.decode(JSON_MARK + b'[{"day": "2030-01-31", "number": 7}]', 1)
+    assert Order(day=order.day, no=7) == from_json
     with pytest.raises(BadInput, match="job 1 does not fit"):
-        values.decode('[{"no": 7}]', 1)
-    with pytest.raises(BadInput, match="has the type Order, but would arrive as dict"):
+        values.decode(JSON_MARK + b'[{"number": 7}]', 1)
+    with pytest.raises(BadInput, match="cannot restore a value of type `Order`"):
         Values[Any](Any).encode(order)
 
 
-class Open(pydantic.BaseModel, extra="allow"):
-    _secret: int = 0
+def test_the_private_attributes_of_a_model_are_not_dropped() -> None:
+    class Secret(pydantic.BaseModel):
+        _text: str = ""
 
+    secret = Secret()
+    secret._text = "changed"
 
-def test_the_extra_and_private_attributes_of_a_model_are_compared_too() -> None:
-    values, private = Values[Open](Open), Open()
-    private._secret = 1
-
-    assert '{"a":1}' == values.encode(Open.model_validate({"a": 1}))
-    for changing in (Open.model_validate({"a": b"x"}), private):
-        with pytest.raises(BadInput, match="would arrive as"):
-            values.encode(changing)
+    with pytest.raises(BadInput, match="Nothing was added"):
+        Values(Secret).encode(secret)

@@ -63,7 +63,9 @@ class Task(Grant, Generic[ValueT]):
 
     def __init__(self, job: Job, renewal: Renewal, values: Values[ValueT]) -> None:
         super().__init__(job.token, renewal, f"job {job.id}", JobLost)
-        self.id, self.attempt, self.body = job.id, job.attempt, job.body
+        self.id = job.id
+        self.attempt = job.attempt
+        self._job = job
         self._values = values
         self._has_shown_loss = False
 
@@ -76,8 +78,13 @@ class Task(Grant, Generic[ValueT]):
 
     @cached_property
     def value(self) -> ValueT:
-        """The value that the producer has put: `body`, decoded as the queue's type."""
-        return self._values.decode(self.body, self.id)
+        """The value that the producer has put, decoded as the queue's type."""
+        return self._values.decode(self._job.data, self.id)
+
+    @cached_property
+    def body(self) -> str:
+        """The value as JSON text."""
+        return self._job.body
 
 
 @dataclass
@@ -143,14 +150,14 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
 
     Args:
         queue: the name of the queue, of 1 to 256 characters.
-        value_type: the type of the values, such as a dataclass. By default they are plain JSON
-            values.
+        value_type: the type of the values, such as a dataclass. By default it is `Any`, which
+            allows built-in types.
         cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
         visibility: seconds after which a worker that is dead or paused loses its job. While the
             worker runs, the helper keeps extending this time.
 
     Raises:
-        BadInput: if the name or `visibility` is out of range, or JSON cannot hold the type.
+        BadInput: if the name or `visibility` is out of range, or the type cannot be stored.
         ConfigurationError: if a setting of the client is invalid.
     """
 
@@ -199,7 +206,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         """Add a job.
 
         Args:
-            value: a value of the queue's type, or without one a plain JSON value.
+            value: a value of the queue's type, or without one of a built-in type.
             priority: jobs with a higher one are taken first.
             delay: seconds before the job becomes ready.
             key: an idempotency key. For 24 hours, a `put` with the same key adds nothing.
@@ -215,10 +222,10 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             BadInput: if the value would not arrive unchanged, or an argument is out of range.
             QuotaExceeded: if the queues are full.
         """
-        body = self._values.encode(value)
+        data = self._values.encode(value)
         stub = await self._connected()
         job_id, is_added = await acall(
-            stub.put, self._queue, body, priority, delay, key, attempts, backoff, unique
+            stub.put, self._queue, data, priority, delay, key, attempts, backoff, unique
         )
         return job_id if is_added else Duplicate(job_id)
 
@@ -291,7 +298,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         Yields:
             Each job, the highest priority first, and within one the oldest first.
         """
-        stub, last = await self._connected(), None
+        stub = await self._connected()
+        last = None
         while page := await acall(stub.jobs, self._queue, state, last):
             last = page[-1].priority, page[-1].id
             for job in page:
@@ -363,7 +371,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         return int(await acall(stub.drop, self._queue, _plain(letter_id)))
 
     async def _change_dead(self, command: Callable[[str, int], tuple[int, int]]) -> int:
-        total = last_token = 0
+        total = 0
+        last_token = 0
         while True:
             count, last_token = await acall(command, self._queue, last_token)
             if not count:
@@ -407,7 +416,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         extend = partial(acall, stub.extend, job.id, job.token, seconds)
         renewal = self._keep(self._visibility, began, extend)
         task = Task(job, renewal, self._values)
-        attempt = self._attempts[job.id] = _Attempt(job, task, renewal, job.token)
+        attempt = _Attempt(job, task, renewal, job.token)
+        self._attempts[job.id] = attempt
         try:
             async with guarded_by(task):
                 yield attempt
@@ -442,7 +452,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         self, attempt: _Attempt[ValueT], error: Exception | None, pause: float = 0.0
     ) -> None:
         """Report a failure. With None, give the job back, so that it keeps its attempt."""
-        stub, job = self._stub, attempt.job
+        stub = self._stub
+        job = attempt.job
         assert stub is not None
         if error is None:
             call = partial(acall, stub.give_back, job.id, job.token, pause)
@@ -450,8 +461,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             # Only a dead letter keeps its traceback.
             is_last = job.attempt >= job.attempts_max
             text = self._client.process.format_traceback(error) if is_last else ""
-            texts = describe(error), text[-TRACEBACK_CHARACTERS_MAX:]
-            call = partial(acall, stub.fail, job.id, job.token, *texts, pause)
+            traceback = text[-TRACEBACK_CHARACTERS_MAX:]
+            call = partial(acall, stub.fail, job.id, job.token, describe(error), traceback, pause)
         await self._report(attempt, call)
 
     async def _complete(self, attempt: _Attempt[ValueT]) -> None:
@@ -558,14 +569,14 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
 
     Args:
         queue: the name of the queue, of 1 to 256 characters.
-        value_type: the type of the values, such as a dataclass. By default they are plain JSON
-            values.
+        value_type: the type of the values, such as a dataclass. By default it is `Any`, which
+            allows built-in types.
         cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
         visibility: seconds after which a worker that is dead or paused loses its job. While the
             worker runs, the helper keeps extending this time.
 
     Raises:
-        BadInput: if the name or `visibility` is out of range, or JSON cannot hold the type.
+        BadInput: if the name or `visibility` is out of range, or the type cannot be stored.
         ConfigurationError: if a setting of the client is invalid.
     """
 
@@ -637,7 +648,7 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         """Add a job.
 
         Args:
-            value: a value of the queue's type, or without one a plain JSON value.
+            value: a value of the queue's type, or without one of a built-in type.
             priority: jobs with a higher one are taken first.
             delay: seconds before the job becomes ready.
             key: an idempotency key. For 24 hours, a `put` with the same key adds nothing.

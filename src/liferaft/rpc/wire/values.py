@@ -201,10 +201,11 @@ def _parts_of(value: Any) -> dict[str, Any] | None:
 
 
 class JsonCodec:
-    """The JSON codec of an annotation. With `is_strict`, `decode` refuses unknown fields."""
+    """The JSON codec of an annotation. For the options, see `Compiler`."""
 
-    def __init__(self, hint: Any, *, is_strict: bool = False) -> None:
-        self._converter = Compiler(is_exact=False, is_strict=is_strict).compile(hint)
+    def __init__(self, hint: Any, *, is_strict: bool = False, is_stored: bool = False) -> None:
+        compiler = Compiler(is_exact=False, is_strict=is_strict, is_stored=is_stored)
+        self._converter = compiler.compile(hint)
         self._wire_type = self._converter.wire_type()
 
     def encode(self, value: Any) -> bytes:
