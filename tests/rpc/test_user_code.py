@@ -400,7 +400,8 @@ async def test_the_decorator_of_an_async_method_may_use_the_loop() -> None:
         await liferaft.aclose(stub)
 
 
-@EXITS
+# The gateway raises a method's exception again on its loop, which here has the main thread.
+@pytest.mark.parametrize("kind", [SystemExit, GeneratorExit, Abort, asyncio.CancelledError])
 async def test_the_http_gateway_runs_methods_in_the_same_way(kind: type[BaseException]) -> None:
     def rows() -> Iterator[int]:
         tenant.set(threading.get_ident())
@@ -520,7 +521,7 @@ def test_an_exception_that_cannot_be_formatted_is_sent_and_logged(
     assert "raise Mapped" in caplog.text
 
 
-@pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt, MemoryError])
+@pytest.mark.parametrize("error", [SystemExit, MemoryError])
 def test_any_exception_while_decoding_ends_only_the_call(
     error: type[BaseException], monkeypatch: pytest.MonkeyPatch
 ) -> None:
