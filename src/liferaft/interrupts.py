@@ -28,6 +28,8 @@ DELAY_MAX: Final = 1.0
 _SIGNALS: Final = tuple(each for each in signal.Signals if each.name.startswith("SIG"))
 """On Windows, `Signals` also has CTRL_C_EVENT, which `getsignal` refuses."""
 
+_FROM_OTHER_THREAD: Final = "_liferaft_from_other_thread"
+
 
 def signal_of(error: BaseException) -> int | None:
     """Return the signal whose handler has raised `error`; None if `error` is no interrupt.
@@ -45,7 +47,14 @@ def signal_of(error: BaseException) -> int | None:
             return number
         entry = entry.tb_next
     # Python's own handler has no frame, so a method that raises this class looks the same.
-    return signal.SIGINT if type(error) is KeyboardInterrupt else None
+    is_ctrl_c = type(error) is KeyboardInterrupt and not hasattr(error, _FROM_OTHER_THREAD)
+    return signal.SIGINT if is_ctrl_c else None
+
+
+def note_thread(error: BaseException) -> None:
+    """Keep a worker's `KeyboardInterrupt` from counting as Ctrl-C if the main thread raises it."""
+    if type(error) is KeyboardInterrupt and not is_interrupt(error):
+        setattr(error, _FROM_OTHER_THREAD, True)
 
 
 def _signal_handled_by(frame: FrameType) -> int | None:

@@ -400,8 +400,7 @@ async def test_the_decorator_of_an_async_method_may_use_the_loop() -> None:
         await liferaft.aclose(stub)
 
 
-# The gateway raises a method's exception again on its loop, which here has the main thread.
-@pytest.mark.parametrize("kind", [SystemExit, GeneratorExit, Abort, asyncio.CancelledError])
+@EXITS
 async def test_the_http_gateway_runs_methods_in_the_same_way(kind: type[BaseException]) -> None:
     def rows() -> Iterator[int]:
         tenant.set(threading.get_ident())

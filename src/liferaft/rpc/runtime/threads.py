@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
+from liferaft.interrupts import note_thread
+
 logger = logging.getLogger("liferaft.rpc")
 
 ResultT = TypeVar("ResultT")
@@ -123,6 +125,7 @@ def complete(function: Callable[[], ResultT], future: Future[ResultT]) -> Future
 
 def as_failure(error: BaseException) -> BaseException:
     """Replace `StopIteration` and `StopAsyncIteration` with `RuntimeError`; keep other errors."""
+    note_thread(error)
     if not isinstance(error, StopIteration | StopAsyncIteration):
         return error
     # asyncio's futures reject StopIteration, and StopAsyncIteration would look like the end of a
