@@ -149,7 +149,8 @@ class AddressBook:
         """Use these addresses from now on. The current one stays until the client leaves it."""
         known = {each.address: each for each in self._servers}
         self._servers = [known.get(each) or _Server(each) for each in addresses[:ADDRESSES_MAX]]
-        self._named = self._dropped = None
+        self._named = None
+        self._dropped = None
         if self._current not in self._servers:
             self._dropped = self._current
             self._servers.insert(0, self._current)
@@ -202,7 +203,8 @@ class AddressBook:
         Pass `stays=True` to retry the current address, for an error that every other server would
         report too.
         """
-        left, named, self._named = self._current, self._named, None
+        left = self._current
+        named, self._named = self._named, None
         self._is_seeking = True
         left.attempts += 1
         left.again_at = now + self._pause(left.attempts)
@@ -210,7 +212,8 @@ class AddressBook:
         self._redirects = 0 if named is None else self._redirects + 1
         if left is self._dropped:
             self._servers.remove(left)
-            self._current, self._dropped = min(self._servers, key=attrgetter("again_at")), None
+            self._current = min(self._servers, key=attrgetter("again_at"))
+            self._dropped = None
             return max(self._current.again_at - now, 0.0)
         if stays:
             return left.again_at - now

@@ -57,7 +57,8 @@ async def find_successor(
     network: Network, book: AddressBook, calls: OutgoingCalls[Any], send: Callable[[bytes], None]
 ) -> Address | None:
     """Return the address of the object's new server, None if the current one answers a ping."""
-    liveness, silent_since = calls.liveness, calls.liveness.received_at
+    liveness = calls.liveness
+    silent_since = calls.liveness.received_at
     for _ in range(PINGS):
         # Often the same timeout has just sent a ping. A busy server would get two from each client.
         if asyncio.get_running_loop().time() >= liveness.pinged_at + PING_WITHIN:

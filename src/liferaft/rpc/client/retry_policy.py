@@ -69,7 +69,8 @@ class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
     async def asleep(self, error: Exception, failures: int = 1) -> None:
         """Pause before the next attempt; raise `error` if a `liferaft.deadline` leaves no time."""
-        pause, left = self.pause(error, failures), time_left()
+        pause = self.pause(error, failures)
+        left = time_left()
         if left is not None and left <= pause:
             raise error
         _log.debug("retrying in %.2f s after: %s", pause, error)

@@ -101,7 +101,8 @@ class Router(Connection):
         """Wait for a connected server, and take the time from `request`; see `wait_bound`."""
         clock = asyncio.get_running_loop().time
         while not (connection := self._pick()).is_bound and not self.is_closed:
-            began, left = clock(), request.time_left
+            began = clock()
+            left = request.time_left
             try:
                 with contextlib.nullcontext() if left is None else ambient.deadline(left):
                     await self.wait_bound()
@@ -123,7 +124,8 @@ class Router(Connection):
     async def _call_balanced(self, request: CallRequest) -> Any:
         if request.method.has_streams:  # Such a call never moves to another server.
             return await self._call_at(await self._pick_bound(request), request)
-        clock, left = asyncio.get_running_loop().time, request.time_left
+        clock = asyncio.get_running_loop().time
+        left = request.time_left
         if left is None and (left := ambient.time_left()) is None:
             left = self.timeout
         until = None if left is None else clock() + left
@@ -179,7 +181,8 @@ class Router(Connection):
         runner.check()
         if request.time_left is None:
             request.time_left = self.timeout
-        call, connection = ThreadCall(request), self._pick()
+        call = ThreadCall(request)
+        connection = self._pick()
         # Only the loop adds the call chain, and reports a deadline that has passed.
         is_plain = not call_chain.current.get() and (
             request.time_left is None or request.time_left > 0
@@ -357,7 +360,8 @@ class Router(Connection):
 
     def _report_end_of_following(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()):
-            name, addresses = self.interface.name, self.address_text
+            name = self.interface.name
+            addresses = self.address_text
             logger.error("the %s stub stays with the servers %s: %r", name, addresses, error)
 
     # A server that stops.

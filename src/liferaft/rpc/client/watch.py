@@ -67,7 +67,8 @@ class Watch(Generic[ResultT]):
         self._watched.is_idempotent = True
         # `_received` is the last result from the server, and `_returned` is the last result given
         # to the application. Both are stored in encoded form.
-        self._received = self._returned = b""
+        self._received = b""
+        self._returned = b""
 
     def __iter__(self) -> Self:
         return self
@@ -94,7 +95,8 @@ class Watch(Generic[ResultT]):
         """Return the next result. Runs on the event loop of the connection."""
         clock = asyncio.get_running_loop().time
         deadline = float("inf") if time_left is None else clock() + time_left
-        seen, has_warned = self._returned, False
+        seen = self._returned
+        has_warned = False
         while True:
             asked_at = clock()
             try:
@@ -113,7 +115,8 @@ class Watch(Generic[ResultT]):
                 if is_early and isinstance(error, Unreachable) and clock() + PAUSE < deadline:
                     # Calls fail at once while the node speaks another version of the protocol.
                     if not has_warned:
-                        has_warned, name = True, self._core.connection.interface.name
+                        has_warned = True
+                        name = self._core.connection.interface.name
                         logger.warning("a watch of %s reaches no node: %s", name, error)
                     await asyncio.sleep(PAUSE)
                 elif is_early or deadline - asked_at <= RENEW_INTERVAL:

@@ -251,7 +251,8 @@ class RpcProtocol:
         return tuple(number for number in ping.waiting if number not in self.waiting)
 
     def _serve(self, session: bytes, call: wire.Call, data: bytes, now: float) -> None:
-        deadline = left = call.time_left
+        left = call.time_left
+        deadline = left
         if left is not None:
             if not left >= 0:  # also true for NaN
                 raise ProtocolError(f"a call with {left} s left")
@@ -324,7 +325,8 @@ class _Request(msgspec.Struct, eq=False):
         if self.is_answered:
             return
         self.is_answered = True
-        protocol, size_bytes = self.protocol, len(frame)
+        protocol = self.protocol
+        size_bytes = len(frame)
         if size_bytes > protocol.frame_bytes_max:
             text = f"the result has {excess_text(size_bytes, protocol.frame_bytes_max)}"
             frame = encode_failure(self.call.number, ProtocolError(text))
@@ -358,7 +360,8 @@ class _Request(msgspec.Struct, eq=False):
         self.protocol.flush()
 
     def wait(self, on_abandoned: Callable[[], None]) -> bool:
-        protocol, number = self.protocol, self.call.number
+        protocol = self.protocol
+        number = self.call.number
         if protocol.is_closed:
             return False
         if abandon_earlier := protocol.waiting.get(number):

@@ -105,7 +105,8 @@ class Handshake:
         Raises `ProtocolError` if the frame has an invalid description.
         """
         self.adapters = adapters_for(self._interface, frame.description)
-        self.object_name, self.is_durable = frame.object, frame.is_durable
+        self.object_name = frame.object
+        self.is_durable = frame.is_durable
         before, self._bound = self._bound, (self._incarnation, frame.epoch)
         return before is not None and before[1] != frame.epoch
 

@@ -142,7 +142,9 @@ class IncomingSession(Generic[ExecutionT]):
         if acked_below <= first:
             return
         self.acked_below = acked_below
-        replies, held, dropped_bytes = self._replies, self._held, 0
+        replies = self._replies
+        held = self._held
+        dropped_bytes = 0
         # The client could send a huge `acked_below`, so never iterate over more numbers than there
         # are stored replies.
         numbers: Iterable[int] = range(first, acked_below)
@@ -225,7 +227,8 @@ class IncomingSessions(Generic[ExecutionT]):
         """
         known = self._sessions.get(session_id)
         if known is not None:
-            known.active_at, known.has_left = now, False
+            known.active_at = now
+            known.has_left = False
             return
         if is_resumed:
             raise SessionExpired("the session has expired: it was idle for too long")

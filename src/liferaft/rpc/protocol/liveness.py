@@ -48,12 +48,14 @@ class Liveness:
 
     def begin(self, now: float) -> None:
         """Reset the ping and silence timers for a new connection."""
-        self.begun_at = self.pinged_at = now
+        self.begun_at = now
+        self.pinged_at = now
         self._is_sending_paused = False
 
     def bytes_received(self, now: float) -> None:
         """Record that a part of a large frame was received."""
-        self.received_at = self._in_transit_at = now
+        self.received_at = now
+        self._in_transit_at = now
 
     def note_slow_frame(self, now: float) -> None:
         """Record that a frame is still on its way, in either direction."""
@@ -61,12 +63,14 @@ class Liveness:
 
     def note_still_receiving(self, now: float) -> None:
         """Record that the server still receives a frame of this client."""
-        self._in_transit_at = self._still_receiving_at = now
+        self._in_transit_at = now
+        self._still_receiving_at = now
 
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether the transport's write buffer is full, and restart the silence timer."""
         self._is_sending_paused = is_paused
-        self._asked_at = self.pinged_at = now
+        self._asked_at = now
+        self.pinged_at = now
 
     def is_congested(self, now: float) -> bool:
         """Whether to delay resends: the write buffer is full, or a large frame is on its way."""
@@ -91,7 +95,8 @@ class Liveness:
         """
         if self._is_sending_paused:
             return math.inf, math.inf
-        timing, quiet_since = self._timing, self.quiet_since
+        timing = self._timing
+        quiet_since = self.quiet_since
         since = max(quiet_since, self.pinged_at)
         if is_busy:
             # Do not count silence from before the request was sent: an idle server has no reason to

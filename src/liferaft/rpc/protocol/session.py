@@ -110,7 +110,9 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
 
     def adapt(self, adapter: Adapter | None, frame_bytes_max: int) -> CallFrame:
         """Return the frame in the present server's form; raises `InvalidArgument`."""
-        frame, before, self.adapter = self.frame, self.adapter, adapter
+        frame = self.frame
+        before = self.adapter
+        self.adapter = adapter
         # A stored reply has the form of the server that executed the call.
         is_moved = self.sent_count and adapter is not before and not self.may_run_twice
         if is_moved and not all(each.is_result_by_name for each in (adapter, before) if each):
@@ -193,11 +195,13 @@ class OutgoingSession(Generic[WaiterT]):
     def skip_to(self, number: int) -> None:
         """Continue with this number, because the calls below it were made elsewhere."""
         assert not self.pending
-        self.next_number = self.acked_below = number
+        self.next_number = number
+        self.acked_below = number
 
     def take_over(self, call: PendingCall[WaiterT]) -> None:
         """Move a call from a different session into this one, and give it the next number."""
-        call.number, call.begun_at = self.next_number, -math.inf
+        call.number = self.next_number
+        call.begun_at = -math.inf
         self.next_number += 1
         self.pending[call.number] = call
 

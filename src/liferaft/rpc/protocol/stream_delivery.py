@@ -210,7 +210,7 @@ class Sender:
         if is_last:
             self._is_end_offered = False
         first = self._next_sequence
-        self._next_sequence += len(items) + is_last
+        self._next_sequence += len(items) + (1 if is_last else 0)
         return Chunk(number, channel, first, items, is_last)
 
 
@@ -272,7 +272,8 @@ class Receiver:
     def close(self) -> None:
         """Stop reading and drop what has arrived."""
         if not self.is_closed and not self._is_whole:
-            self.is_closed = self.needs_credit = True
+            self.is_closed = True
+            self.needs_credit = True
             self._early.clear()
         self._ready.clear()
 
@@ -283,7 +284,7 @@ class Receiver:
         return Credit(number, channel, self._received, self._until, self.is_closed)
 
     def _append(self, chunk: Chunk) -> None:
-        self._received += len(chunk.items) + chunk.is_last
+        self._received += len(chunk.items) + (1 if chunk.is_last else 0)
         self._ready.extend(chunk.items)
         self._arrived_bytes += _size(chunk)
         self._is_whole = self._is_whole or chunk.is_last

@@ -46,7 +46,8 @@ class WaitingCalls(Generic[WaiterT]):
         """Track a waiting query that was removed from `OutgoingSession.pending`."""
         if not self.calls:
             self.listed_at = now
-        call.has_waited, call.has_left_silent = True, False
+        call.has_waited = True
+        call.has_left_silent = False
         self.calls[call.number] = call
         if call.deadline is not None:
             heapq.heappush(self._deadlines, (call.deadline, call.number))

@@ -323,7 +323,8 @@ class CallDriver(Connection):
         if due < self._timer_at and not self._why_closed:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._timer_at = self._loop.call_at(due, self._time_passed), due
+            self._timer = self._loop.call_at(due, self._time_passed)
+            self._timer_at = due
 
     def _settle_references(self, call: PendingCall[Waiter], outcome: Outcome) -> None:
         self._connection_references().settle(call, outcome)
@@ -339,7 +340,8 @@ class CallDriver(Connection):
         """Handle an effect that only the end that makes the connection can carry out."""
 
     def _time_passed(self) -> None:
-        self._timer, self._timer_at = None, math.inf
+        self._timer = None
+        self._timer_at = math.inf
         self._end_loan()
         self._calls.time_passed(self._loop.time())
         self._flush()

@@ -154,7 +154,8 @@ class InterceptedConnection(Connection):
 
     @override
     async def call(self, request: CallRequest) -> Any:
-        has_streams, is_begun = request.method.has_streams, False
+        has_streams = request.method.has_streams
+        is_begun = False
 
         def send(changed: CallRequest) -> Awaitable[Any]:
             nonlocal is_begun

@@ -293,7 +293,8 @@ class ObjectDispatcher:
 
     def notify(self, notification: Notify, sender: Sender) -> None:
         """See `SessionDispatcher`."""
-        method, session = notification.method, sender.session
+        method = notification.method
+        session = sender.session
         assert session is not None
         try:
             target = self._target(session, notification.object)
@@ -435,8 +436,10 @@ class ObjectDispatcher:
 
         Return False unless the new call acknowledges the reply, and may be executed.
         """
-        call, session = request.call, execution.session
-        signature, number = self._own.methods[call.method], call.number
+        call = request.call
+        session = execution.session
+        signature = self._own.methods[call.method]
+        number = call.number
         is_next = number == execution.number + 1
         is_acknowledged = call.acked_below == number
         if not is_next or not is_acknowledged or call.object != execution.request.call.object:
@@ -445,8 +448,11 @@ class ObjectDispatcher:
             return False
         session.running[number] = session.running.pop(execution.number)
         session.active_at = self._clock()
-        execution.request, execution.number, execution.signature = request, number, signature
-        execution.function, execution.deadline = function, request.deadline
+        execution.request = request
+        execution.number = number
+        execution.signature = signature
+        execution.function = function
+        execution.deadline = request.deadline
         execution.is_counted = False
         if execution.turn is not None:
             execution.turn.method = signature
@@ -500,7 +506,8 @@ class ObjectDispatcher:
             values = self._decode(signature, call.arguments)
             given = None
             if signature.has_references:
-                encoded, table = values, self.references.of(request.session)
+                encoded = values
+                table = self.references.of(request.session)
                 values = table.arguments_in(signature, encoded)
                 given = table, encoded, values
         except (InvalidArgument, MemoryError) as error:
@@ -538,7 +545,7 @@ class ObjectDispatcher:
 
     def _refusal(self, request: Request, signature: MethodSignature | None) -> Refused | None:
         """Return the reason to refuse a new call, None to execute it."""
-        call, memory = request.call, self._memory
+        memory = self._memory
         if request.is_beyond_limit:
             return too_many_in_flight()
         size_bytes = self._execution_bytes + len(request.frame)
@@ -548,19 +555,20 @@ class ObjectDispatcher:
         ):
             return Overloaded("the server executes too many calls", RETRY_AFTER)
         if signature is None:
-            return NoSuchObject(self.interface.absence_of(call.method))
+            return NoSuchObject(self.interface.absence_of(request.call.method))
         if signature.has_streams and (
             self._stream_count >= memory.streams_max
             or self.workers.additional_count >= memory.streams_max + BLOCKED_THREADS_MAX
         ):
             return Overloaded("the server has too many streams", RETRY_AFTER)
         if signature.roles and not is_allowed(signature.roles, request.roles):
-            return PermissionDenied(denial(call.method, signature.roles))
+            return PermissionDenied(denial(request.call.method, signature.roles))
         return None
 
     def _prepare(self, execution: _Execution, target: Target, values: tuple[Any, ...]) -> bool:
         """Add streams and interceptors around the method; return whether it must run as a task."""
-        signature, request = execution.signature, execution.request
+        signature = execution.signature
+        request = execution.request
         function, is_async = target.function(signature)
         is_blocking = not is_async and not _gives_async_iterator(function, signature)
         run: Callable[..., Awaitable[Any]] = (
@@ -666,9 +674,11 @@ class ObjectDispatcher:
 
     def executed(self, execution: _Execution, reply: CallFrame) -> None:
         """Store the reply of a call that has ended, and send it unless `answer_early` has."""
-        request, session = execution.request, execution.session
+        request = execution.request
+        session = execution.session
         self._ended(execution)
-        self.calls_served += not execution.is_counted
+        if not execution.is_counted:
+            self.calls_served += 1
         sessions = self._sessions
         session.finish(execution.number, reply, execution.held)
         if sessions.replies.count > self._memory.reply_bytes_max:

@@ -340,7 +340,8 @@ class ReferenceTable:
                 if exported is None:
                     continue  # the other end has released more references than it received
                 if number not in self._exports:
-                    self._exports[number], exported.count = exported, 0
+                    self._exports[number] = exported
+                    exported.count = 0
                     self._numbers[_identity(exported.value)] = number
                 exported.count += 1
             self._imports.clear()

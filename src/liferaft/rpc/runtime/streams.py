@@ -223,7 +223,8 @@ class StreamedCall:
         """Start to send the arguments that are streams, and return the arguments without them."""
         rest = list(arguments)
         for place in self.method.argument_items:
-            items, rest[place - 1] = aiter(arguments[place - 1]), None
+            items = aiter(arguments[place - 1])
+            rest[place - 1] = None
             self._writers.append(self._loop.create_task(self._write(place, items)))
         return tuple(rest)
 
@@ -282,7 +283,8 @@ class StreamedCall:
         codec = self.method.argument_items[place]
 
         def encode(item: Any) -> msgspec.Raw:
-            data, adapter = codec.encode(item), self.call.adapter
+            data = codec.encode(item)
+            adapter = self.call.adapter
             if adapter is not None:
                 data = adapter.convert_item[place](data)
             return codec.checked(data, self._frame_bytes_max())
@@ -498,7 +500,8 @@ class ServedStreams:
 
         `pool` has the only thread of a serial object, which may have to compute their items.
         """
-        filled, runner = list(values), LoopRunner(self._loop)
+        filled = list(values)
+        runner = LoopRunner(self._loop)
         for place, items in self._signature.argument_items.items():
             reader = self._reader(place, items)
             filled[place - 1] = BlockingReader(reader, runner, pool=pool) if is_blocking else reader
@@ -512,7 +515,8 @@ class ServedStreams:
 
     async def send_result(self, items: AsyncIterator[Any]) -> None:
         """Send the items of the result, and return when the client has received all of them."""
-        sender, codec = self._streams.senders[RESULT], self.result_codec
+        sender = self._streams.senders[RESULT]
+        codec = self.result_codec
         frame_bytes_max = self._request().frame_bytes_max
         try:
             await send_all(
@@ -561,7 +565,8 @@ class ServedStreams:
         if self._has_ended:
             return
         request = self._request()
-        number, now = self._sign * request.call.number, self._loop.time()
+        number = self._sign * request.call.number
+        now = self._loop.time()
         for frame in self._streams.frames(number, now, is_congested=request.is_congested):
             request.push(frame)
         if self._timer is not None:
@@ -663,8 +668,10 @@ class _ReadAhead(AsyncIterator[Any]):
 
     def _read(self) -> BaseException | None:
         """Read items, in a worker thread. Return the exception that ends the stream, if any."""
-        call_soon, clock = self._loop.call_soon_threadsafe, self._loop.time
-        size_bytes = count = 0
+        call_soon = self._loop.call_soon_threadsafe
+        clock = self._loop.time
+        size_bytes = 0
+        count = 0
         until = clock() + READ_AHEAD_TIME
         try:
             while not self._is_closed and size_bytes < CHUNK_BYTES and count < ITEMS_AT_ONCE_MAX:

@@ -369,7 +369,8 @@ def _async_method(method: MethodSignature, is_async: bool | None) -> Callable[..
     # Awaited methods are real coroutine functions, because frameworks such as FastAPI check that.
 
     async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        connection, values = self._liferaft.on_running_loop(method), method.flatten(args, kwargs)
+        connection = self._liferaft.on_running_loop(method)
+        values = method.flatten(args, kwargs)
         if method.has_streams:
             values = _with_async_streams(method, values)
         return await connection.call(CallRequest(method, values, None, is_async))
@@ -402,7 +403,8 @@ def method_of_stub(stub: object, name: str) -> Callable[..., Any]:
 async def call_from_any_loop(stub: object, method: MethodSignature, values: tuple[Any, ...]) -> Any:
     """Make a call without streams through a blocking stub, and use no thread while it waits."""
     core = core_of(stub)
-    runner, left = core.runner_for(method), ambient.time_left()
+    runner = core.runner_for(method)
+    left = ambient.time_left()
     return await runner.arun(core.connection.call(CallRequest(method, values, left, False)))
 
 

@@ -252,7 +252,8 @@ class Turn:
 
     async def pause_during(self, wait: Callable[[], Any]) -> None:
         """Let others use the object while the call waits for an item of an argument stream."""
-        queue, key = self.queue, object()
+        queue = self.queue
+        key = object()
         with queue.lock:
             if queue.holder is self:
                 if not self.gives_stream:

@@ -47,7 +47,8 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
     """
     if method in (getattr, setattr) and is_stub(args[0]):
         name = args[1] + (SETTER_MARK if method is setattr else "")
-        method, args = method_of_stub(args[0], name), args[2:]
+        method = method_of_stub(args[0], name)
+        args = args[2:]
     stub = getattr(method, "__self__", None)
     if not hasattr(method, "is_blocking") or not is_stub(stub):
         result = method(*args, **kwargs)  # an async stub, a mock, or no stub

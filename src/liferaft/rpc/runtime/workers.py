@@ -255,7 +255,8 @@ class Workers:
     def renew(self, job: Job) -> contextvars.Context:
         """Give a running job a new id and a new context, so that it can stand for another call."""
         self._ids.remove(job.id)
-        job.id, context = "", self._context.copy()
+        context = self._context.copy()
+        job.id = ""
         context.run(self._extend_chain, job)
         return context
 
@@ -324,7 +325,8 @@ class Workers:
             await self._idle
         self._send_replies()
         pools = [self._pool, *self._additional]
-        self._pool, self._additional = ThreadPool(self._threads, "liferaft-worker"), []
+        self._pool = ThreadPool(self._threads, "liferaft-worker")
+        self._additional = []
         for pool in pools:
             pool.close()
             if not is_own_call:
@@ -332,7 +334,8 @@ class Workers:
         for timer in (self._timer, self._notice_timer):
             if timer is not None:
                 timer.cancel()
-        self._timer = self._notice_timer = None
+        self._timer = None
+        self._notice_timer = None
         self._loop = None
 
     def _start_task(
@@ -397,7 +400,8 @@ class Workers:
             is_wanted = turn is not None and turn.queue.waiting  # by the client of another server
             if is_wanted or (renewed := exchange(job, outcome)) is None:
                 break
-            context, outcome = renewed, renewed.run(_run_blocking, job, loop)
+            context = renewed
+            outcome = renewed.run(_run_blocking, job, loop)
         needs_loop = isinstance(outcome, _Unfinished | BaseException)
         if turn is not None and needs_loop and not loop.is_closed():
             turn.hold(CALL)  # The loop releases it, in `_finish`.
@@ -524,7 +528,8 @@ class Workers:
                 job.notify_queued()
                 if not turn.gives_stream:  # A client also gives up a stream when it has enough.
                     turn.blocker = turn.queue.running
-        newer, self._newly_queued = list(self._newly_queued), {}
+        newer = list(self._newly_queued)
+        self._newly_queued = {}
         self._notice_timer = None
         if newer:
             self._notice_timer = loop.call_later(NOTICE_AFTER, self._notify_queued, newer, loop)

@@ -298,7 +298,8 @@ class StreamType(typing.NamedTuple):
 
 def as_sent(parameter: inspect.Parameter) -> inspect.Parameter:
     """Return `*args` as a parameter that takes a tuple, and `**kwargs` as one for a dictionary."""
-    name, item = parameter.name, parameter.annotation
+    name = parameter.name
+    item = parameter.annotation
     if parameter.kind is parameter.VAR_POSITIONAL:
         kind: Any = parameter.POSITIONAL_OR_KEYWORD
         return inspect.Parameter(
@@ -348,8 +349,11 @@ class TypeDescriber:
 
     def parameter(self, method: str, parameter: inspect.Parameter) -> ParameterDescription:
         """Describe a parameter whose annotation is resolved; raises `InterfaceError`."""
-        kind, sent = _KIND_NAMES[parameter.kind], as_sent(parameter)
-        where, hint, default = f"{method}({sent.name})", sent.annotation, msgspec.UNSET
+        kind = _KIND_NAMES[parameter.kind]
+        sent = as_sent(parameter)
+        where = f"{method}({sent.name})"
+        hint = sent.annotation
+        default = msgspec.UNSET
         described = self.annotation(where, hint)
         if sent.default is ... and hint is Any:
             return ParameterDescription(sent.name, kind, described, None, has_own_default=True)
@@ -414,7 +418,8 @@ class TypeDescriber:
             case types.VarTupleType():
                 return Items("tuple", self.known(info.item_type), _constraints(info))
             case types.DictType():
-                key, value = self.known(info.key_type), self.known(info.value_type)
+                key = self.known(info.key_type)
+                value = self.known(info.value_type)
                 return Mapped(key, value, _constraints(info))
             case types.CollectionType():
                 name = PLAIN_NAMES[type(info)]
@@ -429,7 +434,8 @@ class TypeDescriber:
         if cls in self._keys:
             return self._keys[cls]
         name = class_name(cls)
-        key, number = name, 1
+        key = name
+        number = 1
         while key in self._keys.values():
             number += 1
             key = f"{name}~{number}"

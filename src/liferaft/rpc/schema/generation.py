@@ -184,7 +184,8 @@ def _fill_interface(
     for name, kind in _left_out(described).items():
         setattr(made, name, LeftOut(kind, f"{made.__name__}.{name}"))
     for method in described.methods:
-        name, function = _member_name(method), _method(classes, made.__name__, method)
+        name = _member_name(method)
+        function = _method(classes, made.__name__, method)
         if name != method.name:
             setattr(made, name, property(getattr(vars(made).get(name), "fget", None), function))
         else:
@@ -286,7 +287,8 @@ class Classes:
             case Row():
                 return _subscript(tuple, *(self.type_of(item) for item in described.items))
             case Mapped():
-                key, value = self.type_of(described.key), self.type_of(described.value)
+                key = self.type_of(described.key)
+                value = self.type_of(described.value)
                 return _constrained(_subscript(dict, key, value), described.constraints)
             case Union():
                 return typing.Union[tuple(map(self.type_of, described.members))]  # noqa: UP007 - of any length
@@ -356,7 +358,8 @@ def _guarded(made: Any) -> Any:
     """Make `==` raise where a copy of a class would silently differ from the program's own."""
     if issubclass(made, int | str | tuple | dict):
         return made  # These compare by value.
-    name, equals = made.__name__.partition("[")[0], made.__eq__
+    name = made.__name__.partition("[")[0]
+    equals = made.__eq__
 
     def compare(self: object, other: object) -> Any:
         if type(other) is not made and type(other).__name__ == name:
@@ -891,7 +894,8 @@ class _Writer:
             case Row():
                 return self._row(map(self._unquoted, described.items))
             case Mapped():
-                key, value = self._unquoted(described.key), self._unquoted(described.value)
+                key = self._unquoted(described.key)
+                value = self._unquoted(described.value)
                 text = f"{self._use('dict')}[{key}, {value}]"
                 return self._annotated(text, described.constraints)
             case Union():

@@ -201,7 +201,8 @@ class MethodSignature:
         result = found.hints["return"]
         self.name = name
         self.function = function
-        self._where, self._found = where, found
+        self._where = where
+        self._found = found
         # Build the text before the codecs. Both steps reject unsupported types, but only this step
         # names the parameter in its error.
         describer = TypeDescriber(_outlines)
@@ -309,15 +310,15 @@ class MethodSignature:
 
     def _conflicts(self, where: str) -> Iterator[str]:
         """Yield a refusal for each pair of features that the method cannot combine."""
-        function, result = self.function, self.signature.return_annotation
+        function = self.function
+        result = self.signature.return_annotation
         is_generator = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
         if is_generator and self.result_items is None:
             yield f"{where} is a generator: annotate its result as an iterator"
         for items in filter(None, (*self.argument_items.values(), self.result_items)):
             if items.is_async != self.is_async:
-                how, wanted = (
-                    ("is awaited", "AsyncIterator") if self.is_async else ("blocks", "Iterator")
-                )
+                how = "is awaited" if self.is_async else "blocks"
+                wanted = "AsyncIterator" if self.is_async else "Iterator"
                 yield f"{items.where}: this method {how}: annotate it {wanted}[...]"
         if self.has_streams and self.has_references:
             yield f"{where} has both a stream and a reference: use two methods"
@@ -634,7 +635,8 @@ def describe(name: str, interface: Interface) -> Description:
 
     describer = TypeDescriber(describe_target)
     methods = [each.describe(describer) for each in interface.methods.values()]
-    doc, left_out = doc_of(interface.cls), kinds_left_out(interface.cls)
+    doc = doc_of(interface.cls)
+    left_out = kinds_left_out(interface.cls)
     return Description(name, interface.name, doc, methods, describer.classes, left_out)
 
 
@@ -666,7 +668,8 @@ def _outline(describer: TypeDescriber, where: str, name: str, found: Method) -> 
     with refusals.collecting():
         result = describer.annotation(f"{where} -> return", found.hints["return"])
     refusals.raise_if_any()
-    doc, is_oneway = doc_of(found.function), hasattr(found.function, ONEWAY)
+    doc = doc_of(found.function)
+    is_oneway = hasattr(found.function, ONEWAY)
     return MethodDescription(name, doc, "", parameters, result, [], found.is_async, is_oneway)
 
 

@@ -395,7 +395,8 @@ def _read_member(
     cls: type, name: str, owner: type, bindings: Mapping[type, Bindings]
 ) -> dict[str, Method]:
     """Return a method, or the methods of a property, as `owner` defines it for `cls`."""
-    where, member = f"{cls.__name__}.{name}", vars(owner)[name]
+    where = f"{cls.__name__}.{name}"
+    member = vars(owner)[name]
     if (reason := refusal_of(member)) is not None:
         raise InterfaceError(f"{where} {reason}")
     is_property = isinstance(member, property)
@@ -427,7 +428,8 @@ def _inheriting(where: str, method: Method, base: Method) -> Method:
     for own in parameters_of(where, method.function):
         if own.name not in method.untyped or own.name not in typed.keys() & theirs.keys():
             continue
-        other, hint = theirs[own.name], typed[own.name]
+        other = theirs[own.name]
+        hint = typed[own.name]
         is_comparable = own.kind is other.kind or {own.kind, other.kind}.isdisjoint(VARIABLE_KINDS)
         if own.default is None and other.default is not None:
             hint = typing.Optional[hint]  # noqa: UP045 - of any annotation
@@ -459,7 +461,8 @@ def _read_method(where: str, member: Any, owner: type, bindings: Bindings) -> Me
     is_async = any(map(inspect.iscoroutinefunction, layers))
     if typing.get_origin(hints.get("return")) in AWAITABLES:
         result = typing.get_args(hints["return"])[-1]
-        is_async, hints["return"] = True, _NONE if result is None else result
+        is_async = True
+        hints["return"] = _NONE if result is None else result
     function = member if inspect.isfunction(member) else _as_function(where, layers, annotated)
     implied: dict[str, Any] = {each.name: Any for each in parameters_of(where, function)}
     implied["return"] = _implied_result(where, function)

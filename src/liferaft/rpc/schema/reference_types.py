@@ -108,7 +108,8 @@ def _function_target_of(parameters: tuple[Any, ...], result: Any) -> ReferenceTa
         SELF.replace(name=f"value{n}", annotation=hint) for n, hint in enumerate(parameters, 1)
     ]
     call = declared_method(listed, result, is_async=is_async)
-    call.__name__, call.__qualname__ = "call", "Callable.call"
+    call.__name__ = "call"
+    call.__qualname__ = "Callable.call"
     return ReferenceTarget("Callable", type("Callable", (), {"call": call}), is_function=True)
 
 
@@ -126,7 +127,8 @@ def walk_of(hint: Any) -> Walk | None:
     target = ReferenceTarget.of(hint)
     if target is not None:
         return lambda value, replace: replace(target, value)
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is typing.Annotated:
         return walk_of(arguments[0])
     walks = [None if each is Ellipsis else walk_of(each) for each in arguments]
@@ -221,7 +223,8 @@ def replace_references(hint: Any, replace: Callable[[ReferenceTarget], Any]) -> 
         return replace(target)
     if walk_of(hint) is None:
         return hint
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is typing.Annotated:
         return replace_references(arguments[0], replace)
     if origin in (typing.Union, types.UnionType) and (union := _union_target(hint)):

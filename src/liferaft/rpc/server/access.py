@@ -135,7 +135,8 @@ def authenticate(
                 else "the server requires a token, and the client has none (token= of connect or a"
                 " Client, --token-file)"
             )
-        names, roles = (*names, entry.name), roles | frozenset(entry.roles)
+        names = (*names, entry.name)
+        roles = roles | frozenset(entry.roles)
     for name in names:
         if name in revoked:
             raise Unauthenticated(

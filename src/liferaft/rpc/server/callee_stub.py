@@ -123,10 +123,12 @@ class CalleeStub:
     ) -> None:
         declared: object = interface
         if isinstance(interface, str) and not address:
-            declared, address = None, interface
+            declared = None
+            address = interface
         self._tokens = tokens
         self._registered_as = registered_as
-        self._announce, self._announcement = announce, AsyncExitStack()
+        self._announce = announce
+        self._announcement = AsyncExitStack()
         self._lock = threading.Lock()
         self._stopped = threading.Event()
         self._makers: dict[str, Callable[[], ObjectDispatcher]] = {}
@@ -274,7 +276,8 @@ class CalleeStub:
                 raise
             server.is_registering = False
         self._stopped.clear()
-        self._server, self._runner = server, LoopRunner(server.loop)
+        self._runner = LoopRunner(server.loop)
+        self._server = server
         return self
 
     async def astop(self, *, drain: float = 0.0) -> None:

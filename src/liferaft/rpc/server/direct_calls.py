@@ -47,7 +47,8 @@ class DirectServing:
 
     def exchange(self, job: Any, reply: bytes) -> contextvars.Context | None:
         """Send a reply, and wait briefly for the next call; implements `workers.Exchange`."""
-        socket, protocol = self._socket, self._protocol
+        socket = self._socket
+        protocol = self._protocol
         with socket.lock:
             if not socket.is_usable:
                 return None
@@ -62,7 +63,8 @@ class DirectServing:
         return None
 
     def _take_next(self, job: Any) -> bool:
-        socket, dispatcher = self._socket, self._dispatcher
+        socket = self._socket
+        dispatcher = self._dispatcher
         with socket.lock:
             frame = socket.peek()
         call = call_in(frame)

@@ -367,7 +367,8 @@ class Server:
         only object that has the methods of that interface. A name that is only a suffix, such as
         "@stale", is resolved like an empty name and adds that read mode.
         """
-        candidates = public = self.object_names
+        public = self.object_names
+        candidates = public
         if name[:1] in ("", READ_MODE_MARK):
             if bind is not None and len(public) > 1:
                 candidates = [each for each in public if each == bind.interface] or [
@@ -503,7 +504,9 @@ class Server:
             self._make_room(self._greeting)
         transport.restrict(wire.RECEIVED_BYTES_MIN)
         served = ServedConnection(self, transport)
-        self._transports[served] = self._greeting[served] = self._strangers[served] = None
+        self._transports[served] = None
+        self._greeting[served] = None
+        self._strangers[served] = None
         transport.start(served)
 
     def _make_room(self, unfinished: "Iterable[ServedConnection]") -> None:
@@ -607,7 +610,8 @@ class ServedConnection:
         server = self._server
         if server.last_sender is not self:
             server.end_loan()
-            server.last_sender, self._streak = self, 0
+            server.last_sender = self
+            self._streak = 0
         elif len(frames) == 1 and server.loop.time() - self.received_at < WAIT:
             self._streak += 1
             if self._streak >= STREAK and self._has_access:
@@ -644,17 +648,21 @@ class ServedConnection:
 
     def _lend_socket(self, frame: bytes) -> None:
         """Let the worker that executes this call also read the next ones, if that is possible."""
-        protocol, transport, call = self._protocol, self.transport, call_in(frame)
+        protocol = self._protocol
+        transport = self.transport
+        call = call_in(frame)
         dispatcher = call and protocol.bound.get(call.object)
         if not (
             call and isinstance(dispatcher, ObjectDispatcher) and dispatcher.plain_method(call)
         ):
             self._streak = -LEND_AGAIN_AFTER  # Do not decode each of the next frames twice.
             return
-        self._streak, workers = 0, dispatcher.workers
+        self._streak = 0
+        workers = dispatcher.workers
 
         def ended() -> None:
-            self._server.loan = workers.exchange = None
+            self._server.loan = None
+            workers.exchange = None
             self.received_at = self._server.loop.time()
 
         is_idle = workers.has_idle_threads and not protocol.in_flight
@@ -707,7 +715,10 @@ class ServedConnection:
 
         The client learns the reason, or gets its new roles, when it connects again.
         """
-        if self.session is not None and self._access() != (self._protocol.roles, self._refusal):
+        if self.session is None:
+            return
+        roles, refusal = self._access()
+        if roles != self._protocol.roles or refusal != self._refusal:
             self.end("the client's access has changed", is_final=False)
             # A client that reads nothing could delay the close, and its queries would stay.
             self._server.loop.call_later(REJECT_WITHIN, self.transport.abort)
@@ -744,7 +755,8 @@ class ServedConnection:
         # it has bound with the first one, and escape the revocation of that one.
         if self._protocol.session is None:
             server.reload_tokens()
-            self._protocol.session, self._token_digest = frame.session, token_digest(frame.token)
+            self._token_digest = token_digest(frame.token)
+            self._protocol.session = frame.session
             self._protocol.roles, self._refusal = self._access()
             if not self._refusal:
                 self._has_access = True
@@ -769,7 +781,8 @@ class ServedConnection:
         self._server.spawn(self._admit(frame))
 
     async def _admit(self, frame: wire.Bind) -> None:
-        session, asked = self.session, frame.object
+        session = self.session
+        asked = frame.object
         assert session is not None
         try:
             if self._refusal and asked not in self._server.public_names:
@@ -797,7 +810,8 @@ class ServedConnection:
             epoch = self._server.bound(self, session, dispatcher)
             if is_reserved:
                 self.transport.prefer()
-            is_durable, cluster = dispatcher.is_durable, ""
+            is_durable = dispatcher.is_durable
+            cluster = ""
             if is_durable:
                 self.transport.use_large_batches()
                 cluster = self._server.cluster()
@@ -842,7 +856,8 @@ class ServedConnection:
 
 def _has_methods_of(bind: wire.Bind, dispatcher: Dispatcher) -> bool:
     """Return whether a client whose class has another name may mean this object."""
-    interface, asked = dispatcher.interface, bind.signatures
+    interface = dispatcher.interface
+    asked = bind.signatures
     # Most clusters have the recipes, whose methods have common names. Without this rule, the `add`
     # of a class that the cluster does not host would change a `Counter`.
     is_built_in = interface.cls.__module__.startswith("liferaft.")
@@ -857,7 +872,8 @@ def _description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
     Raises `InterfaceMismatch` if the client has none of the object's methods, or if it has found
     another class in a registry.
     """
-    interface, asked = dispatcher.interface, frame.signatures
+    interface = dispatcher.interface
+    asked = frame.signatures
     if asked.items() <= interface.signatures.items():
         return b""
     if asked.keys().isdisjoint(interface.signatures):

@@ -140,7 +140,8 @@ def array_type_of(hint: Any) -> ArrayType:
     if len(arguments) == 1 and not _shapes(arguments[0]):
         arguments = (Any, *arguments)  # `ndarray[np.float32]` is not valid typing, but is common.
     shape, element = (*arguments, Any, Any)[:2]
-    names, shapes = set(_element_names(element)), set(_shapes(shape))
+    names = set(_element_names(element))
+    shapes = set(_shapes(shape))
     return ArrayType(
         () if "generic" in names else tuple(sorted(names)),
         () if (MORE,) in shapes else tuple(sorted(shapes, key=str)),
@@ -149,7 +150,8 @@ def array_type_of(hint: Any) -> ArrayType:
 
 def _members(hint: Any) -> list[Any]:
     """Return the members of a union, without type variables, `NewType` and `Annotated`."""
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if isinstance(hint, typing.TypeVar):
         arguments = hint.__constraints__ or (hint.__bound__ or Any,)
     elif isinstance(hint, typing.NewType):
@@ -162,7 +164,8 @@ def _members(hint: Any) -> list[Any]:
 
 
 def _element_names(hint: Any) -> list[str]:
-    numpy, names = sys.modules["numpy"], []
+    numpy = sys.modules["numpy"]
+    names = []
     for member in _members(hint):
         cls = typing.get_origin(member) or member
         if cls is numpy.dtype:

@@ -52,7 +52,8 @@ class LargeFrame(Gathered):
         self._placeholder = placeholder
         self._large_buffers = tuple(large_buffers)
         buffers: list[bytes | memoryview] = []
-        start = offset = 0
+        start = 0
+        offset = 0
         for large in self._large_buffers:
             stop = outline.index(placeholder, start)
             piece = outline[start:stop] + large.head(offset + stop - start)

@@ -77,7 +77,7 @@ def checkable(limits: Limits, cls: object, *, has_length: bool) -> dict[str, Any
     found = {}
     for name, value in numbers.items():
         whole = math.floor(value) if name in ("gt", "le", "max_length") else math.ceil(value)
-        nearest_allowed = whole + (name == "gt") - (name == "lt")
+        nearest_allowed = whole + {"gt": 1, "lt": -1}.get(name, 0)
         lowest = 0 if has_length else -(2**63)
         if all(lowest <= each < 2**63 for each in (whole, nearest_allowed)):
             found[name] = whole

@@ -190,7 +190,8 @@ class _Scalar(Converter):
 
     def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
         super().__init__(_constrained(hint, constraints), compiler)
-        self.cls = self.outline = typing.get_origin(hint) or hint
+        self.cls = typing.get_origin(hint) or hint
+        self.outline = self.cls
         self.name = "None" if hint is _NONE else self.cls.__name__
         self.needs_trial = bool(constraints)
         self._is_number = hint in (int, float)
@@ -232,7 +233,8 @@ class _Scalar(Converter):
 
 
 def _pack_time(value: dt.datetime | dt.time) -> Any:
-    zone, offset = value.tzinfo, value.utcoffset()
+    zone = value.tzinfo
+    offset = value.utcoffset()
     if zone is None and value.fold and isinstance(value, dt.datetime):
         # Preserve `fold=1`. `datetime.now()` sets it during the hour that repeats when daylight
         # saving time ends.
@@ -243,7 +245,8 @@ def _pack_time(value: dt.datetime | dt.time) -> Any:
         raise Mismatch(f"the time zone {zone} has no UTC offset for this value: use a `datetime`")
     # Send the value as text to keep its UTC offset. A MessagePack timestamp would arrive in UTC,
     # with a different hour and possibly a different day.
-    text, key = value.isoformat(), getattr(zone, "key", None)
+    text = value.isoformat()
+    key = getattr(zone, "key", None)
     if isinstance(value, dt.datetime) and key is not None and key in _zones():
         return Ext(ZONED_TIME_EXTENSION, f"{text}[{key}]".encode())
     if offset % dt.timedelta(minutes=1):
@@ -330,7 +333,8 @@ class _Name(enum.Enum):
 class _Enum(Converter):
     """A stored enum member, as its name."""
 
-    is_native, outline = False, _Name
+    is_native = False
+    outline = _Name
 
     def __init__(self, cls: Any, compiler: "Compiler") -> None:
         super().__init__(cls, compiler)
@@ -362,7 +366,8 @@ class _Enum(Converter):
 class _Flag(Converter):
     """A stored flag: the names of its members, joined by "|", and any further bits as a number."""
 
-    is_native, outline = False, _Name
+    is_native = False
+    outline = _Name
 
     def __init__(self, cls: Any, compiler: "Compiler") -> None:
         super().__init__(cls, compiler)
@@ -382,7 +387,8 @@ class _Flag(Converter):
         if type(value) is not self.hint:
             raise self._mismatch(value)
         names = []
-        whole = unnamed = value.value
+        whole = value.value
+        unnamed = whole
         for name, bits in self._members:
             if whole & bits == bits:
                 if not name or name.isdecimal() or "|" in name:
@@ -470,7 +476,9 @@ class _MixedLiteral(Converter):
     other choice as itself.
     """
 
-    name, is_native, outline = "Literal", False, Any
+    name = "Literal"
+    is_native = False
+    outline = Any
 
     def __init__(self, hint: Any, compiler: "Compiler") -> None:
         super().__init__(hint, compiler)
@@ -528,7 +536,8 @@ class _Items(Converter):
         self._is_list = self._cls is list
         self._item = compiler.compile((*typing.get_args(hint), Any)[0])
         self._constraints = constraints
-        self.name, self.parts = self._declared.__name__, [self._item]
+        self.name = self._declared.__name__
+        self.parts = [self._item]
         self.needs_trial = bool(constraints)
 
     def pack(self, value: Any) -> Any:
@@ -561,14 +570,16 @@ class _Items(Converter):
         item = self._item.wire_type()
         # Decode sets and tuples as tuples. Unlike a list, a tuple can be a dictionary key; unlike a
         # set, it accepts unhashable items.
-        cls, arguments = (list, (item,)) if self._cls is list else (tuple, (item, ...))
-        return _constrained(types.GenericAlias(cls, arguments), self._constraints)
+        if self._cls is list:
+            return _constrained(types.GenericAlias(list, (item,)), self._constraints)
+        return _constrained(types.GenericAlias(tuple, (item, ...)), self._constraints)
 
 
 class _Tuple(Converter):
     """A tuple with a type for each position, such as the arguments of a call."""
 
-    name, outline = "tuple", list
+    name = "tuple"
+    outline = list
 
     def __init__(self, hint: Any, compiler: "Compiler") -> None:
         super().__init__(hint, compiler)
@@ -620,7 +631,8 @@ def _convert_items(functions: Iterable[Callable[[Any], Any]], items: Any) -> tup
 
 
 class _Dict(Converter):
-    name, outline = "dict", dict
+    name = "dict"
+    outline = dict
 
     def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
         super().__init__(_constrained(hint, constraints), compiler)
@@ -656,7 +668,8 @@ def _convert_dict(
     converted = {}
     for key, item in value.items():
         try:
-            new_key, new_item = convert_key(key), convert_item(item)
+            new_key = convert_key(key)
+            new_item = convert_item(item)
         except Mismatch as error:
             error.inside(f"[{key!r:.80}]" if type(key) in _BASIC else "[...]")
             raise
@@ -675,7 +688,8 @@ class _Record(Converter):
 
     def __init__(self, hint: Any, compiler: "Compiler", layout: Layout) -> None:
         super().__init__(hint, compiler)
-        self.name, self._layout = class_name(hint), layout
+        self.name = class_name(hint)
+        self._layout = layout
         # The wire Struct omits no defaults. The class that reads stored data may have other ones.
         config = getattr(layout.cls, "__struct_config__", None)
         would_omit = compiler.is_stored and config is not None and config.omit_defaults
@@ -883,7 +897,8 @@ class _Union(Converter):
 
 
 def _classes_of(hint: Any) -> list[Any]:
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin in _UNIONS:
         return [cls for member in arguments for cls in _classes_of(member)]
     return _classes_of(arguments[0]) if origin is typing.Annotated else [origin or hint]
@@ -910,7 +925,8 @@ class _Tagged(Converter):
 
     def __init__(self, member: Converter, compiler: "Compiler", same_name_count: int) -> None:
         super().__init__(member.hint, compiler)
-        self.name, self.parts = member.name, [member]
+        self.name = member.name
+        self.parts = [member]
         tag = f"{member.name}{same_name_count + 1}" if same_name_count else member.name
         name = f"Tagged_{''.join(filter(str.isalnum, tag))}"
         struct = _make_struct(name, [("value", Any)], {}, tag=tag)
@@ -932,11 +948,13 @@ class _Tagged(Converter):
 class _Custom(Converter):
     """Converts instances of a class by calling its custom codec."""
 
-    is_native, outline = False, Any
+    is_native = False
+    outline = Any
 
     def __init__(self, hint: Any, compiler: "Compiler", codec: CustomCodec) -> None:
         super().__init__(hint, compiler)
-        self.name, self._codec = getattr(hint, "__name__", str(hint)), codec
+        self.name = getattr(hint, "__name__", str(hint))
+        self._codec = codec
         self.parts = [compiler.compile(codec.encoded_type())]
 
     def pack(self, value: Any) -> Any:
@@ -998,7 +1016,9 @@ class Untyped(Converter):
     members and fields.
     """
 
-    name, outline, plain = "Any", Any, _BASIC
+    name = "Any"
+    outline = Any
+    plain = _BASIC
 
     def __init__(self, compiler: "Compiler") -> None:
         super().__init__(Any, compiler)
@@ -1179,7 +1199,8 @@ class Compiler:
         self, hint: Any, constraints: Sequence[Any] = (), limits: Limits = _NO_LIMITS
     ) -> Converter:
         """Return the converter of an annotation; raises `UnsupportedType`."""
-        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        origin = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
         if origin is typing.Annotated:
             return self._compile_annotated(arguments[0], arguments[1:], constraints, limits)
         if origin in _QUALIFIERS:
@@ -1247,7 +1268,8 @@ class Compiler:
     def compile_field(self, owner: Any, name: str, hint: Any) -> Converter:
         """Return the converter of a field of the record class `owner`."""
         outer = self._model, self._aliases, self._is_translating
-        self._model, self._aliases = owner if is_model(owner) else self._model, []
+        self._model = owner if is_model(owner) else self._model
+        self._aliases = []
         # Inside a model, pydantic checks its own constraints.
         self._is_translating = self.has_limits and self._model is None
         try:
@@ -1260,7 +1282,8 @@ class Compiler:
     def _compile_generic(
         self, hint: Any, constraints: Sequence[Any], limits: Limits
     ) -> Converter | None:
-        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        origin = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
         if hint is Any or (origin in _UNIONS and Any in arguments):
             return Untyped(self)
         if origin in _UNIONS:

@@ -131,13 +131,15 @@ def make_printable(record: logging.LogRecord) -> bool:
     with contextlib.suppress(Exception):  # The handler reports a wrong format string.
         message = record.getMessage()
         if (shown := re.sub(r"\n(?! )", "\n  ", escape_controls(message))) != message:
-            record.msg, record.args = shown, ()
+            record.msg = shown
+            record.args = ()
     if record.exc_info and (error := record.exc_info[1]) is not None:
         try:
             text = "".join(traceback.format_exception(error))
         except BaseException as reason:  # noqa: BLE001 - as in `_traceback_of`
             raise_if_interrupt(reason)
-            record.exc_info, text = None, _traceback_of(error)
+            text = _traceback_of(error)
+            record.exc_info = None
         record.exc_text = textwrap.indent(escape_controls(text).rstrip(), "  ")
     return True
 
@@ -151,7 +153,8 @@ class _Writer:
         self._depth = 0
 
     def write(self, error: BaseException, codec: ExceptionCodec | None) -> Failure:
-        text, cls = text_of(error), type(error)
+        text = text_of(error)
+        cls = type(error)
         if codec is not None:
             try:
                 return Failure(0, "declared", codec.name, text, "", *self._state(error, codec))
@@ -262,7 +265,7 @@ def _slots_of(cls: type) -> dict[str, Any]:
         for name, slot in vars(owner).items()
         if isinstance(slot, types.MemberDescriptorType)
         # Do not send `AttributeError.obj`, which is often the served object itself.
-        and (owner, name) != (AttributeError, "obj")
+        and not (owner is AttributeError and name == "obj")
     }
 
 

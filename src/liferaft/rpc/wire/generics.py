@@ -79,7 +79,8 @@ def is_alias(hint: Any) -> bool:
 
 def without_aliases(hint: Any, enclosing: tuple[Any, ...] = ()) -> Any:
     """Replace the type aliases in an annotation by their values. An alias inside itself stays."""
-    origin, given = typing.get_origin(hint) or hint, getattr(hint, "__args__", ())
+    origin = typing.get_origin(hint) or hint
+    given = getattr(hint, "__args__", ())
     if origin is hint and not is_alias(hint):
         return hint
     parts = tuple(without_aliases(each, enclosing) for each in given)

@@ -149,7 +149,9 @@ def _struct_layout(cls: Any, hint: Any) -> Layout:
 
 
 def _dataclass_layout(cls: Any, hint: Any) -> Layout:
-    hints, fields, missing = _field_hints(cls, hint), dataclasses.fields(cls), dataclasses.MISSING
+    hints = _field_hints(cls, hint)
+    fields = dataclasses.fields(cls)
+    missing = dataclasses.MISSING
     if any(isinstance(each, dataclasses.InitVar) for each in hints.values()):
         raise TypeError(f"{cls.__name__} has an `InitVar`, whose value its instances do not keep")
 
@@ -183,7 +185,9 @@ def _dataclass_layout(cls: Any, hint: Any) -> Layout:
 
 
 def _attrs_layout(cls: Any, hint: Any) -> Layout:
-    attr, hints, fields = sys.modules["attr"], _field_hints(cls, hint), cls.__attrs_attrs__
+    attr = sys.modules["attr"]
+    hints = _field_hints(cls, hint)
+    fields = cls.__attrs_attrs__
     hash_code = getattr(cls.__hash__, "__code__", None)
     caches_hash = hash_code is not None and _CACHED_HASH in hash_code.co_names
 
@@ -255,7 +259,8 @@ def _bases_with_fields(cls: Any) -> list[Any]:
 
 
 def _named_tuple_layout(cls: Any, hint: Any) -> Layout:
-    hints, defaults = _field_hints(cls, hint), cls._field_defaults
+    hints = _field_hints(cls, hint)
+    defaults = cls._field_defaults
     return Layout(
         cls,
         [
@@ -286,7 +291,8 @@ def _model_layout(cls: Any, *, is_exact: bool, has_validators: bool) -> Layout:
     if cls is sys.modules["pydantic"].BaseModel:
         raise TypeError("BaseModel has no fields: name the model, or a union of models")
     cls.model_rebuild()
-    declared, extra = cls.model_fields, cls.model_config.get("extra")
+    declared = cls.model_fields
+    extra = cls.model_config.get("extra")
     fields = [
         # Allow None for a field whose default is None. pydantic does not validate defaults, so any
         # field can have that default.

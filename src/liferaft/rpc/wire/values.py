@@ -87,7 +87,8 @@ class ValueCodec:
         self.plain = self._converter.plain
         """Values of exactly these classes need no `pack`."""
         if any(each.needs_trial for each in converters):
-            self.pack, self.plain = self._pack_with_trial, frozenset()
+            self.pack = self._pack_with_trial
+            self.plain = frozenset()
         self._decode_directly: Callable[[Any], Any] | None = None
         try:
             if all(each.is_native for each in converters):
@@ -166,7 +167,8 @@ def _compare(sent: Any, received: Any, path: str) -> None:
     with contextlib.suppress(ValueError):
         if is_model(cls) and sent == received:
             return
-    parts, received_parts = _parts_of(sent), _parts_of(received)
+    parts = _parts_of(sent)
+    received_parts = _parts_of(received)
     if parts is not None and received_parts is not None:
         for step in parts | received_parts:
             missing = msgspec.UNSET
