@@ -106,7 +106,9 @@ class Turns:
         `ALONE_AFTER` seconds.
         """
         if not self._waiting:
-            self._served, self._served_at, self._credit = 0, 0.0, 0.0
+            self._served = 0
+            self._served_at = 0.0
+            self._credit = 0.0
             self._turned_at = self._clock()
             self._loop.call_soon(self._turn)
         self._waiting[transport] = batch
@@ -116,7 +118,8 @@ class Turns:
         self._waiting.pop(transport, None)
 
     def _turn(self) -> None:
-        share, left = self._share(), FRAMES_OF_ALL_MAX
+        share = self._share()
+        left = FRAMES_OF_ALL_MAX
         try:
             for transport, batch in list(self._waiting.items()):
                 count = batch or share
@@ -144,7 +147,8 @@ class Turns:
             self._served_at = now
             work = self._clock() - self._turned_at - 2 * FRAME_SECONDS * self._served
             credit = self._credit + self._served / 2 + max(0.0, 2 * work / FRAME_SECONDS)
-            self._credit, self._served = min(credit, CREDIT_MAX), 0
+            self._credit = min(credit, CREDIT_MAX)
+            self._served = 0
         if not self._waiting or now - self._served_at > ALONE_AFTER:
             self._credit = 0.0
             return FRAMES_PER_TURN_MAX

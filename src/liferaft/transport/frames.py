@@ -102,7 +102,8 @@ class FrameSplitter:
         if self._length:
             offset = self._complete(chunk, frames)
         elif self._partial_header:
-            chunk, self._partial_header = self._partial_header + chunk, b""
+            chunk = self._partial_header + chunk
+            self._partial_header = b""
             self.held_bytes = 0
         stop = len(chunk)
         length_max = self.frame_bytes_max
@@ -127,7 +128,8 @@ class FrameSplitter:
     def drop(self) -> None:
         """Drop the incomplete frame, because the stream has ended."""
         self._partial_header = b""
-        self._length = self.held_bytes = 0
+        self._length = 0
+        self.held_bytes = 0
         self._frame = BytesIO()
 
     def _complete(self, chunk: bytes, frames: list[bytes]) -> int:

@@ -104,7 +104,8 @@ class LeakCounts(msgspec.Struct, frozen=True, kw_only=True):
 
     def plus(self, other: "LeakCounts") -> "LeakCounts":
         """Return the sum of these counters and those of `other`."""
-        mine, others = msgspec.structs.astuple(self), msgspec.structs.astuple(other)
+        mine = msgspec.structs.astuple(self)
+        others = msgspec.structs.astuple(other)
         names = self.__struct_fields__
         return LeakCounts(**{name: a + b for name, a, b in zip(names, mine, others, strict=True)})
 
@@ -140,8 +141,14 @@ class LeakyDirection:
         # The time at which all earlier frames will have been transmitted at `bytes_per_second`.
         self._bandwidth_free_at = 0.0
         self._is_full = False
-        self._sent = self._delivered = self._lost = self._cut = 0
-        self._overflowed = self._duplicated = self._delayed = self._reordered = 0
+        self._sent = 0
+        self._delivered = 0
+        self._lost = 0
+        self._cut = 0
+        self._overflowed = 0
+        self._duplicated = 0
+        self._delayed = 0
+        self._reordered = 0
 
     @property
     def leak(self) -> Leak:
@@ -232,7 +239,8 @@ class LeakyDirection:
 
     def _draw_due(self, now: float, size_bytes: int) -> float:
         """Return the time at which to forward a frame that arrives at `now`."""
-        leak, due = self._leak, now
+        leak = self._leak
+        due = now
         if leak.bytes_per_second:
             due = max(now, self._bandwidth_free_at) + size_bytes / leak.bytes_per_second
             self._bandwidth_free_at = due
@@ -279,7 +287,8 @@ class LeakyDirection:
         frames: list[bytes] = []
         while self._held and self._held[0][0] <= now:
             frames.append(heapq.heappop(self._held)[2])
-        self._timer_due, self._timer = math.inf, None
+        self._timer_due = math.inf
+        self._timer = None
         self._arm_timer()
         self._release_bytes(sum(map(len, frames)))
         self._delivered += len(frames)
@@ -789,7 +798,8 @@ class LeakyNetwork:
         for transport, connected_to in self._transports.items():
             if peer is None or peer == connected_to:
                 leaks = self._leaks_of(connected_to)
-                transport.outgoing, transport.incoming = leaks.outgoing, leaks.incoming
+                transport.outgoing = leaks.outgoing
+                transport.incoming = leaks.incoming
         # Wake the waiting `connect` calls; later ones wait for the next change.
         self._changed.set()
         self._changed = asyncio.Event()

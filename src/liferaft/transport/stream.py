@@ -130,7 +130,8 @@ class StreamShares:
     def allow(self, frame_bytes_max: int) -> None:
         """Make the budgets fit another size of frames."""
         size_bytes = LARGE_FRAMES_MAX * max(frame_bytes_max, FRAME_BYTES_MAX) + SPARE_BYTES
-        self.receiving.bytes_max = self.sending.bytes_max = size_bytes
+        self.receiving.bytes_max = size_bytes
+        self.sending.bytes_max = size_bytes
 
 
 def _receiving_budget(bytes_max: int) -> Budget["StreamTransport"]:
@@ -479,7 +480,8 @@ class StreamTransport(asyncio.Protocol):
 
     def _report_end(self, receiver: Receiver) -> None:
         """Deliver the frames that still wait for a turn, and report the end."""
-        backlog, self._backlog = self._backlog[::-1], []
+        backlog = self._backlog[::-1]
+        self._backlog = []
         try:
             if backlog:
                 receiver.frames_received(backlog)

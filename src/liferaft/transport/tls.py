@@ -128,7 +128,8 @@ class Credentials:
     def _load(self, context: ssl.SSLContext) -> tuple[bytes, bytes]:
         """Return the loaded certificate and authority; raises `ConfigurationError`."""
         tls = self.tls
-        certificate = authority = b""
+        certificate = b""
+        authority = b""
         try:
             if tls.certificate:
                 # Read first, so that the result is never newer than what is in use.

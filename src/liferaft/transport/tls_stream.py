@@ -276,7 +276,8 @@ class Handshakes:
 
     def add(self, stream: TlsStream) -> None:
         """Register an accepted connection, or abort it if the listener has just closed."""
-        self._running[stream] = self._silent[stream] = None
+        self._running[stream] = None
+        self._silent[stream] = None
         count = len(self._running)
         if self._is_closed:
             self._drop(stream)
