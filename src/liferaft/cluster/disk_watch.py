@@ -46,7 +46,8 @@ async def _check_files(
     disk: Disk, node: RecoveredNode, driver: Driver, store_state: Callable[[], Awaitable[None]]
 ) -> int:
     """Return the free bytes of the disk; raises `DataDirectoryError` if files are missing."""
-    own, path = node.member_table.node_id, node.directory.path
+    own = node.member_table.node_id
+    path = node.directory.path
     free_bytes = await disk.run_concurrently(
         lambda: disk.free_bytes(path) if is_in_place(disk, node.directory) else None
     )

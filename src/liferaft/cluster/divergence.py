@@ -118,7 +118,8 @@ class Checkpoints:
 
     def watch(self, interval: float, on_checkpoint: Callable[[int], None]) -> None:
         """Report the index of a checkpoint every `interval` seconds of log time from now on."""
-        self._interval, self._on_checkpoint = interval, on_checkpoint
+        self._interval = interval
+        self._on_checkpoint = on_checkpoint
         self.begin(*self._begun)
 
     @property
@@ -249,11 +250,13 @@ class Comparison:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._prepare_timer: asyncio.TimerHandle | None = None
         # The last checkpoint at which no replica differed, and the last at which one did.
-        self._equal_index = self._differing_index = 0
+        self._equal_index = 0
+        self._differing_index = 0
         self.difference = ""
         """How the replicas differed when they last did; empty if they never did."""
         self._found_at = -math.inf
-        self._verdict_after, self._verdict_pause = 0.0, 1.0
+        self._verdict_after = 0.0
+        self._verdict_pause = 1.0
         if interval:
             machine.checkpoints.watch(interval, self._checkpoint_reached)
             self._prepare_fork_later()
@@ -346,14 +349,16 @@ class Comparison:
             )
             if not self.recent_difference:
                 self._verdict_pause = 1.0
-            self.difference, self._found_at = finding, self._loop.time()
+            self.difference = finding
+            self._found_at = self._loop.time()
             await self._settle(index, digests, finding)
         elif len(digests) == len(members(self._driver.core.configuration)):
             self._equal_index = max(self._equal_index, index)
 
     async def _collect(self, index: int, own: Digest, seconds: float) -> dict[NodeId, Digest]:
         """Return the digests that the members have within `seconds`, and this node's."""
-        answers, until = {self._node_id: own}, self._loop.time() + seconds
+        answers = {self._node_id: own}
+        until = self._loop.time() + seconds
         while True:
             asked = [
                 each for each in members(self._driver.core.configuration) if each not in answers
@@ -379,19 +384,20 @@ class Comparison:
 
         If a later checkpoint finds a difference, its comparison takes over.
         """
-        driver, core = self._driver, self._driver.core
+        core = self._driver.core
         self._differing_index = max(self._differing_index, index)
         while self._machine.corrected_index < index and self._differing_index == index:
             # With an entry of its own term, the leader has applied all earlier verdicts. Otherwise
             # two verdicts could each make a node wait for the state of the other.
-            is_current = core.term_at(driver.applied_index) == core.current_term
-            if core.role == "leader" and is_current and driver.halt is None:
+            is_current = core.term_at(self._driver.applied_index) == core.current_term
+            if core.role == "leader" and is_current and self._driver.halt is None:
                 with contextlib.suppress(ChangeRefused, OutcomeUnknown):
                     await self._decide(digests, finding)
             await asyncio.sleep(RETRY_INTERVAL)
 
     async def _decide(self, digests: Mapping[NodeId, Digest], finding: str) -> None:
-        configuration, own = self._driver.core.configuration, _like(self._node_id, digests)
+        configuration = self._driver.core.configuration
+        own = _like(self._node_id, digests)
         groups = [own, *(_like(node, digests) for node in sorted(digests))]
         right = next((each for each in groups if is_quorum(each, configuration)), own)
         if self._node_id not in right:

@@ -57,8 +57,11 @@ class Inbox:
 
     def receive(self, delivery: Delivery) -> None:
         """Pass messages of a member to the Raft core, after checking the disks of both nodes."""
-        source, messages = delivery.source, delivery.messages
-        peer, table, stale_disk = messages[0].source, self._table, self._stale_disk
+        source = delivery.source
+        messages = delivery.messages
+        peer = messages[0].source
+        table = self._table
+        stale_disk = self._stale_disk
         if self._driver.is_stopped or table.is_other_disk(peer, source.disk_id):
             return
         if delivery.target_disk and not stale_disk.verify(delivery.acknowledged):
@@ -96,7 +99,8 @@ class Inbox:
 
         Returns `info` with the address that is valid now.
         """
-        addresses, now = self._table.addresses, self._loop.time()
+        addresses = self._table.addresses
+        now = self._loop.time()
         known = addresses.current.get(node_id, "")
         if not known:
             if self._peers.reach_announced(node_id, info.address):

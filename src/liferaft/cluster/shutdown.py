@@ -115,11 +115,12 @@ class Shutdown:
 
     async def _wait_applied(self) -> None:
         """Wait until all entries of the log are applied, unless that has become impossible."""
-        loop, driver, core = asyncio.get_running_loop(), self._driver, self._driver.core
+        loop = asyncio.get_running_loop()
+        core = self._driver.core
         until = loop.time() + APPLY_SECONDS_MAX
-        applied = loop.create_task(driver.wait_applied(core.last_index))
+        applied = loop.create_task(self._driver.wait_applied(core.last_index))
         try:
-            while core.leader is not None and driver.halt is None and not applied.done():
+            while core.leader is not None and self._driver.halt is None and not applied.done():
                 if loop.time() >= until:
                     break
                 await asyncio.wait([applied], timeout=CHECK_INTERVAL)
@@ -128,8 +129,10 @@ class Shutdown:
 
     async def _wait_copied(self) -> None:
         """Wait until another member has applied every entry that this node has applied."""
-        loop, driver = asyncio.get_running_loop(), self._driver
-        until, index = loop.time() + APPLY_SECONDS_MAX, driver.applied_index
+        loop = asyncio.get_running_loop()
+        driver = self._driver
+        until = loop.time() + APPLY_SECONDS_MAX
+        index = driver.applied_index
         others = [each for each in members(driver.core.configuration) if each != self._node_id]
         while driver.core.leader not in (None, self._node_id) and loop.time() < until:
             if await self._is_copied(others, index):
@@ -138,7 +141,8 @@ class Shutdown:
 
     async def _is_copied(self, others: list[NodeId], index: int) -> bool:
         """Return whether another member has applied the entry at `index`, or none answers."""
-        cluster, reach = self._cluster(), self._reach_snapshots
+        cluster = self._cluster()
+        reach = self._reach_snapshots
         asked = [asyncio.ensure_future(applied_index_of(reach, each, cluster)) for each in others]
         is_lacking = False
         try:

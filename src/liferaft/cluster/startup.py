@@ -195,7 +195,8 @@ async def _recover_addresses(
 
     `log` has the addresses of the latest configuration.
     """
-    own, directory = config.node_id, config.data
+    own = config.node_id
+    directory = config.data
     try:
         before = await disk.run(lambda: read_stored_peers(disk, directory))
     except OSError as error:

@@ -75,7 +75,8 @@ class ApplyQueue:
         waiting = self.waiting
         if not waiting:
             return None
-        apply, clock = self._apply, self._clock
+        apply = self._apply
+        clock = self._clock
         began = clock()
         # If an earlier slice left an entry unfinished, stop as soon as that entry is finished.
         # Otherwise all slices of a busy node could end inside an entry, and the node could never

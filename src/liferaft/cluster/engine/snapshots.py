@@ -308,15 +308,18 @@ class Snapshots:
         decided by now whether to restore that snapshot.
         """
         if self._is_fetch_reported:
-            self._fetched, self._is_fetch_reported = None, False
+            self._fetched = None
+            self._is_fetch_reported = False
         newest = self.store.newest
-        index, size_bytes = (0, 0) if newest is None else (newest.index, newest.size_bytes)
+        index = 0 if newest is None else newest.index
+        size_bytes = 0 if newest is None else newest.size_bytes
         grown_bytes = log_bytes - self._log_bytes_at_last
         grown = max(applied_index - index, commands - self._commands_at_last)
         if not self._policy.is_due(grown, grown_bytes, size_bytes):
             return
         if self._taking is None and self._loop.time() >= self._take_after and self._may_take():
-            self._commands_at_last, self._log_bytes_at_last = commands, log_bytes
+            self._commands_at_last = commands
+            self._log_bytes_at_last = log_bytes
             self._begin(is_awaited=False)
 
     async def take(self) -> Snapshot:
@@ -430,7 +433,8 @@ class Snapshots:
         await asyncio.sleep(FETCH_AGAIN_WHEN_FULL_AFTER)
 
     async def _fetch_file(self, effect: FetchSnapshot) -> Manifest:
-        snapshot, store = effect.snapshot, self.store
+        snapshot = effect.snapshot
+        store = self.store
         offset = await store.fetched_bytes(snapshot)
         pieces = fetch_pieces(
             self._reach,

@@ -36,7 +36,8 @@ def is_usable(announced: str, known: str) -> bool:
     0.0.0.0. Also, any process can announce a false address if the nodes use no tokens.
     """
     try:
-        new, old = parse_addresses(announced), parse_addresses(known)
+        new = parse_addresses(announced)
+        old = parse_addresses(known)
     except AddressError as error:
         _log.warning("another node announced an address that cannot be read: %s", error)
         return False

@@ -189,7 +189,8 @@ class AutoJoin:
 
     async def run(self) -> None:
         """Repeat the request until the node is a member."""
-        table, core = self._table, self._driver.core
+        table = self._table
+        core = self._driver.core
         own = table.node_id
         # The entry that adds the node can be lost until it is committed, even if the node has it.
         while own not in members(core.configuration_at(core.commit_index)):
@@ -212,7 +213,7 @@ class AutoJoin:
 
     async def _ask_leader(self, addresses: Iterable[str]) -> None:
         """Add the node. Raises `NoLeader`, and the errors of `NodeAdmin.join`."""
-        name, own = self._table.node_id, self._table.own
+        own = self._table.own
         reasons: list[str] = []
         for address in addresses:
             async with self._reach(address) as admin:
@@ -224,6 +225,6 @@ class AutoJoin:
                     continue
                 if status.role == "leader":
                     with deadline(JOIN_TIMEOUT):
-                        await admin.join(name, own.address, replaces=self._replaces)
+                        await admin.join(self._table.node_id, own.address, replaces=self._replaces)
                     return
         raise NoLeader("; ".join(["the cluster has no leader", *reasons]))

@@ -63,7 +63,8 @@ def stored_exclusion(disk: Disk, directory: str) -> Exclusion | None:
 
 def check_not_excluded(disk: Disk, directory: DataDirectory) -> None:
     """Raise `OutdatedDirectory` or `Removed` if the directory records an exclusion; blocking."""
-    own, cluster = directory.identity.node_id, directory.identity.cluster_name
+    own = directory.identity.node_id
+    cluster = directory.identity.cluster_name
     match stored_exclusion(disk, directory.path):
         case "outdated":
             raise OutdatedDirectory(

@@ -84,9 +84,9 @@ class _Locked:
         self._directory = directory
 
     async def __aenter__(self) -> Self:
-        disk, directory = self._disk, self._directory
-        self._identity, first = await disk.run(lambda: read_identity(disk, directory))
-        self._unlock = await disk.run(lambda: lock_directory(disk, directory))
+        disk = self._disk
+        self._identity, first = await disk.run(lambda: read_identity(disk, self._directory))
+        self._unlock = await disk.run(lambda: lock_directory(disk, self._directory))
         try:
             await self._open(first)
         except BaseException:
@@ -99,7 +99,8 @@ class _Locked:
         self._unlock()
 
     async def _open(self, first: Configuration) -> None:
-        disk, directory = self._disk, self._directory
+        disk = self._disk
+        directory = self._directory
         newest = await disk.run(lambda: newest_valid(disk, directory))
         base = EMPTY if newest is None else EntryId(newest.head.term, newest.head.index)
         self._wal, recovered = await WriteAheadLog.open(disk, directory, base=base)
@@ -119,7 +120,8 @@ class _Locked:
 
     async def append_configuration(self) -> None:
         """Append a configuration with this node as the only voter, in a new term."""
-        node_id, last = self._identity.node_id, self.survivor.last
+        node_id = self._identity.node_id
+        last = self.survivor.last
         term = self.survivor.hard_state.current_term + 1
         addresses = dict(self._configuration.addresses)
         alone = Configuration(

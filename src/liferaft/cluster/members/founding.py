@@ -222,7 +222,9 @@ class ClusterDiscovery:
         task.add_done_callback(lambda _: self._tasks.pop(address, None))
 
     async def _poll_until_joined(self, node_id: NodeId, address: str) -> None:
-        changed, seconds, pause = self._changed[address], QUESTION_TIMEOUT, ASK_AGAIN_AFTER
+        changed = self._changed[address]
+        seconds = QUESTION_TIMEOUT
+        pause = ASK_AGAIN_AFTER
         silent_since = self._loop.time()
         while self._directory.founding is None:
             try:
@@ -236,7 +238,8 @@ class ClusterDiscovery:
                 if self._loop.time() > silent_since + SILENT_AFTER:
                     self._log_unreachable(node_id, address, error)
             else:
-                seconds, silent_since = QUESTION_TIMEOUT, self._loop.time()
+                seconds = QUESTION_TIMEOUT
+                silent_since = self._loop.time()
                 await self._process_report(node_id, address, report)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause):
@@ -300,7 +303,8 @@ class ClusterDiscovery:
         self, report: IdentityReport, founding: Founding, address: str
     ) -> None:
         """Join the cluster of the reporting peer if that cluster lists this node as a member."""
-        own, directory = self._own, self._directory
+        own = self._own
+        directory = self._directory
         if directory.origin and founding.disks.get(own) != directory.disk_id:
             self._log_waiting(
                 f"{directory.path} was restored from a backup, but {report.node_id} at {address}"
@@ -379,7 +383,8 @@ class ClusterDiscovery:
 
     def _log_waiting(self, reason: str, *, subject: str = "") -> None:
         """Log why the node waits; at most once a minute for each reason or subject."""
-        now, subject = self._loop.time(), subject or reason
+        now = self._loop.time()
+        subject = subject or reason
         if now >= self._logged_at.get(subject, float("-inf")) + LOG_INTERVAL:
             self._logged_at[subject] = now
             _log.warning("node %s waits: %s", self._own, reason)

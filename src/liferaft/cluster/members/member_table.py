@@ -74,19 +74,24 @@ class MemberTable:
 
     def announce_code(self, code: bytes) -> None:
         """Send this `NodeInfo.code` in all further envelopes."""
-        self.own = self._infos[self.node_id] = replace(self.own, code=code)
+        self._announce(replace(self.own, code=code))
 
     def announce_fitness(self, *, is_fit: bool) -> None:
         """Send this `NodeInfo.is_fit` in all further envelopes."""
-        self.own = self._infos[self.node_id] = replace(self.own, is_fit=is_fit)
+        self._announce(replace(self.own, is_fit=is_fit))
 
     def announce_room(self, room_bytes: int | None) -> None:
         """Send this `NodeInfo.room_bytes` in all further envelopes."""
-        self.own = self._infos[self.node_id] = replace(self.own, room_bytes=room_bytes)
+        self._announce(replace(self.own, room_bytes=room_bytes))
+
+    def _announce(self, own: NodeInfo) -> None:
+        self.own = own
+        self._infos[self.node_id] = own
 
     def joined(self, founding: Founding) -> None:
         """Store the identity of the node's cluster and the disks of its founders."""
-        self._founding, self.cluster = founding, founding.cluster
+        self._founding = founding
+        self.cluster = founding.cluster
         self.disks = {**founding.disks, **self.disks}
 
     def learn(self, configuration: Configuration) -> None:
@@ -155,7 +160,8 @@ class MemberTable:
             self._complete_configuration = None
         state = driver.core.state
         if type(state.role) is Leader:
-            log, term = state.log, state.hard_state.current_term
+            log = state.log
+            term = state.hard_state.current_term
             # Only a synced entry of the present term proves that the term is synced, too.
             if log.stable_index > self.stored.index and log.has(log.stable_index, term):
                 self.stored = EntryId(term, log.stable_index)

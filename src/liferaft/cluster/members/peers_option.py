@@ -134,7 +134,8 @@ class PeersOptionCheck:
 
     def _unused_address(self, node: NodeId) -> str:
         """Return a warning if `--peers` has a new address for a member that did not move."""
-        given, used = self._peers.get(node), self._addresses.get(node)
+        given = self._peers.get(node)
+        used = self._addresses.get(node)
         if given in (None, used, self._before.get(node, given)) or node == self._node_id:
             return ""
         return (

@@ -103,7 +103,8 @@ class Revocations:
 
         An uncommitted one must not count: a leader that removes itself still has to commit it.
         """
-        self._presumed, self._retired = frozenset(), configuration.retired
+        self._presumed = frozenset()
+        self._retired = configuration.retired
         self._add(revoked_names(configuration))
 
     def note_reported(self, cluster: str, names: Iterable[str]) -> None:

@@ -63,7 +63,8 @@ class StaleDiskCheck:
         # Compare the node's term, not that of its last entry: see `MemberTable.acknowledged`.
         if acknowledged <= EntryId(state.hard_state.current_term, state.log.last_index):
             return True
-        core, own = self._driver.core, self._table.node_id
+        core = self._driver.core
+        own = self._table.node_id
         self._driver.fail(
             OutdatedDirectory(
                 f"{self._path} was set back to an older copy: another member saw node {own} at"
@@ -89,7 +90,8 @@ class StaleDiskCheck:
 
     async def ask_members(self) -> None:
         """Verify what each member remembers, and then let the node take part in elections."""
-        nodes, known = members(self._driver.core.configuration), self._table.addresses.current
+        nodes = members(self._driver.core.configuration)
+        known = self._table.addresses.current
         timer = asyncio.get_running_loop().call_later(MEMBERS_WAIT_MAX, self._end_waiting)
         try:
             async with asyncio.TaskGroup() as group:

@@ -220,13 +220,15 @@ class EventLog:
             limit.left_out += 1
             return
         if limit.left_out:
-            facts["left_out"], limit.left_out = limit.left_out, 0
+            facts["left_out"] = limit.left_out
+            limit.left_out = 0
         self._write(kind, **facts)
 
     def _write(self, kind: EventKind, /, **facts: Fact) -> None:
         level, sentence = kind.value
         clauses = [clause for name, clause in _CLAUSES.items() if facts.get(name)]
-        text, now = fill("".join([sentence, *clauses]), **facts), time.time()
+        text = fill("".join([sentence, *clauses]), **facts)
+        now = time.time()
         # A number from the clock lets a client ask for newer events also after a restart.
         self._number = max(round(now * 1e6), self._number + 1)
         level_name = logging.getLevelName(level).lower()
@@ -308,7 +310,8 @@ class EventLog:
     def _check_leader(self, core: RaftCore) -> None:
         now = self._loop.time()
         shown_term, shown_leader = self._logged_leader
-        term, leader = core.current_term, core.leader
+        term = core.current_term
+        leader = core.leader
         if leader is None:
             self._has_role_changed = False
             if self._leaderless_since is None:
@@ -316,14 +319,15 @@ class EventLog:
             if shown_leader == self._node_id and shown_term == term:
                 self._majority_lost(core)
             return
-        if (term, leader) != self._logged_leader or self._is_absence_logged:
+        if term != shown_term or leader != shown_leader or self._is_absence_logged:
             if not self._limit(EventKind.LEADER_FOUND).take(now):
                 # The rate limit is reached. Try to log the leader in the driver's next turn.
                 return
             self._leader_found(term, leader, now)
         self._has_role_changed = False
         self._logged_leader = (term, leader)
-        self._leaderless_since, self._is_absence_logged = None, False
+        self._leaderless_since = None
+        self._is_absence_logged = False
         self._handed_over_to = None
 
     def _majority_lost(self, core: RaftCore) -> None:
@@ -495,8 +499,10 @@ def _snapshot_facts(snapshot: Snapshot) -> dict[str, Fact]:
 
 def _changes(before: Configuration, after: Configuration) -> list[str]:
     """Return the differences between two configurations, in words."""
-    earlier, later = members(before), members(after)
-    old_addresses, addresses = dict(before.addresses), dict(after.addresses)
+    earlier = members(before)
+    later = members(after)
+    old_addresses = dict(before.addresses)
+    addresses = dict(after.addresses)
     changes: list[str] = []
     for node in later:
         kind = "voter" if node in after.voters else "learner"
@@ -506,7 +512,8 @@ def _changes(before: Configuration, after: Configuration) -> list[str]:
             continue
         if (node in after.voters) != (node in before.voters):
             changes.append(f"{node} became a {kind}")
-        old, new = old_addresses.get(node), addresses.get(node)
+        old = old_addresses.get(node)
+        new = addresses.get(node)
         if old and new and old != new:
             changes.append(f"{node} moved from {old} to {new}")
     changes += [f"{node} was removed" for node in earlier if node not in later]

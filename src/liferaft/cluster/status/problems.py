@@ -217,8 +217,8 @@ class ProblemKind(Enum):
         """Return a problem of this kind. `cause` is the message of an error, if there is one."""
         templates = self.value.text, self.value.action, self.value.command
         text, action, command = (fill(each, node=node, **facts) for each in templates)
-        kind, section = self.name.lower(), self.value.section
-        return Problem(kind, node, facts, text, cause, action, command, section)
+        kind = self.name.lower()
+        return Problem(kind, node, facts, text, cause, action, command, self.value.section)
 
     def among(self, problems: Iterable[Problem]) -> Problem | None:
         """Return the first of the problems that has this kind."""

@@ -44,7 +44,8 @@ class Recorder:
             self._events.append(observation)
         if type(observation) is not DriverTurn:
             return
-        batches, counts = self._batches, iter(observation.command_counts)
+        batches = self._batches
+        counts = iter(observation.command_counts)
         for effect in observation.effects:
             if type(effect) is Accepted:
                 batches.append((effect.first + effect.count - 1, next(counts), time.perf_counter()))
@@ -84,7 +85,8 @@ class Recorder:
             self._batches.clear()
         if effect.leader is not None and effect.term != self._led_term:
             # The first leader that a node sees after its start is no change.
-            self._leader_changes += bool(self._led_term)
+            if self._led_term:
+                self._leader_changes += 1
             self._led_term = effect.term
 
     async def watch_loop(self) -> None:

@@ -42,7 +42,8 @@ def listed_members(core: RaftCore, addresses: Mapping[NodeId, str], now: float) 
     followers = {each.node_id: each for each in core.followers()}
     listed = []
     for node_id, state in member_states(core, now).items():
-        kind, is_leader = member_kind(core.configuration, node_id), node_id == core.leader
+        kind = member_kind(core.configuration, node_id)
+        is_leader = node_id == core.leader
         member = Member(node_id, addresses.get(node_id, ""), kind, is_leader, 0, None, state)
         if node_id == core.state.node_id:
             member = replace(member, match_index=core.last_index, silence=0.0, has_answered=True)
@@ -129,7 +130,8 @@ def _corrected(member: Member, own: NodeStatus | None) -> Member:
     """
     if own is None or not own.problems:
         return member
-    state, problems = member.state, own.problems
+    state = member.state
+    problems = own.problems
     if ProblemKind.DISK_FULL.among(problems) or ProblemKind.DISK_SLOW.among(problems):
         state = "behind"
     if member.state == "up to date" and ProblemKind.STOPPED_APPLYING.among(problems):

@@ -201,7 +201,7 @@ class StateTransfer:
     def _explain(self, halt: Halt, next_step: str, level: int = logging.ERROR) -> None:
         now = asyncio.get_running_loop().time()
         index, step, at = self._explained
-        if (index, step) != (halt.index, next_step) or now >= at + EXPLAIN_INTERVAL:
+        if index != halt.index or step != next_step or now >= at + EXPLAIN_INTERVAL:
             self._explained = halt.index, next_step, now
             _log.log(
                 level,
