@@ -176,7 +176,7 @@ class Coordination:
         found = table.find(self._names, name) or wanted
         if not (found.holders or found.waiters):
             found = replace(wanted, servers=found.servers)  # Servers do not decide the kind.
-        if (found.kind, found.size) != (wanted.kind, wanted.size):
+        if found.kind != wanted.kind or found.size != wanted.size:
             raise BadInput(
                 f"{name!r} is in use as {_describe(found)}, not as {_describe(wanted)}. Nothing was"
                 " changed: use the same kind and size in all clients, or another name"
@@ -189,7 +189,8 @@ class Coordination:
             reason = "lacks participants" if kind == "barrier" else f"is held by {holders}"
             raise NotGranted(f"{name!r} {reason}")
         self._use(claim_bytes(name, claim))
-        owner.last_number, owner.names[number] = number, name
+        owner.last_number = number
+        owner.names[number] = name
         found.waiters[session, number] = claim
         table.store(self._names, found)
         self._grant(found)
@@ -208,7 +209,7 @@ class Coordination:
         check_range("the length of the value", len(value), 0, VALUE_CHARACTERS_MAX)
         found = table.find(self._names, name)
         for key, claim in found.holders.items() if found else ():
-            if found and (claim.session, claim.token) == (session, token):
+            if found and claim.session == session and claim.token == token:
                 self._use(text_bytes(value) - text_bytes(claim.value))
                 found.holders[key] = replace(claim, value=value)
                 changed(name)

@@ -47,7 +47,8 @@ class Counter:
         """Set a counter, and return its previous value."""
         previous = self.get(name)
         check_range("the new value of the counter", value, -(2**63), 2**63 - 1)
-        added_bytes = (bool(value) - bool(previous)) * count_bytes(name)
+        size_bytes = count_bytes(name)
+        added_bytes = (size_bytes if value else 0) - (size_bytes if previous else 0)
         self._quota.check("Counter", added_bytes)
         self._quota.used_bytes += added_bytes
         if value:

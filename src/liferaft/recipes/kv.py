@@ -440,7 +440,8 @@ class KeyValue:
         Here None stands for a key that does not exist.
         """
         check_range("the number of keys", len(keys), 0, JOINED_MAX)
-        entries, size_bytes = list[Entry | None](), 0
+        entries = list[Entry | None]()
+        size_bytes = 0
         for key in keys:
             entries.append(entry := table.find(self._entries, key))
             size_bytes += len(key) + len(entry.value) if entry else 0
@@ -478,14 +479,16 @@ class KeyValue:
         one of these changes, and for a revision from before a restore.
         """
         check_range("position", position, 0, _DROPPED_MAX)
-        log, limit = self._changes, _end_key(start, end)
+        log = self._changes
+        limit = _end_key(start, end)
         if revision < self._oldest():
             if revision < generation() or revision <= _newest_in(self._dropped, start, limit):
                 raise Compacted(revision, self._oldest())
             if not log or revision < log[0].mod_revision:
                 position = 0  # The changes that it counts are dropped.
         depends_on(_ANY_KEY)
-        first = place = bisect_left(log, revision, key=_revision_of) + position
+        first = bisect_left(log, revision, key=_revision_of) + position
+        place = first
         events: list[KeyEvent] = []
         size_bytes = 0
         for entry in log[first : first + _DROPPED_MAX]:
@@ -521,7 +524,8 @@ class KeyValue:
         """Set the size of the history, beyond which each change compacts a part of it."""
         check_range("changes", changes, 1, HISTORY_CHANGES_MAX)
         check_range("size_bytes", size_bytes, 1, 2**36)
-        self._changes_max, self._history_bytes_max = changes, size_bytes
+        self._changes_max = changes
+        self._history_bytes_max = size_bytes
 
     # Leases.
 
@@ -584,7 +588,8 @@ class KeyValue:
         found = table.find(self._leases, (table.find(self._entries, key) or _MISSING).lease)
         if found is None or not found.is_from_put or len(found.keys) > 1:
             found = self._lease(self.grant(ttl))
-        found.ttl, found.is_from_put = ttl, True
+        found.ttl = ttl
+        found.is_from_put = True
         self.renew(found.key)
         return found.key
 
@@ -615,9 +620,11 @@ class KeyValue:
         return table.rows(self._entries, start, _end_key(start, end))
 
     def _page(self, request: Range, present: int, plan: _Plan) -> Page:
-        start, end = request.start, _end_key(request.start, request.end)
+        start = request.start
+        end = _end_key(request.start, request.end)
         revision = request.revision or present
-        count, candidates = table.count(self._entries, start, end), self._rows(start, request.end)
+        count = table.count(self._entries, start, end)
+        candidates = self._rows(start, request.end)
         if revision < present:
             # Undo the later changes, the newest first.
             earlier: dict[bytes, Entry] = {}
@@ -627,7 +634,7 @@ class KeyValue:
             ):
                 if start <= new.key and (end is None or new.key < end):
                     earlier[new.key] = old
-                    count += bool(old.version) - bool(new.version)
+                    count += _key_count(old) - _key_count(new)
             existed = sorted((each for each in earlier.values() if each.version), key=_key_of)
             unchanged = (each for each in candidates if each.key not in earlier)
             candidates = iter(heapq.merge(unchanged, existed, key=_key_of))
@@ -773,7 +780,8 @@ class KeyValue:
         if self._revision < generation():
             # The cluster was restored from a backup, so clients have seen revisions that this state
             # lacks. Skip them, and make each watch from before fail instead of missing changes.
-            self._revision = self._compacted = generation()
+            self._revision = generation()
+            self._compacted = self._revision
             self._compact(self._revision)
 
     def _next_revision(self) -> int:
@@ -808,7 +816,7 @@ class KeyValue:
         self._replaced.append(old)
         self._bytes_before.append(self._recorded_bytes)
         self._recorded_bytes += len(old.key) + len(old.value) + len(key) + len(new.value)
-        added_keys = bool(new.version) - bool(old.version)
+        added_keys = _key_count(new) - _key_count(old)
         added_bytes = added_keys * len(key) + len(new.value) - len(old.value)
         self._size_bytes += added_bytes
         self._quota.used_bytes += added_keys * _ENTRY_BYTES + added_bytes
@@ -845,7 +853,8 @@ class KeyValue:
 
     def _drop_if_due(self) -> None:
         """Drop some compacted changes. A timer would not work in a store that is not replicated."""
-        count, size_bytes = len(self._changes), self._recorded_bytes - self._bytes_before[0]
+        count = len(self._changes)
+        size_bytes = self._recorded_bytes - self._bytes_before[0]
         if (
             count > DELAYED_CHANGES_FACTOR * self._changes_max
             or size_bytes > DELAYED_BYTES_FACTOR * self._history_bytes_max
@@ -875,11 +884,13 @@ class KeyValue:
 def _with_changes(spans: list[_Span], changes: list[Entry]) -> list[_Span]:
     """Return sorted spans that do not overlap, and also cover the keys of these changes."""
     changes = sorted(changes, key=_key_of)
-    keys, revisions = list(map(_key_of, changes)), list(map(_revision_of, changes))
+    keys = list(map(_key_of, changes))
+    revisions = list(map(_revision_of, changes))
     result: list[_Span] = []
     done = 0
     for first, last, revision in spans:
-        start, stop = bisect_left(keys, first, done), bisect_right(keys, last, done)
+        start = bisect_left(keys, first, done)
+        stop = bisect_right(keys, last, done)
         result += _single_keys(keys[done:start], revisions[done:start])
         result.append((first, last, max(revision, *revisions[start:stop], 0)))
         done = stop
@@ -932,6 +943,11 @@ def _deletes(delete: Delete, key: bytes) -> bool:
 def entry_bytes(entry: Entry) -> int:
     """Return the memory that an entry counts for the quota."""
     return _ENTRY_BYTES + _data_bytes(entry)
+
+
+def _key_count(entry: Entry) -> int:
+    """Return 1 for the entry of a key that exists, and 0 for a missing or deleted key."""
+    return 1 if entry.version else 0
 
 
 def _data_bytes(entry: Entry) -> int:

@@ -73,7 +73,8 @@ class RateLimiter:
         check_seconds("within", within)
         if unused is not None:
             check_range("the number of unused permits", unused.permits, 0, LIMIT_MAX)
-        key, now = f"{float(per)} {name}", monotonic()
+        key = f"{float(per)} {name}"
+        now = monotonic()
         if key not in self._windows:
             check_room("keys of rate limits", len(self._windows), WINDOWS_MAX)
         old = self._windows.get(key, [])

@@ -138,11 +138,13 @@ class Schedule:
         check_name("the definition's key", definition.key)
         check_range("the time", worker_wall, 0, 2**40)
         # Take the earlier clock: a clock that is ahead would block the schedule.
-        begin, key = min(worker_wall, now()), definition.key
+        begin = min(worker_wall, now())
+        key = definition.key
         if name not in self._schedules:
             check_room("schedules", len(self._schedules), SCHEDULES_MAX)
             self._schedules[name] = _Schedule(definition, [key], int(begin))
-        schedule, skipped = self._schedules[name], []
+        schedule = self._schedules[name]
+        skipped = []
         if key == schedule.definition.key:
             schedule.asked_at = None
         elif key not in schedule.keys[: schedule.keys.index(schedule.definition.key)]:
@@ -172,7 +174,8 @@ class Schedule:
         claim gets the same token again.
         """
         _check_runs([*skipped, run])
-        schedule, added = self._in_force(name, key), []
+        schedule = self._in_force(name, key)
+        added = []
         if schedule is not None and schedule.last_wall < run.time_wall <= now() + EARLY_MAX:
             # A restored state has forgotten the tokens that were given out after its backup.
             self._last_token = max(self._last_token + 1, generation())
@@ -184,10 +187,11 @@ class Schedule:
             ]
             added = _add_skipped(schedule, skipped)
             _add(schedule, Run(run.time_wall, run.worker, self._last_token))
-            schedule.last_wall, schedule.next_wall = run.time_wall, next_wall
+            schedule.last_wall = run.time_wall
+            schedule.next_wall = next_wall
             schedule.unnoted_wall = 0
         for each in self.runs(name):
-            if each.token and (each.time_wall, each.worker) == (run.time_wall, run.worker):
+            if each.token and each.time_wall == run.time_wall and each.worker == run.worker:
                 return Claimed(self.status(name), each.token, added)
         return Claimed(self.status(name))
 
@@ -195,10 +199,13 @@ class Schedule:
     def skip(self, name: str, key: str, skipped: list[Run], next_wall: int) -> Claimed:
         """Give up run times. This is refused unless they are missed by the leader's clock too."""
         _check_runs(skipped)
-        schedule, added, end = self._in_force(name, key), [], _end(skipped[-1])
+        schedule = self._in_force(name, key)
+        added = []
+        end = _end(skipped[-1])
         if schedule is not None and schedule.last_wall < end < now() - LATE_MAX:
             added = _add_skipped(schedule, skipped)
-            schedule.last_wall, schedule.next_wall = end, next_wall
+            schedule.last_wall = end
+            schedule.next_wall = next_wall
         return Claimed(self.status(name), 0, added)
 
     @raises(BadInput)
@@ -208,7 +215,8 @@ class Schedule:
         A free worker can still claim them, and the schedule stays overdue.
         """
         _check_runs(skipped)
-        schedule, added = self._in_force(name, key), []
+        schedule = self._in_force(name, key)
+        added = []
         if schedule is not None and _end(skipped[-1]) < now():
             added = _add_skipped(schedule, skipped)
             schedule.unnoted_wall = max(schedule.unnoted_wall, next_wall)
@@ -273,14 +281,18 @@ def _status(name: str, schedule: _Schedule) -> ScheduleStatus:
 
 def _redefine(schedule: _Schedule, definition: Definition, worker: str, begin: int) -> list[Run]:
     """Put a definition in force, and return the run times that the former one loses."""
-    added, first = [], max(schedule.next_wall, schedule.unnoted_wall)
+    added = []
+    first = max(schedule.next_wall, schedule.unnoted_wall)
     if 0 < first <= begin:
         lost = Run(first, worker, 0, "skipped: the definition was changed", begin)
         added = _add_skipped(schedule, [lost])
     if definition.key not in schedule.keys:
         schedule.keys = [*schedule.keys, definition.key][-DEFINITIONS_KEPT:]
-    schedule.definition, schedule.asked_at, schedule.unnoted_wall = definition, None, 0
-    schedule.last_wall, schedule.next_wall = max(schedule.last_wall, begin), 0
+    schedule.definition = definition
+    schedule.asked_at = None
+    schedule.unnoted_wall = 0
+    schedule.last_wall = max(schedule.last_wall, begin)
+    schedule.next_wall = 0
     return added
 
 
@@ -300,7 +312,8 @@ def _add_skipped(schedule: _Schedule, skipped: list[Run]) -> list[Run]:
     added = []
     for run in skipped:
         known = max([schedule.last_wall, *map(_end, schedule.runs[-1:])])
-        first, end = max(run.time_wall, known + 1), _end(run)
+        first = max(run.time_wall, known + 1)
+        end = _end(run)
         if first <= end:
             added.append(Run(first, run.worker, 0, run.result, end if first < end else 0))
             _add(schedule, added[-1])

@@ -109,7 +109,8 @@ class AsyncHelper(Generic[ObjectT]):
 
     def _adopt_loop(self) -> None:
         """Move to the running event loop. Call this before using state that belongs to a loop."""
-        loop, is_forked = asyncio.get_running_loop(), self._pid != os.getpid()
+        loop = asyncio.get_running_loop()
+        is_forked = self._pid != os.getpid()
         if self._loop is not None and is_forked:
             inherited.append(dict(vars(self)))
             self._reset()
@@ -124,7 +125,8 @@ class AsyncHelper(Generic[ObjectT]):
                 )
         if self._given.stand_in is not self._stand_in:
             self._change_cluster()
-        self._loop, self._pid = loop, os.getpid()
+        self._pid = os.getpid()
+        self._loop = loop
 
     def _change_cluster(self) -> None:
         """Follow the beginning or the end of a test. The grants from before are lost."""
@@ -135,8 +137,12 @@ class AsyncHelper(Generic[ObjectT]):
 
     def _reset(self) -> None:
         """Drop the state that belongs to the previous event loop or to the parent process."""
-        self._stub, self._connecting, self._tasks, self._reports = None, None, {}, set()
-        self._is_closed = self._has_warned = False
+        self._stub = None
+        self._connecting = None
+        self._tasks = {}
+        self._reports = set()
+        self._is_closed = False
+        self._has_warned = False
 
     def _check_open(self) -> None:
         self._adopt_loop()
@@ -156,7 +162,8 @@ class AsyncHelper(Generic[ObjectT]):
 
     async def _wait_for_cluster(self, timeout: float | None) -> None:
         loop = asyncio.get_running_loop()
-        clock, ambient = loop.time, time_left()
+        clock = loop.time
+        ambient = time_left()
         limits = [each for each in (timeout or None, ambient) if each is not None]
         end = clock() + min(limits, default=math.inf if timeout is None else self._client.timeout)
         error: Exception = Unreachable(
@@ -164,7 +171,8 @@ class AsyncHelper(Generic[ObjectT]):
             " if none runs"
         )
         while True:
-            left, is_quiet = end - clock(), timeout != 0 and not self._has_warned
+            left = end - clock()
+            is_quiet = timeout != 0 and not self._has_warned
             # Concurrent calls share one attempt, but each leaves at its own time.
             attempt = self._connecting
             if attempt is None or attempt.done() or attempt.get_loop() is not loop:

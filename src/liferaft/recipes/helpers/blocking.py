@@ -87,7 +87,8 @@ class Blocking(Generic[HelperT]):
             await self._helper.close()
 
         with self._starting:
-            loop, self._loop, self._is_closed = self._loop, None, True
+            loop, self._loop = self._loop, None
+            self._is_closed = True
         # After a fork, the inherited loop has no thread, and the grants belong to the parent.
         if loop is not None and self._pid == os.getpid():
             with closing(loop):
@@ -108,7 +109,9 @@ class Blocking(Generic[HelperT]):
             # one session, both would hold its locks.
             if self._pid != os.getpid():
                 _inherited.append(self._helper)
-                self._helper, self._loop, self._calls = self._make(), None, set()
+                self._helper = self._make()
+                self._loop = None
+                self._calls = set()
                 self._pid = os.getpid()
             self._loop = self._loop or BackgroundLoop()
             return self._loop
@@ -296,7 +299,8 @@ class _Call(Generic[ResultT]):
             if self._is_forked:
                 raise
             if isinstance(error, Exception) or (self._is_attempt and not is_interruption(error)):
-                request.error, request.has_outcome = as_failure(error), True
+                request.error = as_failure(error)
+                request.has_outcome = True
             if not request.has_outcome or ends_worker(error):
                 # The exception would stop the event loop if the task raised it. So cancel the
                 # task, which gives back its grant, and let `result` raise the exception.
@@ -352,7 +356,8 @@ class _Call(Generic[ResultT]):
         self.task.cancel()
 
     async def _hand_over(self, value: object) -> object:
-        request, cancellation = _Request(value), None
+        request = _Request(value)
+        cancellation = None
         if self._is_abandoned:
             request.is_answered.set()
         self._unanswered.append(request)

@@ -114,7 +114,8 @@ class AsyncCron(AsyncWorker[Schedule]):
         if missed not in get_args(Missed):
             raise BadInput(f"missed is {missed!r}: use one of {', '.join(get_args(Missed))}")
         super().__init__(Schedule, cluster)
-        self._name, self._missed = name, missed
+        self._name = name
+        self._missed = missed
         self._expression = _NICKNAMES.get(expression.strip(), expression)
         try:
             self._zone = ZoneInfo(time_zone)
@@ -229,7 +230,9 @@ class AsyncCron(AsyncWorker[Schedule]):
 
     async def _claim_next(self, worker: _Worker, pool: Pool) -> tuple[int, int]:
         """Wait until this worker has claimed a run time. Return the time and its token."""
-        stub, name, key = worker.stub, self._name, self._definition.key
+        stub = worker.stub
+        name = self._name
+        key = self._definition.key
         while True:
             if not worker.has_joined:
                 await self._join(worker)
@@ -237,7 +240,8 @@ class AsyncCron(AsyncWorker[Schedule]):
                 await asyncio.sleep(POLL_INTERVAL)
                 await self._join(worker)
                 continue
-            now, last = self._client.process.now(), worker.last_wall
+            now = self._client.process.now()
+            last = worker.last_wall
             if (first := next(self._times(last))) > now:
                 await self._client.process.sleep(min(first - now, CLOCK_INTERVAL))
                 continue
@@ -268,7 +272,9 @@ class AsyncCron(AsyncWorker[Schedule]):
 
     async def _join(self, worker: _Worker) -> None:
         """Report this worker's definition, and the first run time if the definition is new."""
-        stub, name, definition = worker.stub, self._name, self._definition
+        stub = worker.stub
+        name = self._name
+        definition = self._definition
         answer = await persist(
             lambda: acall(stub.join, name, definition, worker.name, self._client.process.now())
         )
@@ -288,9 +294,12 @@ class AsyncCron(AsyncWorker[Schedule]):
 
     async def _watch_while_busy(self, worker: _Worker, running: int) -> None:
         """Report the run times that no worker claims while this one runs the function."""
-        stub, name, key = worker.stub, self._name, self._definition.key
+        stub = worker.stub
+        name = self._name
+        key = self._definition.key
         reason = f"the run for {self._format(running)} had not ended"
-        has_warned, reported = False, (0, 0)
+        has_warned = False
+        reported = (0, 0)
         await asyncio.sleep(CLAIM_WAIT)
         while True:
             await asyncio.sleep(POLL_INTERVAL)
@@ -322,7 +331,8 @@ class AsyncCron(AsyncWorker[Schedule]):
         worker.has_joined = answer.status is not None
         if answer.status is None:
             return
-        stored, own = answer.status.definition, self._definition
+        stored = answer.status.definition
+        own = self._definition
         was_outdated, worker.is_outdated = worker.is_outdated, stored.key != own.key
         worker.last_wall = answer.status.last_wall
         if worker.is_outdated and not was_outdated:

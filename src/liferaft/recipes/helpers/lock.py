@@ -126,7 +126,10 @@ class AsyncLock(AsyncContextDecorator):
         take: Callable[[float | None, object], Awaitable[Grant]],
         give_back: Callable[[Grant], Awaitable[None]],
     ) -> None:
-        self._name, self._timeout, self._take, self._give_back = name, timeout, take, give_back
+        self._name = name
+        self._timeout = timeout
+        self._take = take
+        self._give_back = give_back
         self._holds: _Holds[AbstractAsyncContextManager[Grant]] = _Holds(name)
 
     async def __aenter__(self) -> Grant:
@@ -235,7 +238,8 @@ class Lock(ContextDecorator):
 
     def __init__(self, session: Blocking[Any], make: Callable[[Any], AsyncLock]) -> None:
         # Each use makes a new `AsyncLock`, because a fork replaces the async session.
-        self._session, self._make = session, make
+        self._session = session
+        self._make = make
         self._holds: _Holds[AbstractContextManager[Grant]] = _Holds(make(session._helper)._name)
 
     def __enter__(self) -> Grant:

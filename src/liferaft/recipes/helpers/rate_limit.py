@@ -67,10 +67,13 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
         check_name("the name of the limit", name)
         check_window(limit, per)
         super().__init__(RateLimiter, cluster)
-        self._name, self._limit, self._per = name, limit, per
+        self._name = name
+        self._limit = limit
+        self._per = per
         self._share_max = max(1, int(SHARE_PART * min(limit / per, limit)))
         self._share_seconds = min(SHARE_SECONDS, SHARE_PERIODS * per)
-        self._delay = self._delay_min = min(DELAY_SECONDS, DELAY_PERIODS * per)
+        self._delay_min = min(DELAY_SECONDS, DELAY_PERIODS * per)
+        self._delay = self._delay_min
         self._shares: dict[str, _Share] = {}
         self._cleaned_at = -math.inf
 
@@ -122,7 +125,8 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
 
     async def _try(self, key: str) -> float:
         """Use a permit and return 0, or return the seconds after which to try again."""
-        stub, clock = await self._connected(), self._client.process.monotonic
+        stub = await self._connected()
+        clock = self._client.process.monotonic
         self._forget_idle_keys()
         share = self._shares.get(key) or self._shares.setdefault(key, _Share())
         # Concurrent requests wait for one call, and then use its share. Otherwise each would write
@@ -138,17 +142,21 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
     async def _take(self, stub: RateLimiter, key: str, share: _Share) -> None:
         """Replace a share that is used up or has lapsed."""
         clock = self._client.process.monotonic
-        began, used = clock(), share.granted - share.left
+        began = clock()
+        used = share.granted - share.left
         wanted = min(self._share_max, max(1, 2 * used if began < share.ends else used))
         within = self._delay + (self._share_seconds if wanted > 1 else 0.0)
         unused = Share(share.left, slot=share.slot) if share.left else None
         # A failed call may have been executed, and permits must not be given back twice.
-        share.granted = share.left = 0
+        share.granted = 0
+        share.left = 0
         name = f"{self._name}\0{key}" if key else self._name
         taken = await acall(stub.take, name, self._limit, self._per, wanted, within, unused)
         # Count from before the call, so that a late reply cannot extend the share.
-        share.granted = share.left = taken.permits
-        share.slot, share.ends = taken.slot, began + within
+        share.granted = taken.permits
+        share.left = taken.permits
+        share.slot = taken.slot
+        share.ends = began + within
         if not taken.permits:
             # Until then, refused requests cause no writes.
             share.empty_until = clock() + max(taken.wait, 0.001)

@@ -53,7 +53,9 @@ class _Open:
 class _Held(Grant):
     def __init__(self, session: _Open, number: int, name: str, kind: Kind) -> None:
         super().__init__(0, session.renewal, f"the claim to {name!r}", LockLost)
-        self.session, self.number, self.name = session, number, name
+        self.session = session
+        self.number = number
+        self.name = name
         self.kind: Kind = kind
         self.acquirer: object = None
         """The task or thread that has called `acquire`, or None for a block."""
@@ -104,8 +106,10 @@ class AsyncSession(AsyncHelper[Coordination]):
         is_abandoned = self._pid == os.getpid() and not self._is_closed
         self._abandoned = (self._session or self._abandoned) if is_abandoned else None
         super()._reset()
-        self._session, self._opening = None, asyncio.Lock()
-        self._reentrant, self._registrations = {}, {}
+        self._session = None
+        self._opening = asyncio.Lock()
+        self._reentrant = {}
+        self._registrations = {}
 
     @override
     def _change_cluster(self) -> None:
@@ -130,7 +134,8 @@ class AsyncSession(AsyncHelper[Coordination]):
         self._adopt_loop()
         if self._abandoned is not None and not self._is_closed:
             await self._deliver(self._close_abandoned)
-        session, self._session, self._is_closed = self._session, None, True
+        session, self._session = self._session, None
+        self._is_closed = True
         for task in self._registrations.values():
             task.cancel()
         try:
@@ -352,7 +357,8 @@ class AsyncSession(AsyncHelper[Coordination]):
 
         # Claim before the old registration ends, so that the member is never missing.
         held = await self._acquire(name, "member", 1, value, timeout)
-        old, self._registrations[name] = self._registrations.get(name), self._start(stay(held))
+        old = self._registrations.get(name)
+        self._registrations[name] = self._start(stay(held))
         await _stop(old)
 
     async def unregister(self, name: str) -> None:
@@ -543,7 +549,8 @@ class AsyncSession(AsyncHelper[Coordination]):
     async def _release(self, held: _Held) -> None:
         # The holder must see the loss before the cluster can grant the name to another client.
         lose(held)
-        stub, session = held.session.stub, held.session
+        stub = held.session.stub
+        session = held.session
         # Another stub means that the claim belongs to the parent process, or to an ended loop.
         self._adopt_loop()
         if session.claims.pop(held.number, None) and stub is self._stub and not self._is_closed:

@@ -81,7 +81,8 @@ class AsyncStore(AsyncHelper[KeyValue]):
             NoSuchLease: if the lease has ended.
             LimitReached: if the quota is full, or the lease has 1,000 keys.
         """
-        stub, lease_id = await self._connected(), lease.token if isinstance(lease, Grant) else lease
+        stub = await self._connected()
+        lease_id = lease.token if isinstance(lease, Grant) else lease
         return await acall(stub.put, _encoded(key), _encoded(value), lease_id, ttl)
 
     async def get(self, key: AnyStr) -> AnyStr | None:
@@ -136,7 +137,9 @@ class AsyncStore(AsyncHelper[KeyValue]):
         Returns:
             The number of deleted keys.
         """
-        stub, start, total = await self._connected(), _encoded(prefix), 0
+        stub = await self._connected()
+        start = _encoded(prefix)
+        total = 0
         while True:
             count = await acall(stub.delete_page, start, end_of(start))
             total += count
@@ -167,7 +170,8 @@ class AsyncStore(AsyncHelper[KeyValue]):
             NoSuchLease: if the lease has ended.
             LimitReached: if the quota is full, or the lease has 1,000 keys.
         """
-        key, lease_id = _encoded(key), lease.token if isinstance(lease, Grant) else lease
+        key = _encoded(key)
+        lease_id = lease.token if isinstance(lease, Grant) else lease
         # As in etcd, a key that does not exist has the version 0.
         compare = (
             Compare(key, "version", "==", 0)
@@ -224,7 +228,8 @@ class AsyncStore(AsyncHelper[KeyValue]):
         while start is not None:
             page = await acall(stub.range, start, end, revision)
             # Later pages use the revision of the first, so writes in between do not appear.
-            start, revision = page.next, page.revision
+            start = page.next
+            revision = page.revision
             for entry in page.entries:
                 yield _like(prefix, entry.key), _like(prefix, entry.value)
 
@@ -245,7 +250,9 @@ class AsyncStore(AsyncHelper[KeyValue]):
             ClusterReplaced: if the cluster was restored from a backup.
             BadInput: if a `str` is asked for, but the data is not UTF-8.
         """
-        stub, start, position = await self._connected(None), _encoded(prefix), 0
+        stub = await self._connected(None)
+        start = _encoded(prefix)
+        position = 0
         if not revision:
             # Read all pages before the first `yield`, so that a retry yields no key twice.
             present, items = await persist(partial(self._read_all, prefix))
@@ -267,7 +274,8 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 await pause_after(error)
                 continue
             # A page can end inside a revision, so the revision alone does not locate the next.
-            revision, position = page.revision, page.position
+            revision = page.revision
+            position = page.position
             for event in page.events:
                 entry = event.entry
                 new = None if event.is_delete else _like(prefix, entry.value)
@@ -298,7 +306,8 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 raise LeaseLost(str(error)) from error
 
         check_seconds("ttl", ttl, TTL_MIN)
-        stub, began = await self._connected(), self._client.process.monotonic()
+        stub = await self._connected()
+        began = self._client.process.monotonic()
         lease = await acall(stub.grant, self._client.process.lease_seconds(ttl))
         renewal = self._keep(ttl, began, partial(call, stub.renew))
         grant = Grant(lease, renewal, f"lease {lease}", LeaseLost)

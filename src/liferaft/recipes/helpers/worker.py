@@ -165,9 +165,11 @@ class Pool:
     async def _call_with_limit(
         self, call: Callable[[], Awaitable[object]], subject: str, seconds: float
     ) -> None:
-        task, limit = self._current_task(), asyncio.timeout(seconds)
+        task = self._current_task()
+        limit = asyncio.timeout(seconds)
         too_long = TimeLimitExceeded(f"{subject} has reached its time limit of {seconds:g} s")
-        self._running[task].limit, self._running[task].too_long = limit, too_long
+        self._running[task].limit = limit
+        self._running[task].too_long = too_long
         enforcing = asyncio.create_task(self._enforce(task, seconds, too_long))
         try:
             async with limit:
@@ -311,7 +313,8 @@ class AsyncWorker(AsyncHelper[ObjectT]):
     @override
     def _reset(self) -> None:
         super()._reset()
-        self._pools, self._is_stopped = [], False
+        self._pools = []
+        self._is_stopped = False
 
     @override
     def _change_cluster(self) -> None:
