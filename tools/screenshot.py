@@ -27,13 +27,13 @@ import liferaft
 from liferaft.actors.store import ActorStore
 from liferaft.cli.dashboard import for_local_cluster
 from liferaft.cli.http_server import serving
-from liferaft.playground.app import playground_app
-from liferaft.playground.lessons import LESSONS
 from liferaft.recipes import AsyncJobs, KeyValue
 from liferaft.recipes.queue import JobQueue
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.processes import LocalCluster
 from liferaft.transport.exposure import Exposure
+from liferaft_playground.app import playground_app
+from liferaft_playground.lessons import LESSONS
 
 KILLS: Final = 5
 PAUSE: Final = 40.0

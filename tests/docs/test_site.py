@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
+from addons.playground.tests.test_page import button, follow_all
+from addons.playground.tests.test_simulation import random_run
 from tests.browser import open_page
 from tests.cli.harness import DEADLINE
-from tests.playground.test_page import button, follow_all
-from tests.playground.test_simulation import random_run
 from tools import api_reference, site, surface
 
 

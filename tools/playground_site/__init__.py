@@ -21,7 +21,7 @@ import google_crc32c
 import typing_extensions
 
 import liferaft
-from liferaft.playground.app import page_files
+from liferaft_playground.app import page_files
 
 PYODIDE: Final = "314.0.8"
 PYTHON: Final = "3.14"

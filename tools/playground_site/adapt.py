@@ -20,7 +20,7 @@ warnings.filterwarnings("ignore", module="google_crc32c")
 # The nodes would log each fault, which the page shows already.
 logging.getLogger("liferaft").setLevel(logging.CRITICAL)
 
-tab = importlib.import_module("liferaft.playground.requests").Tab()
+tab = importlib.import_module("liferaft_playground.requests").Tab()
 
 
 def answer(request: str) -> str:

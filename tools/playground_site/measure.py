@@ -15,8 +15,8 @@ from typing import Final
 
 from playwright.sync_api import sync_playwright
 
-from liferaft.playground import Playground, Run
-from liferaft.playground.actions import CLIENTS, Automate
+from liferaft_playground import Playground, Run
+from liferaft_playground.actions import CLIENTS, Automate
 from tools.playground_site import build
 
 SECONDS: Final = 30.0

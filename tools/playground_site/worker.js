@@ -1,4 +1,4 @@
-// Runs the `Tab` of liferaft.playground.requests under Pyodide.
+// Runs the `Tab` of liferaft_playground.requests under Pyodide.
 
 import { loadPyodide } from "./pyodide/pyodide.mjs";
 

@@ -14,7 +14,9 @@ from typing import Final, Literal
 import msgspec
 
 from liferaft.errors import ConfigurationError
-from liferaft.playground.actions import (
+from liferaft.raft.state import Leader
+from liferaft.recipes.todo import TodoList
+from liferaft_playground.actions import (
     Action,
     Block,
     Call,
@@ -31,10 +33,8 @@ from liferaft.playground.actions import (
     TakeSnapshot,
     TimeOut,
 )
-from liferaft.playground.simulation import SETTINGS, Simulation
-from liferaft.playground.traffic import DELAY_MAX, Flight
-from liferaft.raft.state import Leader
-from liferaft.recipes.todo import TodoList
+from liferaft_playground.simulation import SETTINGS, Simulation
+from liferaft_playground.traffic import DELAY_MAX, Flight
 
 Part = Literal[
     ClientName,

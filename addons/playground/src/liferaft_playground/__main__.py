@@ -10,9 +10,9 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.http_server import open_page, serving
 from liferaft.cli.output import Json, report
 from liferaft.node.loader import load_objects
-from liferaft.playground import Playground
-from liferaft.playground.app import playground_app
 from liferaft.transport.exposure import Exposure
+from liferaft_playground import Playground
+from liferaft_playground.app import playground_app
 
 
 def playground(

@@ -7,15 +7,15 @@ from typing import Final, Literal
 
 import msgspec
 
-from liferaft.playground.actions import Block, SetLeak
-from liferaft.playground.clients import Counts, PlaygroundClient, Progress
-from liferaft.playground.logs import Cell
-from liferaft.playground.simulation import SLOW_DISK_LATENCY, Simulation
-from liferaft.playground.story import Line
-from liferaft.playground.traffic import DELAY_MAX, DELAY_MIN, Flight
 from liferaft.raft.state import Candidate, PreCandidate
 from liferaft.recipes.todo import Item, TodoList
 from liferaft.rpc.schema.interface import Interface
+from liferaft_playground.actions import Block, SetLeak
+from liferaft_playground.clients import Counts, PlaygroundClient, Progress
+from liferaft_playground.logs import Cell
+from liferaft_playground.simulation import SLOW_DISK_LATENCY, Simulation
+from liferaft_playground.story import Line
+from liferaft_playground.traffic import DELAY_MAX, DELAY_MIN, Flight
 
 CELLS_MAX: Final = 40
 ROWS_MAX: Final = 30

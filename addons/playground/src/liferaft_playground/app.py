@@ -17,8 +17,8 @@ from starlette.routing import Route
 
 from liferaft.http.guard import OriginGuard
 from liferaft.http.media_types import register_media_types
-from liferaft.playground.actions import RUN_BYTES_MAX
-from liferaft.playground.requests import Tab
+from liferaft_playground.actions import RUN_BYTES_MAX
+from liferaft_playground.requests import Tab
 
 TABS_MAX: Final = 8
 """The number of playgrounds that are kept. The one that was used least recently is closed first."""

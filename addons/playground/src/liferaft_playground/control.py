@@ -7,12 +7,12 @@ from typing import Final, Literal, Self
 from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
-from liferaft.playground.actions import SECONDS_MAX, Action, Run, StopTimers
-from liferaft.playground.lessons import Guide, lesson_of
-from liferaft.playground.picture import Picture, picture_of
-from liferaft.playground.simulation import Simulation
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.report.timeline import PageData, RunSummary, page_data
+from liferaft_playground.actions import SECONDS_MAX, Action, Run, StopTimers
+from liferaft_playground.lessons import Guide, lesson_of
+from liferaft_playground.picture import Picture, picture_of
+from liferaft_playground.simulation import Simulation
 
 SEARCH_SECONDS: Final = {"event": 1.0, "election": 5.0}
 """The virtual time after which `Playground.step` gives up."""
@@ -128,9 +128,9 @@ class Playground:
         performed = self._simulation.performed
         names = sorted({type(action).__name__ for _, action in performed})
         arguments = [repr(replace(self._free_run(), time=0.0))]
-        head = ["from liferaft.playground import Playground, Run"]
+        head = ["from liferaft_playground import Playground, Run"]
         if names:
-            head.append(f"from liferaft.playground.actions import {', '.join(names)}")
+            head.append(f"from liferaft_playground.actions import {', '.join(names)}")
         if self._cls is not TodoList:
             # Inside the test, a variable could hide the module.
             module = self._cls.__module__

@@ -8,12 +8,6 @@ from typing import Any, Final, assert_never
 
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import ChangeRefused, ConfigurationError, LiferaftError
-from liferaft.playground import actions
-from liferaft.playground.actions import CLIENTS, Action, Rule, Run
-from liferaft.playground.clients import PlaygroundClient, Writes
-from liferaft.playground.logs import Logs
-from liferaft.playground.story import Story
-from liferaft.playground.traffic import DELAY_MAX, DELAY_MIN, Flight, Traffic
 from liferaft.raft import commitment
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.events import TimePassed
@@ -23,6 +17,12 @@ from liferaft.sim.checks.violation import violated_property
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from liferaft.transport.leaky import Leak
+from liferaft_playground import actions
+from liferaft_playground.actions import CLIENTS, Action, Rule, Run
+from liferaft_playground.clients import PlaygroundClient, Writes
+from liferaft_playground.logs import Logs
+from liferaft_playground.story import Story
+from liferaft_playground.traffic import DELAY_MAX, DELAY_MIN, Flight, Traffic
 
 SETTINGS: Final = Settings(
     # With the default interval of heartbeats, they would always fill the picture. One entry in each

@@ -5,12 +5,12 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.playground.actions import SECONDS_MAX, Action, Run, Time
-from liferaft.playground.control import Playground
-from liferaft.playground.lessons import LESSONS, LessonView
-from liferaft.playground.picture import Picture
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.report.timeline import PageData
+from liferaft_playground.actions import SECONDS_MAX, Action, Run, Time
+from liferaft_playground.control import Playground
+from liferaft_playground.lessons import LESSONS, LessonView
+from liferaft_playground.picture import Picture
 
 
 class _Request(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True):

@@ -11,10 +11,10 @@ import pytest
 import liferaft
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
-from liferaft.playground import Playground, Run
-from liferaft.playground import actions as a
-from liferaft.playground.clients import QUEUED_MAX, Counts
-from liferaft.playground.picture import PROPERTIES, MessagePicture, NodePicture, Picture
+from liferaft_playground import Playground, Run
+from liferaft_playground import actions as a
+from liferaft_playground.clients import QUEUED_MAX, Counts
+from liferaft_playground.picture import PROPERTIES, MessagePicture, NodePicture, Picture
 from tests.sim.banks import NondeterministicBank
 
 

@@ -10,15 +10,15 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Locator, Page, expect
 
-from liferaft.playground.actions import CLIENTS, Rule
-from liferaft.playground.lessons import LESSONS, LessonView
-from liferaft.playground.picture import Picture
-from liferaft.playground.traffic import HEARTBEATS
+from addons.playground.tests.test_lessons import steps
+from liferaft_playground.actions import CLIENTS, Rule
+from liferaft_playground.lessons import LESSONS, LessonView
+from liferaft_playground.picture import Picture
+from liferaft_playground.traffic import HEARTBEATS
 from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import line_of
 from tests.docs.pages import BIN, ROOT
-from tests.playground.test_lessons import steps
 from tests.running import running
 
 pytestmark = IN_CHROMIUM

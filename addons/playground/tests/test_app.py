@@ -9,10 +9,10 @@ from typing import Any
 import httpx
 import pytest
 
-from liferaft.playground.actions import RUN_BYTES_MAX
-from liferaft.playground.app import TABS_MAX, page_files, playground_app
-from liferaft.playground.requests import Tab
 from liferaft.recipes.todo import TodoList
+from liferaft_playground.actions import RUN_BYTES_MAX
+from liferaft_playground.app import TABS_MAX, page_files, playground_app
+from liferaft_playground.requests import Tab
 
 OPEN = {"type": "Open", "run": {"size": 1}}
 

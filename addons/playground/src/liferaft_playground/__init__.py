@@ -22,7 +22,7 @@ modules further down in this list:
 The page also loads the components of the dashboard and the timeline of the simulator's report.
 """
 
-from liferaft.playground.actions import Run
-from liferaft.playground.control import Playground
+from liferaft_playground.actions import Run
+from liferaft_playground.control import Playground
 
 __all__ = ["Playground", "Run"]

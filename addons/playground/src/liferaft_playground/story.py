@@ -7,7 +7,6 @@ from typing import Final
 import msgspec
 
 from liferaft.cluster.status.observer import DriverTurn
-from liferaft.playground.logs import Logs
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Apply, Persist, RestoreSnapshot, RoleChanged, Send
 from liferaft.raft.election import has_live_leader
@@ -17,6 +16,7 @@ from liferaft.raft.state import Candidate
 from liferaft.raft.types import EntryId, NodeId
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.report.events import Transition
+from liferaft_playground.logs import Logs
 
 LINES_MAX: Final = 40
 

@@ -17,8 +17,6 @@ import msgspec
 from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT
 from liferaft.cluster.members.envelope import decode_envelope
 from liferaft.cluster.peers import PEER_OBJECT
-from liferaft.playground.actions import CLIENTS, Block
-from liferaft.playground.logs import label_of_call, label_of_entry
 from liferaft.raft import messages
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.codec import decode_frame
@@ -26,6 +24,8 @@ from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.report.events import type_of
 from liferaft.sim.world import World
 from liferaft.transport.leaky import Leak, LeakyDirection
+from liferaft_playground.actions import CLIENTS, Block
+from liferaft_playground.logs import label_of_call, label_of_entry
 
 DELAY_MIN: Final = 0.030
 DELAY_MAX: Final = 0.045

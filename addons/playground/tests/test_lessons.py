@@ -7,11 +7,11 @@ import pytest
 
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
-from liferaft.playground import Playground, Run
-from liferaft.playground.actions import Heal, Kill, Rule, StopTimers
-from liferaft.playground.clients import Counts
-from liferaft.playground.lessons import LESSONS, LessonView
-from liferaft.playground.picture import Picture
+from liferaft_playground import Playground, Run
+from liferaft_playground.actions import Heal, Kill, Rule, StopTimers
+from liferaft_playground.clients import Counts
+from liferaft_playground.lessons import LESSONS, LessonView
+from liferaft_playground.picture import Picture
 
 
 @cache

@@ -14,9 +14,6 @@ import msgspec
 
 from liferaft.cluster.status.observer import DriverTurn
 from liferaft.errors import ConfigurationError
-from liferaft.playground.actions import Call, ClientName
-from liferaft.playground.story import Story
-from liferaft.playground.traffic import Traffic
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Apply
 from liferaft.raft.types import NodeId
@@ -30,6 +27,9 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.sim.world import World
+from liferaft_playground.actions import Call, ClientName
+from liferaft_playground.story import Story
+from liferaft_playground.traffic import Traffic
 
 CALL_TIMEOUT: Final = 10.0
 """The default of `liferaft.connect`, in seconds."""

@@ -11,8 +11,8 @@ import pytest
 
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
-from liferaft.playground import Playground, Run
-from liferaft.playground.actions import SECONDS_MAX, Automate, Call, Kill, Restart, SetLeak
+from liferaft_playground import Playground, Run
+from liferaft_playground.actions import SECONDS_MAX, Automate, Call, Kill, Restart, SetLeak
 
 BUSY = Run(
     actions=(
