@@ -4,7 +4,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 PIP    := $(BIN)/python -m pip install -q --no-compile -c constraints.txt
 PYTEST := $(BIN)/python -m pytest -q --dist worksteal
-JS     := $(shell find clients examples src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
+JS     := $(shell find addons clients examples src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
 GROUPS := test slow style bench docs fuzz
 
 # Unset it, or each of the many test processes would compile all modules again.
@@ -12,7 +12,7 @@ export PYTHONDONTWRITEBYTECODE :=
 export DENO_NO_UPDATE_CHECK := 1
 
 .NOTPARALLEL:
-.PHONY: help demo test test-macos test-slow test-windows lint lint-quick fix docs bench soak release-check setup clean
+.PHONY: help demo playground test test-macos test-slow test-windows lint lint-quick fix docs bench soak release-check setup clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' Makefile
@@ -25,6 +25,9 @@ demo: $(VENV)/.cli $(if $(DASHBOARD),$(VENV)/.http) ## Run three nodes and four 
 	  '  liferaft sim --seed 1 --trace run.html  simulate faults; open run.html in a browser' \
 	  '  python examples/todo_rpc/server.py      share a to-do list (examples/todo_rpc/README.md)' \
 	  'The tutorial takes five minutes: docs/tutorial/remote-object.md'
+
+playground: $(VENV)/.http ## Watch and break Raft in the browser: make playground [ARGS=module:Class]
+	@PYTHONPATH="addons/playground/src$${PYTHONPATH:+:$$PYTHONPATH}" $(BIN)/python -m liferaft_playground $(ARGS)
 
 test: lint-quick ## Quick static checks, the fast tests, and a sample of the slow ones
 	@$(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)

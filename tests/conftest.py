@@ -33,10 +33,9 @@ NEED_MORE_TOOLS = {
         "docs/test_site.py",
         "etcd/test_gateway.py",
         "examples/test_chat_rooms.py",
-        "playground/test_page.py",
         "tools/test_picture.py",
     )
-}
+} | {Path(__file__).parents[1] / "addons/playground/tests/test_page.py"}
 """Modules that import packages which `make test` does not install. All their tests are slow."""
 
 LONGEST = (

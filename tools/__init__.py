@@ -13,3 +13,9 @@ Run them from the root of the repository, for example `python -m tools.chaos`:
 
 The tools import `liferaft`; `liferaft` never imports them.
 """
+
+import sys
+from pathlib import Path
+
+# The site and the screenshots need the playground, which is not installed.
+sys.path.append(str(Path(__file__).parents[1] / "addons" / "playground" / "src"))

@@ -52,8 +52,6 @@ def assert_one_line(result: subprocess.CompletedProcess[str], status: int, said:
         (["demo", "--nodes", "2"], "--nodes is 2: it must be between 3 and 9"),
         (["demo", "--loss", "1.5"], "--loss is 1.5"),
         (["demo", "extra"], "extra"),
-        (["playground", "--listen", "0.0.0.0:7481"], "Use a loopback address"),
-        (["playground", "missing:Class"], "missing"),
     ],
 )
 def test_invalid_arguments(arguments: list[str], said: str) -> None:

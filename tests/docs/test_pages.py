@@ -43,7 +43,7 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
 
     steps, _, rest = PAGES["README.md"].partition("## Also included")
     included = re.findall("`(liferaft .*?)`", rest.partition("\n## ")[0])
-    lock, dashboard, init, playground, etcd = included
+    lock, dashboard, init, etcd = included
     (tutorial,) = re.findall(r"\$ (liferaft up.*)", PAGES["docs/tutorial/actors.md"])
     (tmp_path / "deploy.sh").write_text("#!/bin/sh\necho deployed\n")
     (tmp_path / "deploy.sh").chmod(0o755)
@@ -54,7 +54,6 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
         shell.check(lock, "deployed")
         shell.check(f"{dashboard} --listen 127.0.0.1:0 &", "The dashboard is at")
         shell.check(init, "... Check it with: ...")
-        shell.check(f"{playground} --listen 127.0.0.1:0 &", "The playground is at")
         shell.check(f"{etcd} # exit status 2", "liferaft: a cluster already runs ... Ctrl-C ...")
         etcd += f" --etcd-listen {','.join(free_addresses(3))}"
         shell.check(etcd, "... The etcd API is at", "own terminal, after Ctrl-C")

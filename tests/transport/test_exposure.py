@@ -1,7 +1,6 @@
 """Every listener follows the one rule for addresses that other machines can reach."""
 
 import ast
-import logging
 import re
 import socket
 from collections.abc import Callable
@@ -29,7 +28,6 @@ NO_SERVER = "--address unix:missing --timeout 0.01"
 NEVER_BY_INSECURE = {
     "http": f"http {NO_SERVER} --listen",
     "dashboard": f"dashboard {NO_SERVER} --listen",
-    "playground": "playground --listen",
     "up": "up --address",
     "etcd of up": "up --etcd-listen",
     "control": f"{NODE} --control",
@@ -61,8 +59,6 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     monkeypatch.syspath_prepend(tmp_path)  # This restores what the commands add to the path.
     monkeypatch.setattr(socket, "create_server", create_server)
     run_nodes_in_this_thread(monkeypatch)
-    logger = logging.getLogger("liferaft")
-    monkeypatch.setattr(logger, "setLevel", lambda _: None)  # The playground silences it.
     return run_command
 
 
@@ -130,7 +126,7 @@ def test_a_protected_or_explicitly_allowed_listener_is_opened(command: str, run:
     assert "opened 0.0.0.0" in run(f"{command} 0.0.0.0:7400")
 
 
-@pytest.mark.parametrize("name", ["http", "dashboard", "playground"])
+@pytest.mark.parametrize("name", ["http", "dashboard"])
 def test_the_path_of_a_unix_socket_is_not_taken_for_a_host(name: str, run: Run) -> None:
     assert "give host:port" in run(f"{NEVER_BY_INSECURE[name]} unix:0.0.0.0")
 
@@ -186,6 +182,5 @@ def test_a_new_listener_cannot_avoid_the_rule() -> None:
         "node/runner.py",
         "cli/http.py",
         "cli/dashboard.py",
-        "cli/playground.py",
         "cli/up.py",
     } == described

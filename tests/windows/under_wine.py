@@ -244,10 +244,8 @@ def test_a_server_survives_clients_that_reset_their_connections(folder: Folder) 
     assert '"a"\n' == folder.run("liferaft call echo a")
 
 
-def test_the_simulator_and_the_playground(folder: Folder) -> None:
+def test_the_simulator(folder: Folder) -> None:
     folder.run("liferaft sim --seed 1 --seconds 1 --trace run.html")
-
-    assert folder.start("liferaft playground", "http://").interrupt() in (0, 130)
 
 
 def test_reload(folder: Folder) -> None:

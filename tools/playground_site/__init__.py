@@ -1,6 +1,6 @@
 """Builds the playground for the documentation site, where it runs without a server.
 
-The page is that of `liferaft playground`, except for `host.js`. This one starts `worker.js`, which
+The page is that of `make playground`, except for `host.js`. This one starts `worker.js`, which
 runs liferaft under Pyodide, a CPython for WebAssembly. `adapt.py` supplies what Pyodide lacks.
 
 The first build downloads Pyodide from npm and the `WHEELS` from PyPI, to build/pyodide.
@@ -21,6 +21,7 @@ import google_crc32c
 import typing_extensions
 
 import liferaft
+import liferaft_playground
 from liferaft_playground.app import page_files
 
 PYODIDE: Final = "314.0.8"
@@ -62,7 +63,7 @@ def build(directory: Path) -> None:
                 for name in wheel.namelist():
                     archive.writestr(name, wheel.read(name))
         archive.write(typing_extensions.__file__, "typing_extensions.py")
-        for module in (liferaft, google_crc32c):
+        for module in (liferaft, liferaft_playground, google_crc32c):
             root = Path(str(module.__file__)).parent
             for source in sorted(root.rglob("*.py")):
                 archive.write(source, source.relative_to(root.parent))

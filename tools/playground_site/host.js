@@ -1,4 +1,4 @@
-// Sends the requests of the page to Python in a worker. This replaces playground/static/host.js.
+// Sends the requests of the page to Python in a worker. This replaces the add-on's host.js.
 
 export const LOADING = "Loading Python and liferaft into your browser (15 MB)…";
 export const HOME = "../";

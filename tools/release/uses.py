@@ -197,10 +197,6 @@ def use_all() -> None:
         _running("dashboard", "--address", node.address, "--listen", listen, until=listen),
     ):
         _load_page(f"http://{listen}")
-    (listen,) = free_addresses(1)
-    with _running("playground", "--listen", listen, until=listen):
-        _load_page(f"http://{listen}")
-        assert "picture" in json.loads(_fetch(f"http://{listen}/api/tab", {"type": "Open"}))
 
 
 def miss_extras_in_python() -> None:
@@ -232,7 +228,6 @@ def miss_extras_in_commands() -> None:
     _miss_extra("http", "up", "--address", address, "--dashboard")
     _miss_extra("http", "dashboard", address)
     _miss_extra("http", "http", address)
-    _miss_extra("http", "playground")
     _miss_extra("prometheus", *node, "--http-listen", other)
     _miss_extra("tls", "certs", "authority", "certs")
     _miss_extra("tls", "init", "n1=127.0.0.1")

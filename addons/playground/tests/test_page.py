@@ -1,8 +1,9 @@
-"""The page of `liferaft playground` in Chromium."""
+"""The page of the playground in Chromium."""
 
-import json
+import os
 import re
 import signal
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +19,7 @@ from liferaft_playground.traffic import HEARTBEATS
 from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import line_of
-from tests.docs.pages import BIN, ROOT
+from tests.docs.pages import ROOT
 from tests.running import running
 
 pytestmark = IN_CHROMIUM
@@ -57,10 +58,10 @@ SCENE = """() => {
 
 @contextmanager
 def served(*arguments: str) -> Iterator[str]:
-    # Unlike `python -m`, the installed command does not have its directory in `sys.path`.
-    command = (str(BIN / "liferaft"), "playground", *arguments, "--listen=127.0.0.1:0", "--json")
-    with running(*command, cwd=ROOT / "examples" / "bank") as process:
-        yield json.loads(line_of(process))["url"]
+    command = (sys.executable, "-m", "liferaft_playground", *arguments, "--listen=127.0.0.1:0")
+    environment = os.environ | {"PYTHONPATH": str(ROOT / "addons" / "playground" / "src")}
+    with running(*command, cwd=ROOT / "examples" / "bank", env=environment) as process:
+        yield line_of(process).strip().removeprefix("The playground is at ")
         process.send_signal(signal.SIGINT)
         assert 0 == process.wait(DEADLINE)
 

@@ -13,7 +13,6 @@
     upgrade, upgrade_check         show the version of the classes, and test a new class
     snapshot, wal, recover         work with data directories and backups
     sim, check                     are for tests
-    playground                     shows Raft in the browser
     certs, revoke                  create certificates and tokens, and lock a client out
     completion                     prints a script for the shell
 

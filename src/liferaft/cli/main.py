@@ -64,7 +64,6 @@ COMMANDS: Final = {
     "snapshot": (CLUSTERS, "Save, verify, print and restore backups of a cluster."),
     "wal": (DATA, "Inspect, verify and repair the log of a node."),
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),
-    "playground": (TESTS, "Watch and break Raft in the browser, with lessons."),
     "sim": (TESTS, "Simulate clusters with faults and check their safety properties."),
     "check": (TESTS, "Check whether a recorded history is linearizable."),
     "completion": (OTHER, "Print a script with which your shell completes these commands."),
@@ -81,7 +80,7 @@ ADDRESS_FIRST: Final = frozenset(
 """The subcommands that take the address also as their first argument. The others do not, because
 names, keys and classes often contain a colon."""
 
-RUN_APPLICATIONS: Final = frozenset({"node", "serve", "worker", "sim", "playground"})
+RUN_APPLICATIONS: Final = frozenset({"node", "serve", "worker", "sim"})
 """The subcommands whose output is not escaped, because the user's code in them may print colors.
 They show the texts of other processes only in the log, which has its own filter."""
 

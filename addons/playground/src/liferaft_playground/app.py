@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
-from importlib import resources
 from pathlib import Path
 from typing import Final
 
@@ -15,8 +14,10 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 from starlette.routing import Route
 
+from liferaft.dashboard import app as dashboard_app
 from liferaft.http.guard import OriginGuard
 from liferaft.http.media_types import register_media_types
+from liferaft.sim.report import timeline
 from liferaft_playground.actions import RUN_BYTES_MAX
 from liferaft_playground.requests import Tab
 
@@ -26,13 +27,14 @@ TABS_MAX: Final = 8
 
 def page_files() -> dict[str, Path]:
     """Return the files of the page, by their addresses relative to the page."""
-    root = Path(str(resources.files("liferaft")))
+    own = Path(__file__).with_name("static")
+    dashboard = Path(dashboard_app.__file__).with_name("static")
+    report = Path(timeline.__file__).parent
     shared = ["api.js", "icon.svg", "parts.js", "style.css"]
     shared += [f"vendor/{name}" for name in ("LICENSES.txt", "hooks.js", "htm.js", "preact.js")]
-    files = {path.name: path for path in (root / "playground" / "static").iterdir()}
-    files |= {f"dashboard/{name}": root / "dashboard" / "static" / name for name in shared}
-    report = ("colours.css", "timeline.js")
-    return files | {f"report/{name}": root / "sim" / "report" / name for name in report}
+    files = {path.name: path for path in own.iterdir()}
+    files |= {f"dashboard/{name}": dashboard / name for name in shared}
+    return files | {f"report/{name}": report / name for name in ("colours.css", "timeline.js")}
 
 
 def playground_app(cls: type) -> Starlette:

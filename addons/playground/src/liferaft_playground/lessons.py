@@ -780,7 +780,7 @@ LESSONS: Final = (
 def lesson_of(run: Run, cls: type) -> Lesson:
     """Return the lesson of a run; raises `ConfigurationError` if there is none."""
     if cls is not TodoList:
-        raise ConfigurationError("the lessons need the to-do list: run `liferaft playground`")
+        raise ConfigurationError("the lessons need the to-do list: run `make playground`")
     if run.lesson > len(LESSONS) or run.rule_off not in ("", LESSONS[run.lesson - 1].rule):
         raise ConfigurationError("there is no such lesson")
     return LESSONS[run.lesson - 1]

@@ -273,7 +273,7 @@ function Sharing({ answer, onClose }) {
         <h2 id="share-title">Share this run</h2>
         <p>The link repeats the run up to this moment.${HOME
           ? ""
-          : " To open it, run liferaft playground."}
+          : " To open it, run make playground in liferaft's repository."}
           ${" "}The checksum of its messages is <code>${answer.picture.trace}</code>.</p>
         <${Command} text=${link} />
         <p>The same run as a test for pytest: <a href=${file} download="test_run.py">test_run.py</a></p>
