@@ -13,11 +13,13 @@ import pytest
 import liferaft
 from liferaft.cli import main, snapshot
 from liferaft.cluster.startup import with_auto_join
-from liferaft.node.settings import NodeSettings, read_settings
+from liferaft.node.config import node_config
+from liferaft.node_settings import NodeSettings
 from liferaft.raft.types import Configuration
 from liferaft.recipes import Store
 from liferaft.recipes.todo import Todo
 from liferaft.replicated.snapshot import write_sections
+from liferaft.settings import read_settings
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, verify_snapshot, write_snapshot
 from tests.cli.harness import TODO
@@ -110,7 +112,7 @@ def test_a_cluster_with_another_name_has_its_configured_peers(
 async def test_a_restored_node_does_not_add_itself_to_the_previous_cluster() -> None:
     provision("n1", "n3", "n4")
     assert 0 == restore("n4")
-    config = NodeSettings(**read_settings("cluster/n4/liferaft.toml")).node_config()
+    config = node_config(NodeSettings(**read_settings("cluster/n4/liferaft.toml")))
     disk = SystemDisk()
     chosen = await with_auto_join(config, network=MemoryNetwork(), disk=disk, random=Random(0))
     await disk.close()

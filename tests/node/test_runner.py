@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from liferaft.node import runner
-from liferaft.node.settings import NodeSettings
+from liferaft.node_settings import NodeSettings
 from liferaft.operating_system import new_event_loop
 
 
@@ -34,9 +34,8 @@ def test_the_seeds_of_commands_come_from_the_operating_system(
 
     monkeypatch.setattr(runner, "replicated_node", fail_with_generator)
     settings = NodeSettings(id="n1", peers="n1=127.0.0.1:1", data=str(tmp_path))
-    options = runner.NodeOptions.of(settings, {})
 
     with pytest.raises(LookupError) as caught:
-        asyncio.run(runner.serve_node(options, stop=asyncio.Event(), on_listening=print))
+        asyncio.run(runner.serve_node(settings, {}, stop=asyncio.Event(), on_listening=print))
 
     assert isinstance(caught.value.args[0], random.SystemRandom)

@@ -10,11 +10,11 @@ import pytest
 
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.node.certificates import issue_certificate, make_authority
-from liferaft.node.runner import NodeOptions, serve_node
+from liferaft.node.runner import serve_node
+from liferaft.node_settings import NodeSettings
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.rpc.server.access import add_token
 from liferaft.testing.processes import free_addresses
@@ -51,19 +51,20 @@ async def cluster(secrets: Secrets) -> AsyncIterator[str]:
     stop = asyncio.Event()
     nodes = []
     for name in peers:
-        config = NodeConfig(
-            node_id=name,
-            peers=peers,
+        tls = secrets.tls(name)
+        settings = NodeSettings(
+            id=name,
+            peers=",".join(f"{node}={address}" for node, address in peers.items()),
             data=str(secrets.directory / name),
             segment_bytes=64 * 1024,
-            tls=secrets.tls(name),
+            tls_certificate=tls.certificate,
+            tls_key=tls.key,
+            tls_authority=tls.authority,
             tokens=str(secrets.directory / "tokens.json"),
-            token=str(secrets.directory / "peer.token"),
+            token_file=str(secrets.directory / "peer.token"),
         )
-        hosting = NodeOptions(config=config, objects={"TodoList": TodoList()})
-        nodes.append(
-            asyncio.ensure_future(serve_node(hosting, stop=stop, on_listening=lambda _: None))
-        )
+        serving = serve_node(settings, {"TodoList": TodoList()}, stop=stop, on_listening=print)
+        nodes.append(asyncio.ensure_future(serving))
     try:
         yield ",".join(peers.values())
     finally:

@@ -1,15 +1,16 @@
 """The settings of a node from arguments, the environment and the configuration file."""
 
 import os
-from dataclasses import fields
 from pathlib import Path
 
 import pytest
 
 from liferaft.cli.main import create_app
+from liferaft.cluster.config import NodeConfig
 from liferaft.errors import ConfigurationError
-from liferaft.node.settings import NodeSettings, read_settings
-from liferaft.settings import NODE_NAMES, environment_without_settings
+from liferaft.node.config import node_config
+from liferaft.node_settings import NodeSettings
+from liferaft.settings import environment_without_settings, read_settings
 
 
 @pytest.fixture
@@ -90,8 +91,10 @@ def test_an_invalid_variable_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         read_settings(None)
 
 
-def test_clients_know_the_name_of_each_setting_of_a_node() -> None:
-    assert {each.name for each in fields(NodeSettings)} == NODE_NAMES
+def test_a_real_node_has_the_same_defaults_as_a_simulated_one() -> None:
+    settings = NodeSettings(id="n1", peers="n1=a:1", data="d")
+
+    assert NodeConfig(node_id="n1", peers={"n1": "a:1"}, data="d") == node_config(settings)
 
 
 def test_a_file_may_begin_with_a_byte_order_mark(tmp_path: Path) -> None:

@@ -260,9 +260,7 @@ def _add_settings(_app: "App", words: tuple[str, ...], arguments: "ArgumentColle
         return
     from liferaft import settings  # noqa: PLC0415 - slow to import
 
-    read = settings.read_client_settings
-    if is_for_node:
-        from liferaft.node.settings import read_settings as read  # noqa: PLC0415 - slow to import
+    read = settings.read_settings if is_for_node else settings.read_client_settings
     config = next((token.value for token in options["--config"].tokens), None)
     for name, value in read(settings.find_config(config)).items():
         option = options.get(f"--{name.replace('_', '-')}")

@@ -12,11 +12,12 @@ from cyclopts import App, Parameter
 from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
 from liferaft.node.child import watch_stdin
+from liferaft.node.config import FOR_DEVELOPMENT
 from liferaft.node.loader import load_objects
 from liferaft.node.log_format import log_to_stderr
-from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
-from liferaft.node.settings import FOR_DEVELOPMENT, NodeSettings
+from liferaft.node.runner import NodeThread, check_directory, serve_node
 from liferaft.node.watchdog import Watchdog
+from liferaft.node_settings import NodeSettings
 from liferaft.operating_system import IS_WINDOWS, notify_service_manager
 from liferaft.transport.descriptors import raise_limit
 
@@ -49,14 +50,14 @@ def run(
     # A parent process takes the first line of stdout as the sign that the node listens. So a module
     # that prints while it is imported must not come first.
     with redirect_stdout(sys.stderr):
-        options = NodeOptions.of(settings, load_objects(settings.object or (), recipes))
+        objects = load_objects(settings.object or (), recipes)
     # A module may have replaced the configuration of the log.
     log_to_stderr(settings.log_level.upper(), settings.log_format, settings.id, overrides=True)
-    # A parent process, such as `liferaft up`, says this once for all its nodes.
-    if IS_WINDOWS and not stop_with_stdin:
-        logging.getLogger("liferaft.node").warning(FOR_DEVELOPMENT)
 
     def announce(text: str) -> None:
+        # A parent process, such as `liferaft up`, says this once for all its nodes.
+        if IS_WINDOWS and not stop_with_stdin:
+            logging.getLogger("liferaft.node").warning(FOR_DEVELOPMENT)
         # The log has the same facts, and collectors of JSON merge the two streams.
         if settings.log_format == "text":
             print(text, flush=True)
@@ -65,7 +66,7 @@ def run(
     async def serve(stop: asyncio.Event, watchdog: Watchdog) -> None:
         if stop_with_stdin:
             watch_stdin(stop)
-        await serve_node(options, stop=stop, on_listening=announce, watchdog=watchdog)
+        await serve_node(settings, objects, stop=stop, on_listening=announce, watchdog=watchdog)
 
     NodeThread(serve).run_until_stopped()
     return ExitStatus.OK

@@ -20,12 +20,11 @@ from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.members.revocation import with_revocations
 from liferaft.errors import ConfigurationError, DamagedSnapshot
-from liferaft.node.settings import read_settings
 from liferaft.operating_system import check_plain_file, is_root, limit_memory
 from liferaft.raft.types import Configuration
 from liferaft.replicated.dump import dump_backup, lost_keys
 from liferaft.replicated.snapshot import check_sections
-from liferaft.settings import find_config, parse_peers
+from liferaft.settings import find_config, parse_peers, read_settings
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, open_backup

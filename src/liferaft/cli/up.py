@@ -31,9 +31,9 @@ from liferaft.client.monitor import POLL_INTERVAL, astatus
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Problem
 from liferaft.errors import AddressError, ConfigurationError
+from liferaft.node.config import FOR_DEVELOPMENT
 from liferaft.node.etcd_process import check_available
 from liferaft.node.loader import load_objects
-from liferaft.node.settings import FOR_DEVELOPMENT, read_settings
 from liferaft.operating_system import (
     IS_WINDOWS,
     existing_signals,
@@ -42,7 +42,7 @@ from liferaft.operating_system import (
     on_signal,
 )
 from liferaft.replicated.hosted_object import ReplicatedObject
-from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings
+from liferaft.settings import ADDRESS_DEFAULT, find_config, read_client_settings, read_settings
 from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
 from liferaft.transport.address import parse_address, parse_addresses
 from liferaft.transport.exposure import Exposure, check_exposure

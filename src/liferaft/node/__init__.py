@@ -1,9 +1,9 @@
 """The process of a node: the parts that need the real system, around a `cluster.node.ClusterNode`.
 
-`liferaft node` and `liferaft.Node` both read `settings`, let `loader` find the classes, and call
+`liferaft node` and `liferaft.Node` both read the settings, let `loader` find the classes, and call
 `runner`. The runner starts the node and the parts below, and stops them at a signal.
 
-    settings         the settings of a node as users write them
+    config           checks the `NodeSettings`, and converts them for the engine
     loader           imports the hosted classes
     runner           runs one node in this process, and handles signals
     embedded         `liferaft.Node`, with which an application starts its own node

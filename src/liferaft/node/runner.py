@@ -17,9 +17,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final, Self
+from typing import Any, Final
 
-import msgspec
 from typing_extensions import override
 
 from liferaft.cluster.config import NodeConfig
@@ -32,14 +31,15 @@ from liferaft.cluster.status.recorder import Recorder
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ConfigurationError
 from liferaft.node.backups import BackupPolicy, Backups
+from liferaft.node.config import node_config
 from liferaft.node.endpoints import Endpoints
 from liferaft.node.etcd_process import EtcdProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.node.process_status import ProcessStatus
-from liferaft.node.settings import NodeSettings
 from liferaft.node.shared_core import SharedCore
 from liferaft.node.tls_log import watch_handshakes
 from liferaft.node.watchdog import Watchdog, guarding
+from liferaft.node_settings import NodeSettings
 from liferaft.operating_system import dump_stacks_at, existing_signals, new_event_loop
 from liferaft.replicated.hosted_object import replicated_interface
 from liferaft.replicated.machine import ReplicatedMachine
@@ -68,47 +68,9 @@ which blocked it for up to 0.2 s each, and for longer than an election timeout o
 _log: Final = logging.getLogger("liferaft.node")
 
 
-class NodeOptions(msgspec.Struct, frozen=True):
-    """The arguments of `serve_node`.
-
-    `objects` maps names to the objects to serve, in their initial state. `leak` sets the faults for
-    outgoing frames, and `seed` makes them reproducible. `control` is the address of the node's
-    `ConnectionControl`, or empty for none. The other fields are those of `NodeSettings`.
-    """
-
-    config: NodeConfig
-    objects: dict[str, object]
-    leak: Leak = Leak()
-    seed: int = 0
-    control: str = ""
-    http_listen: str = ""
-    backups: BackupPolicy | None = None
-    auto_join: bool = False
-    etcd_listen: str = ""
-    log_format: str = "text"
-
-    @classmethod
-    def of(cls, settings: NodeSettings, objects: dict[str, object]) -> Self:
-        """Return the options for these settings; raises `ConfigurationError` or `AddressError`."""
-        backups = BackupPolicy(
-            settings.backup_directory, settings.backup_interval, settings.backup_keep
-        )
-        return cls(
-            settings.node_config(),
-            objects,
-            settings.leak(),
-            settings.seed,
-            settings.control,
-            settings.http_listen,
-            backups if backups.directory else None,
-            settings.auto_join,
-            settings.etcd_listen,
-            settings.log_format,
-        )
-
-
 async def serve_node(
-    options: NodeOptions,
+    settings: NodeSettings,
+    objects: dict[str, object],
     *,
     stop: asyncio.Event,
     on_listening: Callable[[str], None],
@@ -119,38 +81,42 @@ async def serve_node(
 ) -> None:
     """Run the node until `stop` is set, then stop it cleanly.
 
+    `objects` maps names to the objects to serve, in their initial state.
     `on_listening` is called with a sentence for the log when the node accepts connections.
     `make_disk` gets the function that records the duration of a sync.
     With `socket_path`, the node also listens at that Unix socket.
     `watchdog` watches the event loop from the recovery until the node has stopped.
 
-    Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
+    Raises the exceptions of `node_config` and `ClusterNode.start`, and the node's failure.
     """
-    config = options.config
-    _check_roles(config, options.objects)
+    config = node_config(settings)
+    _check_roles(config, objects)
     system = SystemNetwork(tls=config.tls, insecure=config.insecure)
-    async with _network(system, options, socket_path) as network, AsyncExitStack() as stack:
+    async with (
+        _network(system, settings, config.address, socket_path) as network,
+        AsyncExitStack() as stack,
+    ):
         recorder = Recorder()
         disk = make_disk(recorder.sync.observe)
         stack.push_async_callback(disk.close)
         # Do not use the seed here: a restarted node must not use the same session ids again.
         # Nor `Random`: clients see enough of its values to compute the next seeds of commands.
         random = random_module.SystemRandom()
-        if options.auto_join:
+        if settings.auto_join:
             config = await with_auto_join(config, network=network, disk=disk, random=random)
         _run_aside(stack, recorder.watch_loop())
         # Listen before the recovery, which can take minutes, so that /livez answers meanwhile.
-        endpoints = Endpoints(options.http_listen, recorder) if options.http_listen else None
+        endpoints = Endpoints(settings.http_listen, recorder) if settings.http_listen else None
         if endpoints is not None:
             stack.push_async_callback(endpoints.stop)
         etcd = None
-        if options.etcd_listen:
-            etcd = EtcdProcess(options.etcd_listen, config, options.objects)
+        if settings.etcd_listen:
+            etcd = EtcdProcess(settings.etcd_listen, config, objects)
             stack.callback(etcd.close)
 
         node = replicated_node(
             config,
-            options.objects,
+            objects,
             network=network,
             disk=disk,
             random=random,
@@ -171,15 +137,18 @@ async def serve_node(
             watch_handshakes(system.server_credentials.context, node.event_log.refused)
         if endpoints is not None:
             endpoints.process = process
-        if options.backups is not None:
+        if settings.backup_directory:
+            policy = BackupPolicy(
+                settings.backup_directory, settings.backup_interval, settings.backup_keep
+            )
             # Not `config.node_id`, which changes when a node joins again with a new disk.
-            backups = Backups(node, options.config.node_id, options.backups)
+            backups = Backups(node, settings.id, policy)
             node.status_parts.append(backups.complete)
             _run_aside(stack, backups.run())
             _run_aside(stack, backups.watch_space())
         if etcd is not None:
             node.status_parts.append(etcd.complete)
-            _run_aside(stack, etcd.run(options.log_format, node.revocations))
+            _run_aside(stack, etcd.run(settings.log_format, node.revocations))
         on_listening(
             f"node {config.node_id} of cluster {config.cluster_name} "
             f"listens on {config.address}, data in {config.data}"
@@ -237,25 +206,25 @@ async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> Non
 
 @asynccontextmanager
 async def _network(
-    network: Network, options: NodeOptions, socket_path: str
+    network: Network, settings: NodeSettings, address: str, socket_path: str
 ) -> AsyncIterator[Network]:
-    """Yield the node's `Network`, which injects faults only if `options` asks for them."""
-    config = options.config
-    if socket_path and config.address != f"unix:{socket_path}":
+    """Yield the node's `Network`, which injects faults only if `settings` ask for them."""
+    if socket_path and address != f"unix:{socket_path}":
         network = _AlsoListening(network, Address("unix", socket_path))
-    if not options.control and options.leak == Leak():
+    leak = Leak(loss=settings.loss, delay_max=settings.delay_max, duplicate=settings.duplicate)
+    if not settings.control and leak == Leak():
         yield network
         return
     # Nodes of one cluster share the seed, but each needs different random values.
-    seed = zlib.crc32(f"{options.seed} {config.node_id}".encode())
-    leaky = LeakyNetwork(network, seed=seed, outgoing=options.leak)
-    if not options.control:
+    seed = zlib.crc32(f"{settings.seed} {settings.id}".encode())
+    leaky = LeakyNetwork(network, seed=seed, outgoing=leak)
+    if not settings.control:
         yield leaky
         return
     exposure = Exposure(name="--control", advice="Give a loopback address or unix:/path")
-    check_exposure(parse_address(options.control), exposure)
+    check_exposure(parse_address(settings.control), exposure)
     controller = ConnectionController(leaky)
-    async with CalleeStub(controller, ConnectionControl, options.control, name=CONTROL_OBJECT):
+    async with CalleeStub(controller, ConnectionControl, settings.control, name=CONTROL_OBJECT):
         yield leaky
 
 

@@ -11,9 +11,15 @@ import pytest
 
 import liferaft
 from liferaft import role
-from liferaft.cluster.config import NodeConfig
-from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument, PermissionDenied
-from liferaft.node.runner import NodeOptions, serve_node
+from liferaft.errors import (
+    ConfigurationError,
+    InterfaceError,
+    InvalidArgument,
+    LiferaftError,
+    PermissionDenied,
+)
+from liferaft.node.runner import serve_node
+from liferaft.node_settings import NodeSettings
 from liferaft.recipes.counter import Counter
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.roles import roles_on
@@ -421,18 +427,19 @@ class OnCommand:
     [
         (OnCommand(), "X needs roles"),
         (combined(Counter, OnCommand)(), "X needs roles"),
-        (combined(Counter)(), "not among the peers"),
+        (combined(Counter)(), "'nonsense' has no port"),
     ],
 )
 async def test_a_node_on_the_network_must_check_the_roles_of_a_users_class(
     hosted: object, refusal: str
 ) -> None:
-    # The missing peers end a start that has passed the check.
-    config = NodeConfig(node_id="n1", peers={}, data="", listen="0.0.0.0:0", insecure=True)
-    options = NodeOptions(config=config, objects={"X": hosted})
+    # The address for --control ends a start that has passed the check.
+    settings = NodeSettings(
+        id="n1", peers="n1=192.0.2.1:7400", data="unused", insecure=True, control="nonsense"
+    )
 
-    with pytest.raises(ConfigurationError, match=refusal):
-        await serve_node(options, stop=asyncio.Event(), on_listening=lambda _: None)
+    with pytest.raises(LiferaftError, match=refusal):
+        await serve_node(settings, {"X": hosted}, stop=asyncio.Event(), on_listening=print)
 
 
 async def test_the_gateway_hosts_an_object_with_roles_only_through_a_stub() -> None:

@@ -10,17 +10,18 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, StubClosed, UsageError
+from liferaft.node.config import node_config
 from liferaft.node.embedded.classes import source_of
 from liferaft.node.embedded.messages import Start
 from liferaft.node.embedded.process import NodeProcess, new_socket_path
-from liferaft.node.settings import NodeSettings, read_settings
+from liferaft.node_settings import NodeSettings
 from liferaft.operating_system import refuse_on_windows
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.access import read_token
-from liferaft.settings import CONFIG_VARIABLE
+from liferaft.settings import CONFIG_VARIABLE, read_settings
 from liferaft.transport.address import parse_address
 
 InterfaceT = TypeVar("InterfaceT")
@@ -78,7 +79,7 @@ class Node:
         self._is_in_memory = "data" not in given
         self._socket_path = new_socket_path()
         self._settings = _completed(given, f"unix:{self._socket_path}", has_file=bool(config))
-        self._config = self._settings.node_config()
+        self._config = node_config(self._settings)
         address = parse_address(self._config.address)
         if address.kind == "tcp" and not address.port:
             raise ConfigurationError(

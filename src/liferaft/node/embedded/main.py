@@ -38,7 +38,7 @@ from liferaft.node.embedded.messages import (
 from liferaft.node.embedded.process import remove_socket
 from liferaft.node.loader import make_objects
 from liferaft.node.log_format import log_to
-from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
+from liferaft.node.runner import NodeThread, check_directory, serve_node
 from liferaft.node.watchdog import Watchdog
 from liferaft.operating_system import end_descriptor
 from liferaft.raft.effects import RoleChanged
@@ -138,7 +138,7 @@ class _Program:
         self._start = start
         self._reporter = Reporter(control)
         self._node = NodeThread(self._serve)
-        self._options: NodeOptions
+        self._objects: dict[str, object]
 
     def run(self) -> NoReturn:
         start = self._start
@@ -157,7 +157,7 @@ class _Program:
             if not start.is_in_memory:
                 check_directory(Path(start.settings.data))
             classes = {name: load_class(source) for name, source in start.classes.items()}
-            self._options = NodeOptions.of(start.settings, make_objects(classes))
+            self._objects = make_objects(classes)
             log_to(self._reporter, level, overrides=True)  # A module may have configured the log.
             self._node.run_until_stopped()
         except Exception as error:  # noqa: BLE001 - the error is reported to the application
@@ -169,7 +169,8 @@ class _Program:
     async def _serve(self, stop: asyncio.Event, watchdog: Watchdog) -> None:
         report = self._reporter.report
         await serve_node(
-            self._options,
+            self._start.settings,
+            self._objects,
             stop=stop,
             on_listening=lambda _: report(Listening()),
             observers=[self._observe],

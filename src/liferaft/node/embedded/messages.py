@@ -11,7 +11,7 @@ from typing_extensions import TypeForm
 
 from liferaft import errors
 from liferaft.node.embedded.classes import ClassSource
-from liferaft.node.settings import NodeSettings
+from liferaft.node_settings import NodeSettings
 
 MessageT = TypeVar("MessageT")
 

@@ -1,28 +1,14 @@
-"""`NodeSettings`: the settings of a node as users write them; `liferaft.settings` reads them."""
+"""`NodeSettings`: the one declaration of the settings of a node.
 
-import re
-from dataclasses import dataclass, fields
-from pathlib import Path
-from typing import Any, Final, Literal
+Each field is an option of `liferaft node`, an argument of `liferaft.Node`, a variable and a key of
+the configuration file. Its docstring is the help of the option.
 
-from msgspec.structs import replace
+A client needs these names to tell them from misspelled ones in a file that it shares with a node.
+So this module imports no code of a node, and spells out the defaults.
+"""
 
-from liferaft.cluster.config import CLUSTER_NAME_DEFAULT, WAIT_DEFAULT, NodeConfig, checked
-from liferaft.cluster.divergence import COMPARE_INTERVAL
-from liferaft.cluster.engine.snapshots import SnapshotPolicy
-from liferaft.errors import AddressError, ConfigurationError
-from liferaft.operating_system import IS_WINDOWS
-from liferaft.raft.config import PROFILES, RaftConfig
-from liferaft.settings import ConfigPath, parse_peers, read_sources
-from liferaft.storage.wal.log import SEGMENT_BYTES
-from liferaft.transport.address import parse_address
-from liferaft.transport.leaky import Leak
-from liferaft.transport.tls import tls_from
-
-FOR_DEVELOPMENT: Final = (
-    "On Windows, a node is only for development: it cannot sync a directory, so a power failure can"
-    " lose its data."
-)
+from dataclasses import dataclass
+from typing import Final, Literal
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,23 +75,23 @@ class NodeSettings:
     backup_keep: int = 24
     """Number of backups to keep. The node deletes its older ones."""
 
-    cluster: str = CLUSTER_NAME_DEFAULT
+    cluster: str = "liferaft"
     """Name of the cluster. After `liferaft recover`, pass the new name."""
 
-    segment_bytes: int = SEGMENT_BYTES
+    segment_bytes: int = 64 * 1024 * 1024
     """Size of a log file in bytes."""
 
-    snapshot_entries: int = SnapshotPolicy().entries
+    snapshot_entries: int = 100_000
     """Take a snapshot after this number of commands, and then delete older log entries."""
 
-    snapshot_log_bytes: int = SnapshotPolicy().log_bytes
+    snapshot_log_bytes: int = 64 * 1024 * 1024
     """Also take a snapshot after this number of bytes in the log."""
 
-    keep_entries: int = RaftConfig().keep_entries
+    keep_entries: int = 5_000
     """Number of log entries to keep although a snapshot covers them, so that followers that are
     slightly behind can catch up without the snapshot. At most 64 MiB of them are kept."""
 
-    compare_interval: float = COMPARE_INTERVAL
+    compare_interval: float = 60.0
     """Interval in seconds at which the nodes compare their states; a node that differs copies
     the state of the others. 0 disables the comparison. Must be equal on all nodes."""
 
@@ -114,7 +100,7 @@ class NodeSettings:
     the largest relative difference between the clock rates of two nodes, for example 0.1; a larger
     difference can cause stale reads. Must be equal on all nodes. See docs/explanation/reads.md."""
 
-    wait_max: float = WAIT_DEFAULT
+    wait_max: float = 0.3
     """Maximum queueing delay of a command in seconds; commands that would wait longer wait in
     their clients instead. See docs/reference/limits.md."""
 
@@ -177,67 +163,14 @@ class NodeSettings:
     """Skip this command, which no node can execute: a log index such as 7, or 7.2 for the second of
     several commands in entry 7. Use it only if a log message asks for it."""
 
-    def node_config(self) -> NodeConfig:
-        """Return the checked configuration; raises `ConfigurationError` or `AddressError`."""
-        if not re.fullmatch(r"([1-9][0-9]{0,19}(\.[1-9][0-9]*)?)?", self.skip_entry):
-            raise ConfigurationError(
-                f"--skip-entry is {self.skip_entry}: give a log index, such as 7 or 7.2"
-            )
-        # The name of a backup has its time in whole seconds. The negation also refuses NaN.
-        if not (self.backup_interval >= 1 and self.backup_keep >= 1):
-            raise ConfigurationError("--backup-interval and --backup-keep must be at least 1")
-        if self.replaces and not self.auto_join:
-            raise ConfigurationError("--replaces needs --auto-join")
-        if IS_WINDOWS:
-            self._check_loopback()
-        former_names = dict.fromkeys(self.remove_object or (), "")
-        for each in self.rename_object or ():
-            old, _, former_names[old] = each.partition("=")
-            if not (old and former_names[old]):
-                raise ConfigurationError(f"--rename-object is {each!r}: give OLD=NEW")
-        config = NodeConfig(
-            former_names=former_names,
-            node_id=self.id,
-            peers=dict(parse_peers(self.peers)),
-            data=str(Path(self.data)),
-            listen=self.listen,
-            is_joining=self.join,
-            replaces=self.replaces,
-            cluster_name=self.cluster,
-            segment_bytes=self.segment_bytes,
-            raft=replace(
-                PROFILES[self.profile],
-                keep_entries=self.keep_entries,
-                lease_clock_error=self.lease_clock_error,
-            ),
-            snapshots=SnapshotPolicy(
-                entries=self.snapshot_entries, log_bytes=self.snapshot_log_bytes
-            ),
-            wait_max=self.wait_max,
-            compare_interval=self.compare_interval,
-            tls=tls_from(self.tls_certificate, self.tls_key, self.tls_authority),
-            insecure=self.insecure,
-            tokens=self.tokens,
-            token=self.token_file,
-            accepts_changed_code=self.accept_changed_code,
-            skipped_entry=self.skip_entry,
-        )
-        return checked(config)
 
-    def _check_loopback(self) -> None:
-        own = self.listen or dict(parse_peers(self.peers)).get(self.id)
-        for address in filter(None, (own, self.http_listen)):
-            if not parse_address(address).is_loopback:
-                raise AddressError(
-                    f"{address} can be reached from other machines. {FOR_DEVELOPMENT} Listen on"
-                    " 127.0.0.1, or run the node on Linux or macOS"
-                )
-
-    def leak(self) -> Leak:
-        """Return the faults for the frames that the node sends."""
-        return Leak(loss=self.loss, delay_max=self.delay_max, duplicate=self.duplicate)
-
-
-def read_settings(config: ConfigPath, **arguments: object) -> dict[str, Any]:
-    """Return those settings of a node that are given; see `read_sources`."""
-    return read_sources(config, arguments, {each.name: each.type for each in fields(NodeSettings)})
+PATHS: Final = (
+    "data",
+    "tls_certificate",
+    "tls_key",
+    "tls_authority",
+    "tokens",
+    "token_file",
+    "backup_directory",
+)
+"""The settings that are paths. In a configuration file, they are relative to its directory."""
