@@ -17,12 +17,11 @@ from liferaft.cli.check import parse_memory
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
-from liferaft.client.settings import find_config, parse_peers
+from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.members.revocation import with_revocations
 from liferaft.errors import ConfigurationError, DamagedSnapshot
-from liferaft.node.settings import read_settings
 from liferaft.operating_system import check_plain_file, is_root, limit_memory
 from liferaft.raft.types import Configuration
 from liferaft.recipes.job_json import json_text

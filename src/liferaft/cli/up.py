@@ -28,13 +28,18 @@ from liferaft.cli.output import Json, printable, report
 from liferaft.cli.reloading import changed_files
 from liferaft.cli.up_data import DATA_DEFAULT, START_ANEW, Contents, UpData
 from liferaft.client.client import local_client
-from liferaft.client.settings import ADDRESS_DEFAULT, find_config, read_client_settings
+from liferaft.client.settings import (
+    ADDRESS_DEFAULT,
+    find_config,
+    read_client_settings,
+    read_settings,
+)
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Problem
 from liferaft.errors import AddressError, ConfigurationError
+from liferaft.node.config import FOR_DEVELOPMENT
 from liferaft.node.etcd_process import check_available
 from liferaft.node.loader import load_objects
-from liferaft.node.settings import FOR_DEVELOPMENT, read_settings
 from liferaft.operating_system import (
     IS_WINDOWS,
     existing_signals,

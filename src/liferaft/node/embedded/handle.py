@@ -9,12 +9,13 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.client.settings import CONFIG_VARIABLE
+from liferaft.client.node_settings import NodeSettings
+from liferaft.client.settings import CONFIG_VARIABLE, read_settings
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, StubClosed, UsageError
+from liferaft.node.config import node_config
 from liferaft.node.embedded.classes import source_of
 from liferaft.node.embedded.messages import Start
 from liferaft.node.embedded.process import NodeProcess, new_socket_path
-from liferaft.node.settings import NodeSettings, read_settings
 from liferaft.operating_system import refuse_on_windows
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
@@ -78,7 +79,7 @@ class Node:
         self._is_in_memory = "data" not in given
         self._socket_path = new_socket_path()
         self._settings = _completed(given, f"unix:{self._socket_path}", has_file=bool(config))
-        self._config = self._settings.node_config()
+        self._config = node_config(self._settings)
         address = parse_address(self._config.address)
         if address.kind == "tcp" and not address.port:
             raise ConfigurationError(

@@ -10,8 +10,8 @@ import msgspec
 from typing_extensions import TypeForm
 
 from liferaft import errors
+from liferaft.client.node_settings import NodeSettings
 from liferaft.node.embedded.classes import ClassSource
-from liferaft.node.settings import NodeSettings
 
 MessageT = TypeVar("MessageT")
 

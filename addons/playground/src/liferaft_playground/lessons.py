@@ -14,7 +14,9 @@ from typing import Final, Literal
 import msgspec
 
 from liferaft.errors import ConfigurationError
-from liferaft.playground.actions import (
+from liferaft.raft.state import Leader
+from liferaft.recipes.todo import TodoList
+from liferaft_playground.actions import (
     Action,
     Block,
     Call,
@@ -31,10 +33,8 @@ from liferaft.playground.actions import (
     TakeSnapshot,
     TimeOut,
 )
-from liferaft.playground.simulation import SETTINGS, Simulation
-from liferaft.playground.traffic import DELAY_MAX, Flight
-from liferaft.raft.state import Leader
-from liferaft.recipes.todo import TodoList
+from liferaft_playground.simulation import SETTINGS, Simulation
+from liferaft_playground.traffic import DELAY_MAX, Flight
 
 Part = Literal[
     ClientName,
@@ -780,7 +780,7 @@ LESSONS: Final = (
 def lesson_of(run: Run, cls: type) -> Lesson:
     """Return the lesson of a run; raises `ConfigurationError` if there is none."""
     if cls is not TodoList:
-        raise ConfigurationError("the lessons need the to-do list: run `liferaft playground`")
+        raise ConfigurationError("the lessons need the to-do list: run `make playground`")
     if run.lesson > len(LESSONS) or run.rule_off not in ("", LESSONS[run.lesson - 1].rule):
         raise ConfigurationError("there is no such lesson")
     return LESSONS[run.lesson - 1]

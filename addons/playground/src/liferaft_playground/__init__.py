@@ -1,7 +1,7 @@
 """Raft in the browser: real nodes on a simulated network, which a reader watches and breaks.
 
 `Playground` controls a `SimulatedCluster` with three clients. It does no I/O, so the same class
-runs behind `liferaft playground` and in a worker of the browser (`tools/playground_site`). A `Run`
+runs behind `make playground` and in a worker of the browser (`tools/playground_site`). A `Run`
 describes everything that happened: a seed, and the actions with their virtual times. A link holds a
 run, and going back in time replays it.
 
@@ -22,7 +22,7 @@ modules further down in this list:
 The page also loads the components of the dashboard and the timeline of the simulator's report.
 """
 
-from liferaft.playground.actions import Run
-from liferaft.playground.control import Playground
+from liferaft_playground.actions import Run
+from liferaft_playground.control import Playground
 
 __all__ = ["Playground", "Run"]
