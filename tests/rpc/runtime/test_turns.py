@@ -493,6 +493,32 @@ async def test_a_blocking_method_reads_large_streams_of_its_own_object() -> None
         assert [1, 2] == [number async for number in stub.lookup(items_of(1, 2))]
 
 
+async def test_a_reader_whose_client_cancels_and_then_leaves_logs_no_error(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    class Slow(Table):
+        def read_later(self, blocks: Iterator[bytes]) -> None:
+            self.hang()
+            list(blocks)
+
+    table = Slow()
+    network = MemoryNetwork()
+    async with await liferaft.aserve(table, "memory:a", network=network):
+        stub: Any = await liferaft.aconnect(Slow, "memory:a", network=network)
+        call = asyncio.ensure_future(liferaft.acall(stub.read_later, one_and_no_end()))
+        await asyncio.to_thread(table.begun.wait)
+        call.cancel()
+        await asyncio.wait([call])
+        await liferaft.aclose(stub)
+        # After this handshake, the server has also seen the first client leave.
+        other = await liferaft.aconnect(Slow, "memory:a", network=network)
+        table.gate.set()
+        await liferaft.acall(other.finish)
+        await liferaft.aclose(other)
+
+    assert [] == caplog.messages
+
+
 async def test_a_second_reader_of_a_stream_gets_an_additional_thread() -> None:
     class Plain(Table):
         def echo(self, number: int) -> int:

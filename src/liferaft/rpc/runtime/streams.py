@@ -480,7 +480,8 @@ class ServedStreams:
 
     def fail(self, reason: BaseException) -> None:
         """Raise `reason` in everything that waits for an item, because the call ends early."""
-        self._failure = reason
+        if self._failure is None:  # The job knows the first reason, and would log another.
+            self._failure = reason
         self._progress.wake()
 
     def end(self) -> None:
