@@ -41,7 +41,7 @@ NEED_MORE_TOOLS = {
 
 LONGEST = (
     "tests/docs/test_site.py",
-    "tests/sim/test_actors.py",
+    "tests/tools/sim/test_actors.py",
     "tests/sim/test_random_faults.py",
     "tests/tools/chaos/test_",
 )

@@ -28,11 +28,11 @@ from liferaft.actors.worker.pages import PageCache
 from liferaft.actors.worker.room import Room as WorkerRoom
 from liferaft.client.client import default_clients
 from liferaft.replicated.blob import BlobMissing
-from liferaft.sim.checks.actors import check_store
-from liferaft.sim.restore import restore, take_backup
 from liferaft.testing import LocalActors, SimulatedCluster
 from tests.actors.harness import effects, script, scripted, simulated
 from tests.actors.store_bench import Bench, Hand, mail, report
+from tools.sim.checks.actors import check_store
+from tools.sim.restore import restore, take_backup
 
 
 class Scripted:

@@ -14,11 +14,11 @@ from liferaft.actors.session import POLL_SECONDS
 from liferaft.actors.store import ActorStore, ledger, overview, placement
 from liferaft.actors.worker.room import Room
 from liferaft.replicated.blob import LOADED, Blob, BlobMissing
-from liferaft.sim.checks.actors import check_store
 from liferaft.storage.blobs.values import id_of
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
 from tests.actors.store_bench import Bench, Hand, kinds, mail, report, timer
+from tools.sim.checks.actors import check_store
 
 LARGE = "x" * 10_000
 

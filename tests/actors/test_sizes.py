@@ -10,10 +10,10 @@ from liferaft.actors.store.ledger import ClassFigures, Space
 from liferaft.recipe_warnings import quota_warnings
 from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.replicated.state.field_check import FieldCheck
-from liferaft.sim.checks.actors import check_store
 from liferaft.testing.simulated import SimulatedCluster
 from tests.actors.harness import Probe, simulated
 from tests.actors.store_bench import Bench, Hand, mail, sent, timer
+from tools.sim.checks.actors import check_store
 
 
 def pages(count: int, size_bytes: int) -> MailEffects:

@@ -30,8 +30,8 @@ from liferaft.actors.store import admission, clients
 from liferaft.recipes import Lost
 from liferaft.replicated.hosted_object import GAUGES_MAX
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.sim.checks.actors import check_store, unfinished_work
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report, sent, timer, wait
+from tools.sim.checks.actors import check_store, unfinished_work
 
 
 def test_a_repeated_batch_adds_no_mail(bench: Bench) -> None:

@@ -31,8 +31,8 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.store import clients, failed
 from liferaft.recipes import Lost
-from liferaft.sim.checks.actors import check_store
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report, sent, timer, wait
+from tools.sim.checks.actors import check_store
 
 # Few values, so that numbers and ids often collide.
 small = st.integers(0, 3)

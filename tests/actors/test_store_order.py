@@ -5,9 +5,9 @@ import pytest
 from liferaft import BadInput
 from liferaft.actors.mail import Failed, GivenBack, MailEffects, MailRequest, Slots
 from liferaft.actors.store import failed, mailboxes
-from liferaft.sim.checks.actors import check_store
 from liferaft.types import Deleted
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report, timer
+from tools.sim.checks.actors import check_store
 
 DELETION = MailEffects(is_deleted=True)
 

@@ -24,13 +24,13 @@ import uvloop
 
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.processes import LocalCluster, free_addresses
 from tests.cluster.latency_probes import Interval, merged, onlooker
+from tools.sim.dictionary import Dictionary
 
 VALUE_BYTES = 1024
 LANES = 64
-OBJECT = "liferaft.sim.dictionary:Dictionary"
+OBJECT = "tools.sim.dictionary:Dictionary"
 
 
 class Load:

@@ -6,9 +6,9 @@ import pytest
 
 import liferaft
 from liferaft.errors import InvalidArgument
-from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
+from tools.sim.dictionary import Dictionary
 
 SLOW = Conditions(bytes_per_second=1_000_000)
 

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.check.history import Operation
-from liferaft.check.linearizability import Outcome
-from liferaft.check.reading import read_history
+from tools.check.history import Operation
+from tools.check.linearizability import Outcome
+from tools.check.reading import read_history
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/testing/linearizability-checker.md").read_text(
     encoding="utf-8"

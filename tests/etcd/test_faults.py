@@ -11,10 +11,10 @@ import pytest
 from grpclib import GRPCError
 from grpclib.exceptions import StreamTerminatedError
 
-from liferaft.check.recorder import HistoryRecorder
 from liferaft.cli import main
 from liferaft.etcd.messages import pb
 from tests.etcd.harness import Client, EtcdCluster, connected, eventually
+from tools.check.recorder import HistoryRecorder
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

@@ -5,11 +5,11 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
-from liferaft.check.history import HistoryError
-from liferaft.check.linearizability import check
-from liferaft.check.models import MODELS
-from liferaft.check.reading import read_history
 from tests.fuzz.target import Target
+from tools.check.history import HistoryError
+from tools.check.linearizability import check
+from tools.check.models import MODELS
+from tools.check.reading import read_history
 
 _directory = tempfile.TemporaryDirectory()
 atexit.register(_directory.cleanup)

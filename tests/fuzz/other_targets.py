@@ -19,10 +19,10 @@ from liferaft.replicated.snapshot import SectionKind, read_sections, write_secti
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.settings import parse_peers
-from liferaft.sim.dictionary import Dictionary
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.frames import joined
 from tests.fuzz.target import Broken, Target, join, pieces
+from tools.sim.dictionary import Dictionary
 
 SESSION = b"s" * 16
 NO_SNAPSHOT = (DamagedSnapshot, ConfigurationError)

@@ -12,10 +12,10 @@ from liferaft.recipes.counter import Counter
 from liferaft.recipes.queue import DEAD_SECONDS, JobQueue
 from liferaft.recipes.quota import text_bytes
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.checks.quotas import check_quotas
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.testing.clock import ManualClock
 from tests.recipes.harness import refused
+from tools.sim.checks.quotas import check_quotas
 
 
 def close_quota(stub: Any) -> None:

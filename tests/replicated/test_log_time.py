@@ -8,13 +8,13 @@ import liferaft
 from liferaft.replicated.log_time import LeaderClock, LogTime
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.sessions import SESSION_IDLE_MAX
-from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_coordinator import administer
 from tests.replicated.lease_lock import Held, LeaseLock, LockTaken
 from tests.replicated.schedules.harness import until
 from tests.stubs import stub_of
+from tools.sim.dictionary import Dictionary
 
 YEAR = 365 * 86_400.0
 

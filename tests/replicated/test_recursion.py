@@ -7,9 +7,9 @@ from liferaft.recipes.todo import TodoList
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.recursion import RECURSIVE_IN_RECIPES, recursive_methods
 from liferaft.replicated.versions.determinism import check_deterministic
-from liferaft.sim.dictionary import Dictionary
 from tests.replicated.commands import ALICE, Log, failure_of
 from tests.replicated.lease_lock import LeaseLock
+from tools.sim.dictionary import Dictionary
 
 
 class Book:

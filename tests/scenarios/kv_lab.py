@@ -13,9 +13,6 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft import query
-from liferaft.check.history import Operation
-from liferaft.check.linearizability import Outcome, check
-from liferaft.check.models import KeyValue as KeyValueModel
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import Overloaded
 from liferaft.raft.config import RaftConfig
@@ -24,6 +21,9 @@ from liferaft.raft.types import NodeId
 from liferaft.sim.environment.network import FAIR, Conditions
 from liferaft.sim.world import DATA, Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tools.check.history import Operation
+from tools.check.linearizability import Outcome, check
+from tools.check.models import KeyValue as KeyValueModel
 
 CALL_TIMEOUT: Final = 60.0
 """The timeout in virtual seconds; long enough that a client retries until it gets a reply."""

@@ -12,9 +12,9 @@ from liferaft.cluster.admin.service import AdminService
 from liferaft.errors import Overloaded
 from liferaft.raft.config import RaftConfig
 from liferaft.sim.environment.network import Conditions
-from liferaft.sim.faults.conditions import Cloud, lasting
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tools.sim.faults.conditions import Cloud, lasting
 
 DEFAULTS = Settings(segment_bytes=1024 * 1024)
 WORST = Cloud(round_trip=0.3, sync=0.4)

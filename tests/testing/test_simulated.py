@@ -9,10 +9,10 @@ import liferaft
 from examples.bank.bank import Bank, InsufficientFunds
 from liferaft.errors import ConfigurationError, InvariantViolated, NoLeader
 from liferaft.recipes.todo import Todo, TodoList
-from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
 from tests.sim.banks import NondeterministicBank
 from tests.stubs import stub_of
+from tools.sim.dictionary import Dictionary
 
 
 class AsyncBank(Protocol):

@@ -39,12 +39,12 @@ from liferaft.api import aclose, aconnect
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import Unreachable
 from liferaft.replicated.node_factory import replicated_node
-from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.environment.loop import WALL_START, run_simulated, running_loop
 from liferaft.storage.disk import SystemDisk
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Transport
 from liferaft.transport.stream import FRAME_TIMEOUT, StreamListener, StreamShares, StreamTransport
+from tools.sim.dictionary import Dictionary
 
 BUDGETS: Final = Path(__file__).with_name("budgets.json")
 MARGIN: Final = 0.03

@@ -12,12 +12,12 @@ from typing import Final
 
 import msgspec
 
-from liferaft.check.history import Operation
-from liferaft.check.linearizability import Outcome, check
-from liferaft.check.models import KeyValue
 from liferaft.demo.verification import PROBLEMS_MAX, ClientResults, NodeView, find_problems
 from liferaft.raft.types import NodeId
 from tools.chaos.history import Call
+from tools.check.history import Operation
+from tools.check.linearizability import Outcome, check
+from tools.check.models import KeyValue
 
 WRITES = ("add", "put")
 

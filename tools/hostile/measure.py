@@ -21,13 +21,13 @@ from liferaft.errors import LiferaftError
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.child import ChildProcess
 from liferaft.rpc.wire.codec import encode
-from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.processes import LocalCluster, free_addresses
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.stream import LARGE_FRAMES_MAX
 from liferaft.transport.tls import Tls
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 from tools.processes import resident_bytes
+from tools.sim.dictionary import Dictionary
 
 NAME: Final = "Pairs"
 """The name of the served object."""
@@ -204,7 +204,7 @@ async def _serve(name: str, *, has_tls: bool) -> AsyncIterator[_Attacked]:
         return
     if ATTACKS[name].is_for_nodes:
         async with LocalCluster(
-            3, objects=[f"{NAME}=liferaft.sim.dictionary:Dictionary"]
+            3, objects=[f"{NAME}=tools.sim.dictionary:Dictionary"]
         ) as cluster:
             status = await cluster.wait_leader()
             leader = status.node_id
@@ -249,7 +249,7 @@ async def _secure_node(folder: Path) -> AsyncIterator[_Attacked]:
     await run("init", f"n1={address}", "--client=former", "--client=normal")
     command = ["sh", "-c", f'ulimit -n {FEW_FILES} && exec "$@"', "sh", *liferaft, "node"]
     command += [f"--config={folder}/cluster/n1/liferaft.toml", f"--http-listen={http}"]
-    command += [f"--object={NAME}=liferaft.sim.dictionary:Dictionary"]
+    command += [f"--object={NAME}=tools.sim.dictionary:Dictionary"]
     log = folder / "node.log"
     node = await ChildProcess.start(command, log=log)
     try:

@@ -21,24 +21,16 @@ from liferaft.cluster.status.observer import DriverTurn
 from liferaft.errors import InvariantViolated, LiferaftError, Removed
 from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
-from liferaft.sim.checks.blobs import BLOB_MARKS
 from liferaft.sim.checks.coverage import MARKS, Coverage
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
-from liferaft.sim.checks.releases import TALLY
 from liferaft.sim.checks.replicas import compare_replicas
 from liferaft.sim.checks.violation import PropertyViolated, violated_property
-from liferaft.sim.costly import COSTLY, Costly
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
-from liferaft.sim.faults.blobs import draw_damage
-from liferaft.sim.faults.conditions import SEGMENT_BYTES, draw_conditions, draw_timing
-from liferaft.sim.faults.deployments import draw_deployments, finish_deployment
 from liferaft.sim.faults.membership import draw_changes
-from liferaft.sim.faults.queries import draw_queries
 from liferaft.sim.faults.schedule import FaultInjector, draw_schedule
 from liferaft.sim.faults.upgrades import draw_upgrades
 from liferaft.sim.options import FaultStep, SimulationOptions, checked
-from liferaft.sim.recipes import RecipeWorkload
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.workloads import (
     BuiltinWorkload,
@@ -48,6 +40,14 @@ from liferaft.sim.workloads import (
     user_workload,
 )
 from liferaft.sim.world import World
+from tools.sim.checks.blobs import BLOB_MARKS
+from tools.sim.checks.releases import TALLY
+from tools.sim.costly import COSTLY, Costly
+from tools.sim.faults.blobs import draw_damage
+from tools.sim.faults.conditions import SEGMENT_BYTES, draw_conditions, draw_timing
+from tools.sim.faults.deployments import draw_deployments, finish_deployment
+from tools.sim.faults.queries import draw_queries
+from tools.sim.recipes import RecipeWorkload
 
 
 class SimulationResult(msgspec.Struct, frozen=True):

@@ -31,9 +31,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
-from liferaft.check.history import Operation
-from liferaft.check.linearizability import Outcome, check
-from liferaft.check.models import KeyValue as KeyValueModel
 from liferaft.errors import (
     ConfigurationError,
     ConnectionLost,
@@ -51,12 +48,15 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.checks.releases import TALLY, Releases
 from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.tally import Tally
 from liferaft.sim.world import World
+from tools.check.history import Operation
+from tools.check.linearizability import Outcome, check
+from tools.check.models import KeyValue as KeyValueModel
+from tools.sim.checks.releases import TALLY, Releases
+from tools.sim.dictionary import Dictionary
+from tools.sim.tally import Tally
 
 CALL_TIMEOUT: Final = 3.0
 """Default timeout of a call, in seconds. If a command times out, its outcome is unknown."""

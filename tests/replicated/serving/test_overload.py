@@ -11,9 +11,9 @@ import pytest
 
 from liferaft.errors import LiferaftError, Overloaded
 from liferaft.raft.config import RaftConfig
-from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tools.sim.dictionary import Dictionary
 
 SLOW = Settings(
     raft=RaftConfig(append_bytes_max=512, inflight_messages_max=1), segment_bytes=1024 * 1024

@@ -15,11 +15,11 @@ from liferaft.rpc.runtime import call_queue, driver
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from liferaft.transport.frames import joined
 from tests.rpc.manual_client import INCREMENT, INTERFACE, ManualClient
+from tools.sim.dictionary import Dictionary
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -2,13 +2,13 @@
 
 from pathlib import Path
 
-from liferaft.check.linearizability import Outcome, check
-from liferaft.check.models import KeyValue
-from liferaft.check.reading import read_history
 from liferaft.demo.verification import NodeView
 from liferaft.recipes.todo import Item
 from tools.chaos.checks import CheckResult, check_round, client_results_of, tally, write_times
 from tools.chaos.history import Call, write_history
+from tools.check.linearizability import Outcome, check
+from tools.check.models import KeyValue
+from tools.check.reading import read_history
 
 NODES = ("n1", "n2", "n3")
 MILK = Item(1, "milk", "", 0.0)

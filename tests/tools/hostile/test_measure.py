@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from liferaft import api, astatus
-from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.processes import LocalCluster
 from tools.hostile.attacks import Attacker, Target
 from tools.hostile.measure import GROWTH_BYTES_MAX, Outcome, measure, table
 from tools.processes import resident_bytes
+from tools.sim.dictionary import Dictionary
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -22,7 +22,7 @@ MESSAGES = 2_000
 
 async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
     """A node may drop these messages, but it must keep working."""
-    async with LocalCluster(3, objects=["KeyValue=liferaft.sim.dictionary:Dictionary"]) as cluster:
+    async with LocalCluster(3, objects=["KeyValue=tools.sim.dictionary:Dictionary"]) as cluster:
         before = await cluster.wait_leader()
         memory_before = resident_bytes(cluster.pid(before.node_id))
         host, _, port = cluster.addresses[before.node_id].rpartition(":")

@@ -90,7 +90,7 @@ class Ledger(StatePart):
     """The quotas for memory and disk, the figures of each class, and the source of ids.
 
     Invariant: the used bytes and the counts equal a recount of the items in the other parts.
-    `sim.checks.actors` checks that.
+    `tools.sim.checks.actors` checks that.
     """
 
     def __init__(self, inline_bytes_max: int) -> None:

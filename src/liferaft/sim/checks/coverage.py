@@ -46,8 +46,8 @@ from liferaft.raft.messages import (
 )
 from liferaft.raft.state import Leader
 from liferaft.raft.types import NodeId
-from liferaft.sim.checks.blobs import BLOB_MARKS
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
+from tools.sim.checks.blobs import BLOB_MARKS
 
 SNAPSHOT_MARKS: Final = (
     "a snapshot is taken",
