@@ -20,10 +20,10 @@ help: ## List the targets
 demo: $(VENV)/.cli $(if $(DASHBOARD),$(VENV)/.http) ## Run three nodes and four clients, kill the leader, and check the result
 	@$(BIN)/liferaft demo $(if $(DASHBOARD),--dashboard)
 	@printf '%s\n' '' 'To try next, after `. $(BIN)/activate`:' \
-	  '  make demo DASHBOARD=1                   watch the same run in the browser' \
-	  '  liferaft demo --keep                    keep the cluster, and call it yourself' \
-	  '  liferaft sim --seed 1 --trace run.html  simulate faults; open run.html in a browser' \
-	  '  python examples/todo_rpc/server.py      share a to-do list (examples/todo_rpc/README.md)' \
+	  '  make demo DASHBOARD=1                          watch the same run in the browser' \
+	  '  liferaft demo --keep                           keep the cluster, and call it yourself' \
+	  '  python -m tools.sim --seed 1 --trace run.html  simulate faults; open run.html in a browser' \
+	  '  python examples/todo_rpc/server.py             share a to-do list (examples/todo_rpc/README.md)' \
 	  'The tutorial takes five minutes: docs/tutorial/remote-object.md'
 
 test: lint-quick ## Quick static checks, the fast tests, and a sample of the slow ones

@@ -35,9 +35,9 @@ BATCH = 40
 """Seeds between two checks of the time limit."""
 JOBS = str(len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count())
 WORKLOADS = {
-    "to-do list and dictionary": "",
-    "recipes": "--recipe all",
-    "bank": "examples.bank.bank:Bank --workload examples.bank.bank:workload"
+    "to-do list and dictionary": "tools.sim",
+    "recipes": "tools.sim --recipe all",
+    "bank": "liferaft sim examples.bank.bank:Bank --workload examples.bank.bank:workload"
     " --invariant examples.bank.bank:no_money_lost",
 }
 FIGURES = ("seeds", "virtual_hours", "events", "elections", "applied")
@@ -71,9 +71,9 @@ def _clusters(seconds: float) -> bool:
     batches = itertools.cycle(itertools.product(("3", "5", "4", "7"), WORKLOADS))
     while time.monotonic() < end:
         nodes, name = next(batches)
-        words = ["liferaft", "sim", *WORKLOADS[name].split(), "--nodes", nodes]
+        words = [*WORKLOADS[name].split(), "--nodes", nodes]
         words += ["--first-seed", str(first), "--seeds", str(BATCH), "--jobs", JOBS]
-        print("--", *words, flush=True)  # noqa: T201
+        print("-- python -m", *words, flush=True)  # noqa: T201
         command = [sys.executable, "-m", *words, "--json"]
         result = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout)
         totals[name].update({figure: result[figure] for figure in FIGURES})

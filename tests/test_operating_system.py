@@ -167,13 +167,11 @@ for _ in range(2):
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.parametrize(
-    "arguments", [(), ("counter:Counter", "--workload", "counter:work"), ("--jobs", "2")]
-)
-def test_the_simulator_runs_on_windows(arguments: tuple[str, ...], tmp_path: Path) -> None:
-    command = ("-m", "liferaft", "sim", "--seeds", "2", "--seconds", "2", *arguments)
+@pytest.mark.parametrize("jobs", ["1", "2"])
+def test_the_simulator_runs_on_windows(jobs: str, tmp_path: Path) -> None:
+    command = f"sim counter:Counter --workload counter:work --seeds 2 --seconds 2 --jobs {jobs}"
 
-    done = run_on(WINDOWS, tmp_path, *command)
+    done = run_on(WINDOWS, tmp_path, "-m", "liferaft", *command.split())
 
     assert 0 == done.returncode, done.stdout + done.stderr
 

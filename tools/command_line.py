@@ -2,11 +2,15 @@
 
 import sys
 from collections.abc import Sequence
+from typing import Final
 
 from cyclopts import App, CycloptsError
 
 from liferaft.cli.exits import ExitStatus, message_of, status_of
 from liferaft.errors import LiferaftError
+
+UNDECIDED: Final = 3
+"""The exit status of a check that has reached its time limit or its memory limit."""
 
 
 def run_app(app: App, arguments: Sequence[str]) -> int:

@@ -31,7 +31,6 @@ MODULES: Final = (
     "liferaft.http",
     "liferaft.dashboard",
     "liferaft.etcd",
-    "liferaft.check",
 )
 PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}
 

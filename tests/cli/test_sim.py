@@ -32,6 +32,8 @@ def small(counter):
 """
 """A user's module with an invariant that is violated soon."""
 
+BANK = "sim examples.bank.bank:Bank --workload examples.bank.bank:workload"
+
 USER = "sim counter_of_a_user:Counter --workload counter_of_a_user:workload"
 USER += " --invariant counter_of_a_user:small"
 
@@ -71,7 +73,7 @@ def commands_in(text: str) -> list[str]:
 
 
 def test_one_seed_prints_its_digest(capsys: pytest.CaptureFixture[str]) -> None:
-    status = run(shlex.split("sim --seed 3 --seconds 2"))
+    status = run(shlex.split(f"{BANK} --seed 3 --seconds 2"))
 
     assert (0, 1) == (
         status,
@@ -80,9 +82,9 @@ def test_one_seed_prints_its_digest(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_json_has_the_same_digest(capsys: pytest.CaptureFixture[str]) -> None:
-    run(shlex.split("sim --seed 3 --seconds 2"))
+    run(shlex.split(f"{BANK} --seed 3 --seconds 2"))
     printed = capsys.readouterr().out
-    report = report_of("sim --seed 3 --seconds 2 --json", capsys)
+    report = report_of(f"{BANK} --seed 3 --seconds 2 --json", capsys)
 
     assert f"digest {report['digest']}" in printed.splitlines()
 
@@ -90,7 +92,7 @@ def test_json_has_the_same_digest(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.slow
 @pytest.mark.processes
 def test_the_result_does_not_depend_on_the_hash_seed() -> None:
-    one, other = (liferaft("sim --seed 3 --json", hash_seed=seed) for seed in ("1", "2"))
+    one, other = (liferaft(f"{BANK} --seed 3 --json", hash_seed=seed) for seed in ("1", "2"))
 
     assert (0, "") == (one[0], one[2])
     assert one == other
@@ -98,7 +100,7 @@ def test_the_result_does_not_depend_on_the_hash_seed() -> None:
 
 @pytest.mark.slow
 def test_the_summary_of_several_seeds(capsys: pytest.CaptureFixture[str]) -> None:
-    status = run(shlex.split("sim --seeds 3 --first-seed 5 --seconds 1"))
+    status = run(shlex.split(f"{BANK} --seeds 3 --first-seed 5 --seconds 1"))
     printed = capsys.readouterr()
 
     assert 0 == status
@@ -110,7 +112,7 @@ def test_the_summary_of_several_seeds(capsys: pytest.CaptureFixture[str]) -> Non
 @pytest.mark.slow
 @pytest.mark.processes
 def test_two_jobs_give_the_same_digest_as_one() -> None:
-    one, two = (liferaft(f"sim --seeds 4 --seconds 1 --jobs {jobs} --json") for jobs in (1, 2))
+    one, two = (liferaft(f"{BANK} --seeds 4 --seconds 1 --jobs {jobs} --json") for jobs in (1, 2))
 
     assert (0, 0) == (one[0], two[0])
     assert json.loads(one[1]) == json.loads(two[1])
@@ -118,7 +120,7 @@ def test_two_jobs_give_the_same_digest_as_one() -> None:
 
 def test_events_are_written_as_lines_of_json(tmp_path: Path) -> None:
     file = tmp_path / "events.ndjson"
-    status = run([*shlex.split("sim --seed 3 --seconds 2 --events"), str(file)])
+    status = run([*shlex.split(f"{BANK} --seed 3 --seconds 2 --events"), str(file)])
     lines = [json.loads(line) for line in file.read_text().splitlines()]
     state = {"name", "nid", "time", "term", "vote", "commit", "role", "log", "conf"}
     message = {"type", "term", "from", "to", "entries", "logTerm", "index", "commit", "vote"}
@@ -136,16 +138,16 @@ def test_events_are_written_as_lines_of_json(tmp_path: Path) -> None:
 def test_recording_a_run_does_not_change_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    plain = report_of("sim --seed 3 --seconds 2 --json", capsys)
+    plain = report_of(f"{BANK} --seed 3 --seconds 2 --json", capsys)
     files = f"--events {tmp_path / 'e'} --trace {tmp_path / 't.html'}"
-    watched = report_of(f"sim --seed 3 --seconds 2 --json {files}", capsys)
+    watched = report_of(f"{BANK} --seed 3 --seconds 2 --json {files}", capsys)
 
     assert plain == watched
 
 
 def test_a_trace_is_an_html_page(tmp_path: Path) -> None:
     file = tmp_path / "out.html"
-    status = run([*shlex.split("sim --seed 3 --seconds 2 --trace"), str(file)])
+    status = run([*shlex.split(f"{BANK} --seed 3 --seconds 2 --trace"), str(file)])
 
     assert 0 == status
     assert file.read_text(encoding="utf-8").startswith("<!doctype html>")
@@ -154,15 +156,16 @@ def test_a_trace_is_an_html_page(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ("sim --profile bad-luck", "unknown profile 'bad-luck'"),
-        ("sim --nodes 0", "nodes is 0: use 1 to 15"),
-        ("sim --trace out.html", "--trace describes a single run: also pass --seed"),
-        ("sim --events out.ndjson", "--events describes a single run: also pass --seed"),
-        ("sim --seed 1 --trace no/such/directory/out.html", "No such file or directory"),
-        ("sim --keep 1,x", "use numbers such as 1,4,9"),
+        (f"{BANK} --profile bad-luck", "unknown profile 'bad-luck'"),
+        (f"{BANK} --nodes 0", "nodes is 0: use 1 to 15"),
+        (f"{BANK} --trace out.html", "--trace describes a single run: also pass --seed"),
+        (f"{BANK} --events out.ndjson", "--events describes a single run: also pass --seed"),
+        (f"{BANK} --seed 1 --trace no/such/directory/out.html", "No such file or directory"),
+        (f"{BANK} --keep 1,x", "use numbers such as 1,4,9"),
         ("sim no.such.module:Bank --workload no.such.module:w", "there is no module"),
-        ("sim --workload a:b", "needs a class"),
-        ("sim --seed one", "one"),
+        ("sim", "liferaft sim module:Class --workload module:function"),
+        ("sim examples.bank.bank:Bank", "needs a workload: use --workload module:name"),
+        (f"{BANK} --seed one", "one"),
     ],
 )
 def test_invalid_options_are_reported_on_one_line(
@@ -268,9 +271,9 @@ def small(counter):
 def test_statistics_of_raft_are_printed_only_on_request(
     seeds: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run(shlex.split(f"sim {seeds} --seconds 0.5"))
+    run(shlex.split(f"{BANK} {seeds} --seconds 0.5"))
     plain = capsys.readouterr().out
-    run(shlex.split(f"sim {seeds} --seconds 0.5 --verbose"))
+    run(shlex.split(f"{BANK} {seeds} --seconds 0.5 --verbose"))
 
     assert "election" not in plain
     assert "election" in capsys.readouterr().out

@@ -11,9 +11,9 @@ import pytest
 from grpclib import GRPCError
 from grpclib.exceptions import StreamTerminatedError
 
-from liferaft.cli import main
 from liferaft.etcd.messages import pb
 from tests.etcd.harness import Client, EtcdCluster, connected, eventually
+from tools.check.__main__ import main as check
 from tools.check.recorder import HistoryRecorder
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -93,8 +93,8 @@ async def test_the_history_is_linearizable_and_each_watch_is_complete(tmp_path: 
                 task.cancel()
 
     assert all(each == list(range(2, len(each) + 2)) for each in watched.values())
-    command = ["check", str(tmp_path / "history.jsonl"), "--model", "cas-register"]
-    assert 0 == await asyncio.to_thread(main.run, command)
+    command = [str(tmp_path / "history.jsonl"), "--model", "cas-register"]
+    assert 0 == await asyncio.to_thread(check, command)
 
 
 async def test_without_a_leader_only_serializable_reads_work() -> None:

@@ -41,7 +41,7 @@ class Mutant:
 
     `failure` is a number in docs/explanation/reliability.md. `test` is the name of a test function,
     with a prefix like that of `Edit.function` if it is ambiguous. If the test has parameters, it
-    must fail for one of them. `simulation` has the `SimulationOptions` that reveal the bug soonest.
+    must fail for one of them. `simulation` has the `OwnOptions` that reveal the bug soonest.
     """
 
     def __init__(

@@ -30,9 +30,9 @@ PRELOADED = (
     "cyclopts",
     "hypothesis.stateful",
     "liferaft.api",
-    "liferaft.sim.run",
     "liferaft.testing.simulated",
     "pdb",
+    "tools.sim.run",
     "unittest.mock",
 )
 OPTIONS = (

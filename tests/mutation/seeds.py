@@ -8,10 +8,11 @@ longer, until `python -m tests.mutation.seeds` has recorded them again.
 import json
 from pathlib import Path
 
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed, run_seed
+from liferaft.sim.run import SimulationFailed
 from tests.mutation.catalog import ALL
 from tests.mutation.mutant import Mutant, applied
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 SEEDS_MAX = 400
 SIMULATED = [mutant for mutant in ALL if mutant.simulation is not None]
@@ -19,8 +20,8 @@ FILE = Path(__file__).with_name("seeds.json")
 KNOWN: dict[str, int] = json.loads(FILE.read_text(encoding="utf-8"))
 
 
-def options_of(mutant: Mutant) -> SimulationOptions:
-    return SimulationOptions(**mutant.simulation or {})
+def options_of(mutant: Mutant) -> OwnOptions:
+    return OwnOptions(**mutant.simulation or {})
 
 
 def first_failure(mutant: Mutant) -> SimulationFailed:
@@ -28,7 +29,7 @@ def first_failure(mutant: Mutant) -> SimulationFailed:
     with applied(mutant):
         for seed in dict.fromkeys([KNOWN.get(mutant.name, 0), *range(SEEDS_MAX)]):
             try:
-                run_seed(seed, options_of(mutant))
+                simulate(seed, options_of(mutant))
             except SimulationFailed as failure:
                 return failure
     raise AssertionError(f"none of {SEEDS_MAX} seeds detects {mutant.name}")

@@ -5,12 +5,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import run_seed
 from tests.mutation.catalog import ALL, MUTANTS
 from tests.mutation.mutant import ROOT, Edit, Mutant, applied
 from tests.mutation.runner import RunTests, pytest_id, runner
 from tests.mutation.seeds import KNOWN, SIMULATED, first_failure, options_of
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 PARTS = 4
 """All named tests together would be one test of minutes, which workers cannot share."""
@@ -89,11 +89,11 @@ def test_the_simulator_detects_the_mutant(mutant: Mutant) -> None:
     failure = first_failure(mutant)
 
     if failure.seed != KNOWN.get(mutant.name):
-        run_seed(failure.seed, options_of(mutant))  # the next test does not cover this seed
+        simulate(failure.seed, options_of(mutant))  # the next test does not cover this seed
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "options"), list(KNOWN_RUNS), ids=KNOWN_RUNS.values())
-def test_the_known_seeds_pass_without_mutants(seed: int, options: SimulationOptions) -> None:
+def test_the_known_seeds_pass_without_mutants(seed: int, options: OwnOptions) -> None:
     """Otherwise the failures above could have another cause than the mutant."""
-    run_seed(seed, options)
+    simulate(seed, options)

@@ -13,9 +13,11 @@ from liferaft.sim.checks.coverage import MARKS
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
 from liferaft.sim.faults import membership, upgrades
 from liferaft.sim.faults.schedule import KINDS
-from liferaft.sim.options import FaultStep, SimulationOptions
-from liferaft.sim.run import Simulation, SimulationResult, simulate
-from liferaft.sim.workloads import BuiltinWorkload
+from liferaft.sim.options import FaultStep
+from liferaft.sim.run import SimulationResult
+from tools.sim.builtin import BuiltinWorkload
+from tools.sim.options import OwnOptions
+from tools.sim.run import OwnSimulation, simulate
 
 SEEDS = 50
 """`make soak` runs more seeds."""
@@ -68,7 +70,7 @@ CAUSES = {
 
 def run(seed: int) -> SimulationResult:
     sizes = (3, 3, 5, 3, 4)
-    return simulate(seed, SimulationOptions(nodes=sizes[seed % len(sizes)], seconds=6.0))
+    return simulate(seed, OwnOptions(nodes=sizes[seed % len(sizes)], seconds=6.0))
 
 
 @pytest.mark.slow
@@ -91,7 +93,7 @@ def run_with(kinds: Sequence[str], seed: int) -> SimulationResult:
     """Inject these faults together, four times, instead of the drawn ones."""
     moments = itertools.product((1.0, 2.0, 3.0, 4.0), kinds)
     steps = tuple(FaultStep(number, at, kind) for number, (at, kind) in enumerate(moments))
-    options = SimulationOptions(
+    options = OwnOptions(
         nodes=(3, 5)[seed % 2], seconds=5.0, changes="no", commands_per_second=20.0, burst=1
     )
     with pytest.MonkeyPatch.context() as patch:
@@ -104,11 +106,11 @@ def seen_in(result: SimulationResult) -> set[str]:
 
 
 def test_the_schedules_have_every_kind_of_fault() -> None:
-    options = SimulationOptions()
+    options = OwnOptions()
     drawn = {
         step.kind
         for seed in range(200)
-        for step in Simulation(seed, options, BuiltinWorkload).schedule
+        for step in OwnSimulation(seed, options, BuiltinWorkload()).schedule
     }
 
     assert set() == {*KINDS, *membership.KINDS, *upgrades.KINDS} - drawn
@@ -137,4 +139,4 @@ def test_every_kind_of_fault_is_injected_and_nearly_every_mark_is_hit() -> None:
 @pytest.mark.slow
 def test_only_segments_whose_end_the_next_segment_confirms_are_damaged() -> None:
     """On a full disk the next segment may be empty; this seed once took it for a complete one."""
-    simulate(9319, SimulationOptions(nodes=5))
+    simulate(9319, OwnOptions(nodes=5))

@@ -7,12 +7,14 @@ import pytest
 from typing_extensions import override
 
 from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed, simulate
-from liferaft.sim.workloads import BuiltinWorkload, WorkloadClient
+from liferaft.sim.run import SimulationFailed
+from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import World
+from tools.sim.builtin import BuiltinWorkload
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
-SHORT = SimulationOptions(seconds=3.0)
+SHORT = OwnOptions(seconds=3.0)
 
 
 @pytest.mark.slow
@@ -34,9 +36,9 @@ def test_another_seed_gives_another_run() -> None:
 def test_a_run_does_not_depend_on_the_hash_seed() -> None:
     """Each process hashes strings differently, so this detects iteration over a set."""
     program = (
-        "from liferaft.sim.options import SimulationOptions\n"
-        "from liferaft.sim.run import simulate\n"
-        "print(simulate(3, SimulationOptions(seconds=3.0)).digest)"
+        "from tools.sim.options import OwnOptions\n"
+        "from tools.sim.run import simulate\n"
+        "print(simulate(3, OwnOptions(seconds=3.0)).digest)"
     )
     digests = {
         subprocess.run(
@@ -54,7 +56,7 @@ def test_a_run_does_not_depend_on_the_hash_seed() -> None:
 
 @pytest.mark.slow
 def test_a_cluster_without_faults_loses_nothing() -> None:
-    result = simulate(1, SimulationOptions(profile="calm", seconds=2.0))
+    result = simulate(1, OwnOptions(profile="calm", seconds=2.0))
 
     assert (0, 1, {}) == (result.outcomes["unknown"], result.elections, result.faults)
 
@@ -82,7 +84,7 @@ class ConcurrencyRecorder(BuiltinWorkload):
 @pytest.mark.parametrize(("burst", "most"), [(0, 1), (1, 1), (7, 7)])
 def test_a_client_makes_the_configured_number_of_concurrent_calls(burst: int, most: int) -> None:
     ConcurrencyRecorder.most = 0
-    options = SimulationOptions(seconds=2.0, profile="calm", clients=1, burst=burst)
+    options = OwnOptions(seconds=2.0, profile="calm", clients=1, burst=burst)
     result = simulate(1, options, workload=ConcurrencyRecorder)
 
     assert most == ConcurrencyRecorder.most
@@ -96,7 +98,7 @@ def test_some_runs_with_faults_use_concurrent_calls() -> None:
         ConcurrencyRecorder.most = 0
         simulate(
             seed,
-            SimulationOptions(seconds=0.5, clients=1, changes="no"),
+            OwnOptions(seconds=0.5, clients=1, changes="no"),
             workload=ConcurrencyRecorder,
         )
         found.add(ConcurrencyRecorder.most)
@@ -108,7 +110,7 @@ def test_some_runs_with_faults_use_concurrent_calls() -> None:
 def test_a_run_executes_only_the_selected_steps() -> None:
     whole = simulate(3, SHORT)
     kept = tuple(step.number for step in whole.schedule[1:3])
-    part = simulate(3, SimulationOptions(seconds=3.0, keep=kept))
+    part = simulate(3, OwnOptions(seconds=3.0, keep=kept))
 
     assert whole.schedule[1:3] == part.schedule
     assert whole.digest != part.digest
@@ -123,12 +125,12 @@ class FailsAtEnd(BuiltinWorkload):
 
 @pytest.mark.slow
 def test_a_failure_names_the_property_and_the_command_that_repeats_the_run() -> None:
-    options = SimulationOptions(profile="calm", seconds=1.0, nodes=5)
+    options = OwnOptions(profile="calm", seconds=1.0, nodes=5)
 
     with pytest.raises(SimulationFailed) as caught:
         simulate(17, options, workload=FailsAtEnd)
 
     assert "pessimism" == caught.value.violated_property
-    assert "repeat it: liferaft sim --seed 17 --nodes 5 --seconds 1 --profile calm" in str(
+    assert "repeat it: python -m tools.sim --seed 17 --nodes 5 --seconds 1 --profile calm" in str(
         caught.value
     )

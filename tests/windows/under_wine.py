@@ -40,6 +40,9 @@ class Box:
     def echo(self, text: str) -> str:
         return text
 
+async def work(box, random):
+    await box.swap(random.randbytes(8))
+
 class Slow:
     def sleep(self) -> None:
         print("sleeping", flush=True)
@@ -245,7 +248,9 @@ def test_a_server_survives_clients_that_reset_their_connections(folder: Folder) 
 
 
 def test_the_simulator_and_the_playground(folder: Folder) -> None:
-    folder.run("liferaft sim --seed 1 --seconds 1 --trace run.html")
+    folder.run(
+        "liferaft sim things:Box --workload things:work --seed 1 --seconds 1 --trace run.html"
+    )
 
     assert folder.start("liferaft playground", "http://").interrupt() in (0, 130)
 

@@ -28,7 +28,7 @@ from tools.chaos.requirements import Requirement, missing_requirements
 from tools.chaos.run import run_rounds
 from tools.chaos.soak import Soak
 from tools.chaos.sweep import Sweep, SweepOptions, calls_of
-from tools.command_line import run_app
+from tools.command_line import UNDECIDED, run_app
 
 _DEFAULTS: Final = ChaosOptions()
 _SWEEP: Final = SweepOptions(calls=())
@@ -212,7 +212,7 @@ async def _run(arguments: _Arguments, directory: Path | None, *, is_json: bool) 
             shutil.rmtree(place, ignore_errors=True)
     if not report.is_ok:
         return ExitStatus.NEGATIVE
-    return ExitStatus.UNDECIDED if doubts_of(report) else ExitStatus.OK
+    return UNDECIDED if doubts_of(report) else ExitStatus.OK
 
 
 def _execute(

@@ -3,7 +3,7 @@
 In addition to the checks of `liferaft.demo.verification` for the to-do list:
 
 - an item that was added after another was acknowledged comes after it in the list;
-- the reads and writes of keys are linearizable, as in `liferaft check --model kv`.
+- the reads and writes of keys are linearizable, as in `python -m tools.check --model kv`.
 """
 
 from collections import Counter

@@ -1,7 +1,7 @@
-"""A linearizability checker for any system. It does not depend on the rest of liferaft.
+"""A linearizability checker for any system. Only its command line imports liferaft.
 
 To check a system, record what its clients do with `HistoryRecorder`, read the file with
-`read_history`, and pass the operations and a `Model` to `check`. The command `liferaft check` does
+`read_history`, and pass the operations and a `Model` to `check`. `python -m tools.check` does
 the last two steps. `MODELS` has its built-in models by name.
 
     history           Operation, UNKNOWN, HistoryError

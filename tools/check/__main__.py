@@ -1,15 +1,17 @@
-"""`liferaft check`: decide whether a recorded history is linearizable."""
+"""`python -m tools.check`: decide whether a recorded history is linearizable."""
 
-import re
+import sys
 from collections.abc import Hashable, Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
-from cyclopts import Parameter
+from cyclopts import App, Parameter
 from cyclopts.validators import Number
 
-from liferaft.cli.exits import ExitStatus
+from liferaft.cli.exits import ExitStatus, message_of
+from liferaft.cli.snapshot import parse_memory
+from liferaft.cli.streams import escaping_output
 from liferaft.errors import ConfigurationError
 from tools.check.history import HistoryError, Operation, describe, location_of
 from tools.check.linearizability import Outcome, Verdict
@@ -18,6 +20,7 @@ from tools.check.model import Model
 from tools.check.models import MODELS
 from tools.check.page import HEADLINES, render_page
 from tools.check.reading import read_history
+from tools.command_line import UNDECIDED, run_app
 
 PREFIX_SHOWN_MAX: Final = 10
 """At most this many operations are printed from the end of the linearizable prefix."""
@@ -25,11 +28,7 @@ PREFIX_SHOWN_MAX: Final = 10
 _STATUS: Final = {
     Outcome.LINEARIZABLE: ExitStatus.OK,
     Outcome.VIOLATION: ExitStatus.NEGATIVE,
-    Outcome.UNDECIDED: ExitStatus.UNDECIDED,
-}
-
-_UNITS: Final = {"": 1, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12} | {
-    f"{letter}I": 1 << 10 * power for power, letter in enumerate("KMGT", 1)
+    Outcome.UNDECIDED: UNDECIDED,
 }
 
 
@@ -98,10 +97,12 @@ def check(
         memory_bytes = parse_memory(memory)
         operations = read_history(file)
         verdict = _search(checked, operations, file, timeout=timeout, memory_bytes=memory_bytes)
-    except HistoryError as error:
-        raise ConfigurationError(str(error)) from error
-    if html is not None:
-        html.write_text(render_page(verdict, operations, f"{file.name}: {model}"), encoding="utf-8")
+        if html is not None:
+            page = render_page(verdict, operations, f"{file.name}: {model}")
+            html.write_text(page, encoding="utf-8")
+    except (HistoryError, OSError) as error:
+        # After a traceback, the exit status would be 1, which means "not linearizable".
+        raise ConfigurationError(message_of(error)) from error
     if json:
         report = _report(verdict, operations)
         print(msgspec.json.encode(report, enc_hook=repr).decode())
@@ -128,15 +129,6 @@ def _parse_value(text: str) -> object:
     except (msgspec.DecodeError, RecursionError, UnicodeError):
         # Jepsen's histories write None as nil.
         return None if text == "nil" else text
-
-
-def parse_memory(text: str) -> int:
-    """Return the bytes of an option --memory."""
-    match = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?([KMGT]I?)?B?", text.strip().upper())
-    size = int(float(match[1]) * _UNITS[match[2] or ""]) if match else 0
-    if size < 1:
-        raise ConfigurationError(f"--memory is {text}: use a size such as 500MB or 2GiB")
-    return size
 
 
 def _search(
@@ -220,3 +212,21 @@ def _on(key: Hashable) -> str:
 
 def _operations(count: int) -> str:
     return f"{count} operation{'' if count == 1 else 's'}"
+
+
+APP: Final = App(
+    name="python -m tools.check",
+    default_command=check,
+    default_parameter=Parameter(negative=()),
+    version_flags=(),
+)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run a command line and return its exit status."""
+    with escaping_output():  # A history comes from other programs, and may have any character.
+        return run_app(APP, arguments)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,4 +1,4 @@
-"""The models of `liferaft check --model`: registers, key-value store, queue, lock and others.
+"""The models of the option `--model`: registers, key-value store, queue, lock and others.
 
 docs/guides/testing/linearizability-checker.md lists the operations of each. `model.Model` describes
 the methods.
@@ -697,4 +697,4 @@ MODELS: Final[Mapping[str, Callable[..., Model]]] = {
     "set": Set,
     "todo": TodoList,
 }
-"""The models by the names that `liferaft check --model` accepts."""
+"""The models by the names that `python -m tools.check --model` accepts."""

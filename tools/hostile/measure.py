@@ -203,9 +203,7 @@ async def _serve(name: str, *, has_tls: bool) -> AsyncIterator[_Attacked]:
                 yield node
         return
     if ATTACKS[name].is_for_nodes:
-        async with LocalCluster(
-            3, objects=[f"{NAME}=tools.sim.dictionary:Dictionary"]
-        ) as cluster:
+        async with LocalCluster(3, objects=[f"{NAME}=tools.sim.dictionary:Dictionary"]) as cluster:
             status = await cluster.wait_leader()
             leader = status.node_id
             others = tuple(node for node in cluster.nodes if node != leader)

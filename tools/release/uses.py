@@ -21,6 +21,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 import liferaft
@@ -40,6 +41,11 @@ class Tally:
         """Add an amount and return the sum."""
         self.value += amount
         return self.value
+
+
+async def add_some(tally: Any, random: Random) -> None:
+    """Make one step of a simulated client."""
+    await tally.add(random.randint(1, 9))
 
 
 def use_core() -> None:
@@ -67,7 +73,7 @@ def use_cli() -> None:
         assert "leader" in _run("status", address)
         _type_into_shell(address, b"Counter.add('visits', 0xFFFF)\r", until=b"65535")
     assert "03:00" in _run("cron", "report", "0 3 * * *", "--next", "1")
-    _run("sim", "--seed", "1", "--trace", "run.html")
+    _run("sim", "uses:Tally", "--workload", "uses:add_some", "--seed", "1", "--trace", "run.html")
     assert "<script" in Path("run.html").read_text(encoding="utf-8")
 
 

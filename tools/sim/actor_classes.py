@@ -1,4 +1,4 @@
-"""The actors that `tools.sim.actors` calls. They report to a `Witness`, which is outside the cluster."""
+"""The actors that `tools.sim.actors` calls. They report to a `Witness` outside the cluster."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The workload of actors, for `liferaft sim --recipe actors`.
+"""The workload of actors, for `python -m tools.sim --recipe actors`.
 
 The client machines call the classes of `actor_classes` through the stubs that ship. Workers are
 killed, paused, cut off and stopped, and their successors may run another release. Some runs have a
@@ -44,20 +44,20 @@ from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.typed_calls import acall
-from liferaft.sim import actor_classes as classes
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient, hosts_of, update_addresses
 from liferaft.sim.environment.loop import current_machine, running_loop
 from liferaft.sim.faults.clock import slow_and_isolated
 from liferaft.sim.worker import SimulatedWorker
-from liferaft.sim.workloads import check_history
-from liferaft.sim.world import World
 from tools.check.history import UNKNOWN, Operation
+from tools.sim import actor_classes as classes
 from tools.sim.actor_classes import AccountInCents, Chronicle, Journal, Recipient, Visit
+from tools.sim.builtin import check_history
 from tools.sim.checks.actors import unfinished_work
 from tools.sim.faults.blobs import damage_calm_leader, put_back_lost_blobs
 from tools.sim.restore import can_restore, restore, take_backup
 from tools.sim.scenario import Scenario, pause_client
+from tools.sim.world import OwnWorld
 
 RELEASES: Final = (
     classes.Account,
@@ -114,7 +114,7 @@ class ActorCalls(Scenario):
 
     hosted = ActorStore
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._witness = classes.Witness(
             self._require,
@@ -535,7 +535,7 @@ class ActorCalls(Scenario):
         tokens = [each.arguments["token"] for each in dead if each.method in ("receive", "pass_on")]
         if not self._has_poison and crashes >= CRASHES_MAX:
             # Faults can end the lease of each worker that takes a mail, as in
-            # `liferaft sim --recipe actors --nodes 1 --seconds 4 --seed 4620574`.
+            # `python -m tools.sim --recipe actors --nodes 1 --seconds 4 --seed 4620574`.
             dead = [each for each in dead if each.traceback]
         is_right = [each.method for each in dead] == ["poison"] * self._has_poison
         self._require(is_right, "dead letters", f"they are {dead}")

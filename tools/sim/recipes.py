@@ -1,4 +1,4 @@
-"""The workloads of the recipes, for `liferaft sim --recipe`.
+"""The workloads of the recipes, for `python -m tools.sim --recipe`.
 
 Three client machines run the helpers that ship, while the nodes have their usual faults. In
 addition, the machines are paused for longer than their leases, and their wall clocks jump. Each
@@ -40,13 +40,14 @@ from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import WALL_START, running_loop
-from liferaft.sim.options import Recipe
 from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import World
 from tools.sim.actors import ActorCalls
 from tools.sim.checks.actors import check_store
 from tools.sim.checks.quotas import check_quotas
+from tools.sim.options import Recipe
 from tools.sim.scenario import Scenario, pause_client
+from tools.sim.world import OwnWorld
 
 ItemT = TypeVar("ItemT")
 
@@ -64,7 +65,7 @@ class Locks(Scenario):
 
     hosted = Coordination
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._holders: list[tuple[str, str, Grant]] = []
         self._tokens: set[int] = {0}
@@ -147,7 +148,7 @@ class Keys(Scenario):
 
     hosted = KeyValue
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._revisions: dict[int, dict[str, str | None]] = {}
 
@@ -223,7 +224,7 @@ class Queue(Scenario):
 
     hosted = JobQueue
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._ids: dict[str, int] = {}
         self._last_unique: dict[str | None, int] = {}
@@ -354,7 +355,7 @@ class Runs(Scenario):
     )
     """The seconds between two runs, the time zone, and spellings of the expression."""
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._fired: list[_Fired] = []
         self._first = self._random.randrange(len(self.DEFINITIONS))
@@ -454,7 +455,7 @@ class Permits(Scenario):
 
     hosted = RateLimiter
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         # Single permits, shares, and shares whose permits have slots in common.
         self._limit, self._per = self._random.choice(((3, 0.5), (10, 2.0), (20, 1.0), (60, 1.0)))
@@ -498,7 +499,7 @@ class Counts(Scenario):
 
     hosted = counter.Counter
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         super().__init__(world, stack, outcomes)
         self._calls = 0
         self._results: set[int] = set()
@@ -590,6 +591,7 @@ class RecipeWorkload:
         return dict(sorted(self._outcomes.items()))
 
     def _start(self, world: World) -> None:
+        assert isinstance(world, OwnWorld)
         self._scenarios = [kind(world, self._stack, self._outcomes) for kind in self._kinds]
         self._machines = [SimulatedClient(world, f"machine-{n + 1}", 3.0) for n in range(MACHINES)]
         self._tasks = [

@@ -10,9 +10,10 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.world import DATA, World
 from liferaft.storage.directory import Identity
 from liferaft.storage.snapshots.restore import restore_backup
+from tools.sim.world import OwnWorld
 
 
-def can_restore(world: World) -> bool:
+def can_restore(world: OwnWorld) -> bool:
     """Return whether the checks of this world can follow a restore: only its state has changed."""
     members = world.members
     has_first_nodes = all(

@@ -16,6 +16,7 @@ from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World
+from tools.sim.world import OwnWorld
 
 
 class Scenario(ABC):
@@ -23,7 +24,7 @@ class Scenario(ABC):
 
     hosted: ClassVar[type]
 
-    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+    def __init__(self, world: OwnWorld, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
         self._world = world
         self._stack = stack
         self._outcomes = outcomes

@@ -12,7 +12,7 @@
     status, dashboard              show the health of a cluster
     upgrade, upgrade_check         show the version of the classes, and test a new class
     snapshot, wal, recover         work with data directories and backups
-    sim, check                     are for tests
+    sim                            tests a class on simulated clusters
     playground                     shows Raft in the browser
     certs, revoke                  create certificates and tokens, and lock a client out
     completion                     prints a script for the shell

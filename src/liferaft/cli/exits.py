@@ -47,8 +47,6 @@ class ExitStatus(IntEnum):
     """The arguments or the configuration are invalid. Nothing was executed."""
     UNREACHABLE = 3
     """No server could be reached, or the cluster has no leader."""
-    UNDECIDED = 3
-    """The time limit or the memory limit was reached. Only `liferaft check` uses this meaning."""
     UNKNOWN = 4
     """There was no reply in time. It is unknown whether the call was executed."""
     REFUSED = 5

@@ -65,8 +65,7 @@ COMMANDS: Final = {
     "wal": (DATA, "Inspect, verify and repair the log of a node."),
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),
     "playground": (TESTS, "Watch and break Raft in the browser, with lessons."),
-    "sim": (TESTS, "Simulate clusters with faults and check their safety properties."),
-    "check": (TESTS, "Check whether a recorded history is linearizable."),
+    "sim": (TESTS, "Test your class on simulated clusters with faults."),
     "completion": (OTHER, "Print a script with which your shell completes these commands."),
 }
 """Group and summary of each subcommand. Its function has the name of the subcommand."""

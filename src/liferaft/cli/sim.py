@@ -18,11 +18,11 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import replace_process
 from liferaft.sim.isolation import run_isolated
-from liferaft.sim.options import Changes, Recipe, SimulationOptions, checked
+from liferaft.sim.options import Changes, SimulationOptions, UserOptions, check_options
 from liferaft.sim.report.recording import Recording
 from liferaft.sim.report.timeline import RunSummary
 from liferaft.sim.run import SimulationFailed, SimulationResult
-from liferaft.sim.seeds import Outcome, SeedFailure, Summary, run_seeds
+from liferaft.sim.seeds import Outcome, RunSeed, SeedFailure, Summary, run_seeds
 from liferaft.sim.seeds import shrink as shrink_run
 
 FAILURES_SHOWN_MAX: Final = 3
@@ -53,6 +53,12 @@ class RunOptions:
 
     nodes: int = _DEFAULTS.nodes
     """Number of nodes of each cluster."""
+
+    clients: int = _DEFAULTS.clients
+    """Number of clients."""
+
+    commands_per_second: float = _DEFAULTS.commands_per_second
+    """Approximate number of calls of all clients together per virtual second."""
 
     seconds: float = _DEFAULTS.seconds
     """Duration of the faults, in virtual seconds."""
@@ -90,65 +96,62 @@ def sim(
     target: str = "",
     /,
     *,
-    runs: RunOptions | None = None,
-    clients: int = _DEFAULTS.clients,
-    commands_per_second: float = _DEFAULTS.commands_per_second,
-    burst: int = _DEFAULTS.burst,
-    recipe: Recipe | None = None,
     workload: str = "",
     invariant: list[str] | None = None,
+    burst: Positive = _DEFAULTS.burst,
+    runs: RunOptions | None = None,
 ) -> int:
-    """Simulate clusters with random faults, and check their safety properties.
+    """Run your class on simulated clusters with random faults, and check its invariants.
 
-    The exit status is 0 if all properties hold, and 1 if one was violated. The report names the
-    violation and a command that repeats the run.
+    Each run also checks that the replicas are equal, and the safety properties of Raft. The exit
+    status is 0 if all properties hold, and 1 if one was violated. The report names the violation
+    and a command that repeats the run.
 
     Parameters
     ----------
     target
-        Your own class, as module:Class. By default a to-do list and a key-value store are tested.
-    clients
-        Number of clients.
-    commands_per_second
-        Approximate number of calls of all clients together per virtual second.
-    burst
-        Number of calls that a client makes concurrently. 0 means one call in half of the runs, and
-        up to 20 in the others; with your own class or with --profile calm, 0 always means one.
-    recipe
-        Test a recipe and its helper, or all of them, also with paused clients.
+        Your class, as module:Class. Required.
     workload
-        For your own class: module:function of an async function that is called with a stub and a
-        random.Random, and makes one step of one client.
+        module:function of an async function that is called with a stub and a random.Random, and
+        makes one step of one client. Required.
     invariant
-        For your own class: module:function of a function that is called with a replica's object,
-        and raises or returns False if the object's state is wrong. Repeat the option for several.
+        module:function of a function that is called with a replica's object, and raises or returns
+        False if the object's state is wrong. Repeat the option for several.
+    burst
+        Number of steps that a client makes concurrently.
     """
-    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
-    runs = runs or RunOptions()
-    options = checked(
-        SimulationOptions(
-            nodes=runs.nodes,
-            clients=clients,
-            commands_per_second=commands_per_second,
-            burst=burst,
-            seconds=runs.seconds,
-            profile=runs.profile,
-            changes=runs.changes,
-            keep=_parse_keep(runs.keep),
-            recipe=recipe,
-            target=target,
-            workload=workload,
-            invariants=tuple(invariant or ()),
+    if not target:  # The parser's message for a missing argument would not say what to write.
+        raise ConfigurationError(
+            "name a class and an async function that calls it: liferaft sim module:Class"
+            " --workload module:function. See `liferaft sim --help`."
         )
+    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    _fix_hash_seed()
+    options = UserOptions(
+        target=target, workload=workload, invariants=tuple(invariant or ()), burst=burst
     )
-    if target:
-        _fix_hash_seed()
+    return run_simulations(run_isolated, runs or RunOptions(), options)
+
+
+def run_simulations(run: RunSeed, runs: RunOptions, options: SimulationOptions) -> int:
+    """Run the workload of `options` as `runs` says, print the result, and return the status."""
+    options = msgspec.structs.replace(
+        options,
+        nodes=runs.nodes,
+        clients=runs.clients,
+        commands_per_second=runs.commands_per_second,
+        seconds=runs.seconds,
+        profile=runs.profile,
+        changes=runs.changes,
+        keep=_parse_keep(runs.keep),
+    )
+    check_options(options)
     if runs.seed is not None:
-        return _run_one(runs.seed, runs, options)
+        return _run_one(run, runs.seed, runs, options)
     for name, path in (("--events", runs.events), ("--trace", runs.trace)):
         if path is not None:
             raise ConfigurationError(f"{name} describes a single run: also pass --seed")
-    return _run_many(runs, options)
+    return _run_many(run, runs, options)
 
 
 def _fix_hash_seed() -> None:
@@ -172,10 +175,10 @@ def _parse_keep(text: str) -> tuple[int, ...] | None:
         raise ConfigurationError(f"--keep is {text!r}: use numbers such as 1,4,9") from None
 
 
-def _run_one(seed: int, runs: RunOptions, options: SimulationOptions) -> int:
+def _run_one(run: RunSeed, seed: int, runs: RunOptions, options: SimulationOptions) -> int:
     recording = Recording(runs.events, runs.trace)
     # With --shrink the files describe the shortest run, so they are written at the end.
-    result = _recorded(seed, options, Recording() if runs.shrink else recording)
+    result = _recorded(run, seed, options, Recording() if runs.shrink else recording)
     if isinstance(result, SimulationResult):
         if runs.json:
             print(msgspec.json.encode(result).decode())
@@ -189,20 +192,18 @@ def _run_one(seed: int, runs: RunOptions, options: SimulationOptions) -> int:
         else:
             _print_violation(report, seed, result.violation, result.command)
         if runs.shrink and result.command:
-            options = _shrink(seed, options, result, report)
+            options = _shrink(run, seed, options, result, report)
     if runs.shrink and recording.observers:
-        _recorded(seed, options, recording)
+        _recorded(run, seed, options, recording)
     return ExitStatus.OK if isinstance(result, SimulationResult) else ExitStatus.NEGATIVE
 
 
 def _recorded(
-    seed: int, options: SimulationOptions, recording: Recording
+    run: RunSeed, seed: int, options: SimulationOptions, recording: Recording
 ) -> SimulationResult | SimulationFailed:
     """Run the seed, and write the recording even if a property is violated."""
     try:
-        result = run_isolated(
-            seed, options, observers=recording.observers, fault_log=recording.fault_log
-        )
+        result = run(seed, options, observers=recording.observers, fault_log=recording.fault_log)
     except SimulationFailed as failure:
         violated = failure.violated_property
         recording.finish(RunSummary(seed, failure.command, failure.violation, violated=violated))
@@ -211,10 +212,10 @@ def _recorded(
     return result
 
 
-def _run_many(runs: RunOptions, options: SimulationOptions) -> int:
+def _run_many(run: RunSeed, runs: RunOptions, options: SimulationOptions) -> int:
     report = _report_console()
     started_at = time.perf_counter()
-    summary = _run_all(runs, options, report)
+    summary = _run_all(run, runs, options, report)
     elapsed = time.perf_counter() - started_at
     if runs.json:
         print(msgspec.json.encode(summary).decode())
@@ -222,15 +223,17 @@ def _run_many(runs: RunOptions, options: SimulationOptions) -> int:
         _print_summary(Console(highlight=False), summary, elapsed, is_verbose=runs.verbose)
     seed = next((failure.seed for failure in summary.failures if failure.command), None)
     if runs.shrink and seed is not None:
-        again = _recorded(seed, options, Recording())
+        again = _recorded(run, seed, options, Recording())
         if isinstance(again, SimulationFailed) and again.command:
-            _shrink(seed, options, again, report)
+            _shrink(run, seed, options, again, report)
         else:
             report.print(f"seed {seed}: {_NOT_REPEATABLE}", soft_wrap=True)
     return ExitStatus.OK if summary.is_ok else ExitStatus.NEGATIVE
 
 
-def _run_all(runs: RunOptions, options: SimulationOptions, report: Console) -> Summary:
+def _run_all(
+    run: RunSeed, runs: RunOptions, options: SimulationOptions, report: Console
+) -> Summary:
     """Run all seeds and show the progress."""
     columns = (
         TextColumn("{task.description}"),
@@ -253,6 +256,7 @@ def _run_all(runs: RunOptions, options: SimulationOptions, report: Console) -> S
                     _print_violation(report, outcome.seed, outcome.violation, outcome.command)
 
         return run_seeds(
+            run,
             runs.first_seed,
             runs.seeds,
             options,
@@ -262,11 +266,11 @@ def _run_all(runs: RunOptions, options: SimulationOptions, report: Console) -> S
 
 
 def _shrink(
-    seed: int, options: SimulationOptions, failure: SimulationFailed, report: Console
+    run: RunSeed, seed: int, options: SimulationOptions, failure: SimulationFailed, report: Console
 ) -> SimulationOptions:
     """Search for a shorter run with the same violation, print it, and return its options."""
     report.print(f"seed {seed}: searching for a shorter run with the same violation ...")
-    shorter, shortest = shrink_run(seed, options, failure)
+    shorter, shortest = shrink_run(run, seed, options, failure)
     kept = "all" if shorter.keep is None else str(len(shorter.keep))
     report.print(f"remaining faults: {kept}")
     _print_violation(report, seed, shortest.violation, shortest.command)

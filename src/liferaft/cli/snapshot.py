@@ -1,6 +1,7 @@
 """`liferaft snapshot`: saves a backup of a running cluster, verifies, prints and restores it."""
 
 import asyncio
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -11,7 +12,6 @@ import msgspec
 from cyclopts import App, Parameter
 
 from liferaft.actors.dump import readable
-from liferaft.cli.check import parse_memory
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
@@ -47,6 +47,10 @@ LOST_SHOWN_MAX: Final = 20
 MEMORY_DEFAULT: Final = "256MiB"
 MEMORY_FACTOR: Final = 100
 """For each byte of the compressed state, decoding may take this many bytes besides `Memory`."""
+
+_UNITS: Final = {"": 1, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12} | {
+    f"{letter}I": 1 << 10 * power for power, letter in enumerate("KMGT", 1)
+}
 
 Memory = Annotated[
     str,
@@ -318,3 +322,12 @@ def _description(summary: BackupSummary) -> str:
         f" bytes, checksum {summary.checksum:08x}{values if summary.values else ''}; its voters"
         f" were {voters}"
     )
+
+
+def parse_memory(text: str) -> int:
+    """Return the bytes of an option --memory."""
+    match = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?([KMGT]I?)?B?", text.strip().upper())
+    size = int(float(match[1]) * _UNITS[match[2] or ""]) if match else 0
+    if size < 1:
+        raise ConfigurationError(f"--memory is {text}: use a size such as 500MB or 2GiB")
+    return size

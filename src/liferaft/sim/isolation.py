@@ -15,7 +15,7 @@ from typing import Final
 from liferaft.errors import LiferaftError
 from liferaft.operating_system import CAN_FORK, without_fork_warning
 from liferaft.sim.environment.fault_log import FaultLog
-from liferaft.sim.options import SimulationOptions
+from liferaft.sim.options import UserOptions
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed
 from liferaft.sim.workloads import user_workload
@@ -27,18 +27,17 @@ the real time. If the message is the same, two reruns are enough."""
 
 def run_isolated(
     seed: int,
-    options: SimulationOptions,
+    options: UserOptions,
     *,
     observers: Sequence[TurnObserver] = (),
     fault_log: FaultLog | None = None,
 ) -> SimulationResult:
     """Like `run_seed`, but in a new process; a failure that does not repeat has no `command`.
 
-    A run without a user's class needs no isolation. Observers collect their data in this process,
-    so a run with observers is not isolated either. Such a run must be the last in this process,
-    because it can leave state in the user's modules.
+    Observers collect their data in this process, so a run with observers is not isolated. Such a
+    run must be the last in this process, because it can leave state in the user's modules.
     """
-    if observers or not options.target:
+    if observers:
         return run_seed(seed, options, observers=observers, fault_log=fault_log)
     # Import the user's modules once, instead of in each forked process.
     user_workload(options.target, options.workload, options.invariants)
@@ -59,7 +58,7 @@ def run_isolated(
     raise outcome
 
 
-def _run_in_process(seed: int, options: SimulationOptions) -> SimulationResult | SimulationFailed:
+def _run_in_process(seed: int, options: UserOptions) -> SimulationResult | SimulationFailed:
     context = (
         multiprocessing.get_context("fork") if CAN_FORK else multiprocessing.get_context("spawn")
     )
@@ -82,7 +81,7 @@ def _run_in_process(seed: int, options: SimulationOptions) -> SimulationResult |
     return outcome if isinstance(outcome, SimulationResult) else SimulationFailed(seed, *outcome)
 
 
-def _run_and_report(seed: int, options: SimulationOptions, sender: Connection) -> None:
+def _run_and_report(seed: int, options: UserOptions, sender: Connection) -> None:
     # Let Ctrl-C end the child process without a traceback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     try:

@@ -5,8 +5,11 @@ from collections.abc import Sequence
 from typing import Final, Literal
 
 import msgspec
+from typing_extensions import override
 
 from liferaft.errors import ConfigurationError
+from liferaft.sim.checks.coverage import MARKS
+from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
 
 PROFILES: Final = ("mixed", "network", "process", "disk", "clock", "calm")
 """The names of the fault profiles. Each selects the kinds of faults to inject; "calm" has none."""
@@ -20,42 +23,40 @@ class FaultStep(msgspec.Struct, frozen=True):
     kind: str
 
 
-Recipe = Literal["all", "coordination", "kv", "queue", "schedule", "limiter", "counter", "actors"]
-
 Changes = Literal["no", "some", "all"]
 
 
 class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of one run. Together with a seed they determine the run.
 
-    Faults are injected for `seconds` of virtual time. Each client makes `burst` concurrent calls
-    and waits for all of them. With `burst=0`, about half of the runs have bursts of up to 20 calls;
-    calm runs and runs of a user's class have none.
+    Faults are injected for `seconds` of virtual time. Each client makes `burst` concurrent calls,
+    at least one, and waits for all of them.
 
     `keep` lists the steps of the fault schedule that are executed; None means all. `changes`
-    selects the runs that include membership changes, leadership transfers, upgrades and changes of
-    the hosted code: "no" (none), "some" (chosen by the seed) or "all". `target`, `workload` and
-    `invariants` name a user's own class and functions as `module:name`; if empty, the built-in ones
-    are used. `recipe` selects the workload of a recipe instead.
+    selects the runs that include membership changes, leadership transfers and upgrades: "no"
+    (none), "some" (chosen by the seed) or "all".
+
+    Each program that runs simulations has a subclass, whose fields select the workload.
     """
 
     nodes: int = 3
     clients: int = 4
     commands_per_second: float = 60.0
-    burst: int = 0
+    burst: int = 1
     seconds: float = 8.0
     profile: str = "mixed"
     changes: Changes = "some"
     keep: tuple[int, ...] | None = None
-    recipe: Recipe | None = None
-    target: str = ""
-    workload: str = ""
-    invariants: tuple[str, ...] = ()
 
     @property
-    def has_blobs(self) -> bool:
-        """Whether the nodes keep values on disk, as they do for actors."""
-        return self.recipe in ("actors", "all")
+    def program(self) -> tuple[str, ...]:
+        """The words of the command that come before its options."""
+        raise NotImplementedError
+
+    @property
+    def known_marks(self) -> tuple[str, ...]:
+        """The names of all coverage marks that runs with these options can hit."""
+        return MARKS if self.changes == "no" else (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
 
     def kept(self, schedule: Sequence[FaultStep]) -> tuple[FaultStep, ...]:
         """Return the steps of the fault schedule that `keep` selects."""
@@ -65,12 +66,25 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     def command(self, seed: int) -> str:
         """Return the command that repeats the run of a seed."""
-        words = ["liferaft", "sim", *([self.target] if self.target else []), "--seed", str(seed)]
+        words = [*self.program, "--seed", str(seed)]
         for field in msgspec.structs.fields(self):
             value = getattr(self, field.name)
             if field.name != "target" and value != field.default:
                 words += _option(field.name, value)
         return shlex.join(words)
+
+
+class UserOptions(SimulationOptions, frozen=True, kw_only=True):
+    """The options of `liferaft sim`. They name a user's class and functions as `module:name`."""
+
+    target: str
+    workload: str = ""
+    invariants: tuple[str, ...] = ()
+
+    @property
+    @override
+    def program(self) -> tuple[str, ...]:
+        return "liferaft", "sim", self.target
 
 
 def _option(name: str, value: object) -> list[str]:
@@ -84,8 +98,8 @@ def _option(name: str, value: object) -> list[str]:
     return [f"--{name.replace('_', '-')}", shown]
 
 
-def checked(options: SimulationOptions) -> SimulationOptions:
-    """Return the options; raise `ConfigurationError` if a value is invalid."""
+def check_options(options: SimulationOptions) -> None:
+    """Raise `ConfigurationError` if a value is invalid."""
     if not 1 <= options.nodes <= 15:
         raise ConfigurationError(f"nodes is {options.nodes}: use 1 to 15")
     if options.clients < 1:
@@ -98,8 +112,3 @@ def checked(options: SimulationOptions) -> SimulationOptions:
         raise ConfigurationError(
             f"unknown profile {options.profile!r}: use one of {', '.join(PROFILES)}"
         )
-    if (options.workload or options.invariants) and not options.target:
-        raise ConfigurationError("a workload or an invariant also needs a class as the target")
-    if options.recipe and options.target:
-        raise ConfigurationError("a run tests a recipe or your class: leave out one of them")
-    return options

@@ -1,6 +1,6 @@
 """One simulated run: a cluster, clients and faults, determined by one seed.
 
-`simulate` builds a `World`, executes the schedule of faults while clients call the replicated
+A `Simulation` builds a `World`, executes the schedule of faults while clients call the replicated
 objects, then ends all faults and checks the final state. The same seed and options give the same
 run in every process, which `SimulationResult.digest` proves.
 """
@@ -10,44 +10,35 @@ import gc
 import hashlib
 import logging
 import random as random_module
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
-from typing import Final
+from typing import Final, Generic
 
 import msgspec
+from typing_extensions import override
 
 from liferaft.cluster.status.observer import DriverTurn
 from liferaft.errors import InvariantViolated, LiferaftError, Removed
+from liferaft.raft.config import PROFILES, RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
-from liferaft.sim.checks.coverage import MARKS, Coverage
-from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
+from liferaft.sim.checks.coverage import Coverage
 from liferaft.sim.checks.replicas import compare_replicas
 from liferaft.sim.checks.violation import PropertyViolated, violated_property
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
 from liferaft.sim.faults.membership import draw_changes
-from liferaft.sim.faults.schedule import FaultInjector, draw_schedule
+from liferaft.sim.faults.schedule import ALL_KINDS, FaultInjector, WorldT, draw_schedule
 from liferaft.sim.faults.upgrades import draw_upgrades
-from liferaft.sim.options import FaultStep, SimulationOptions, checked
+from liferaft.sim.options import FaultStep, SimulationOptions, UserOptions, check_options
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.workloads import (
-    BuiltinWorkload,
     Workload,
     WorkloadClient,
-    add_to_tally,
     user_workload,
 )
 from liferaft.sim.world import World
-from tools.sim.checks.blobs import BLOB_MARKS
-from tools.sim.checks.releases import TALLY
-from tools.sim.costly import COSTLY, Costly
-from tools.sim.faults.blobs import draw_damage
-from tools.sim.faults.conditions import SEGMENT_BYTES, draw_conditions, draw_timing
-from tools.sim.faults.deployments import draw_deployments, finish_deployment
-from tools.sim.faults.queries import draw_queries
-from tools.sim.recipes import RecipeWorkload
 
 
 class SimulationResult(msgspec.Struct, frozen=True):
@@ -145,8 +136,8 @@ NEW_SESSION_PROBABILITY: Final = 0.01
 """Probability that a client starts a new session before its next call. This exercises the expiry of
 abandoned sessions."""
 
-TALLY_PROBABILITY: Final = 0.3
-"""Probability that a client's next step calls the `Tally`, in runs that host one."""
+EVENTFUL: Final = RaftConfig(election_timeout=0.3, disk_stall_max=3.0)
+"""The timing of most runs. Faults last about a second, so they cause many elections with it."""
 
 GARBAGE_THRESHOLD: Final = 100_000
 """Allocations between two garbage collections. The value is high because a run creates millions of
@@ -171,77 +162,63 @@ def _undisturbed() -> Iterator[None]:
         gc.set_threshold(*threshold)
 
 
-def simulate(
-    seed: int,
-    options: SimulationOptions | None = None,
-    *,
-    workload: Callable[[], Workload] = BuiltinWorkload,
-    observers: Sequence[TurnObserver] = (),
-    fault_log: FaultLog | None = None,
-) -> SimulationResult:
-    """Run one cluster under faults and check all properties; `fault_log` records the faults.
+def draw_timing(seed: int) -> RaftConfig:
+    """Return the profile whose times a run uses."""
+    timings = EVENTFUL, PROFILES["default"], PROFILES["lan"]
+    return random_module.Random(f"{seed} timing").choices(timings, weights=(67, 30, 3))[0]
 
-    Raises `SimulationFailed` if a property is violated, and `ConfigurationError` for invalid
-    options.
+
+class Simulation(ABC, Generic[WorldT]):
+    """One run. A subclass builds the world, and may extend the schedule, the steps and the checks.
+
+    `fault_log` records the faults. The constructor raises `ConfigurationError` for invalid options.
     """
-    options = options or SimulationOptions()
-    simulation = Simulation(seed, options, workload, observers, fault_log)
-    try:
-        with _undisturbed():
-            return run_simulated(simulation.run)
-    except Exception as violation:  # noqa: BLE001 - any exception is a failure of the run
-        first = simulation.first_violation or violation
-        steps = tuple((step.number, step.at) for step in simulation.schedule)
-        text = str(first) if isinstance(first, LiferaftError) else repr(first)
-        name = violated_property(first)
-        raise SimulationFailed(seed, name, text, options.command(seed), steps) from first
-
-
-class Simulation:
-    """One run; `run` is the coroutine to execute on a virtual loop."""
 
     def __init__(
         self,
         seed: int,
         options: SimulationOptions,
-        workload: Callable[[], Workload],
+        workload: Workload,
         observers: Sequence[TurnObserver] = (),
         fault_log: FaultLog | None = None,
+        *,
+        more_marks: Sequence[str] = (),
     ) -> None:
+        check_options(options)
         self._seed = seed
         self._options = options
-        self._workload = workload()
+        self._workload = workload
         self._digest = TraceDigest()
-        self._marks = Coverage()
+        self._marks = Coverage(more_marks)
         self._observers: tuple[TurnObserver, ...] = (self._digest, self._marks, *observers)
         self._fault_log = fault_log or FaultLog()
         self._is_over = False
-        self._world: World | None = None
-        self._burst = options.burst or _drawn_burst(seed, options)
-        faults = draw_schedule(seed, profile=options.profile, seconds=options.seconds)
-        changes = draw_changes(seed, options, len(faults))
-        upgrades = draw_upgrades(seed, options, len(faults) + len(changes))
-        schedule = [*faults, *changes, *upgrades]
-        deployments = draw_deployments(seed, options, len(schedule))
-        self._has_releases = bool(deployments)
-        schedule += deployments
-        becomes_calm = len(schedule) == len(faults)
-        queries = draw_queries(seed, options, len(schedule), becomes_calm=becomes_calm)
-        schedule += queries
-        conditions = draw_conditions(seed, options, len(schedule), becomes_calm=becomes_calm)
-        schedule += conditions
-        self._segment_bytes = SEGMENT_BYTES if conditions else 0
-        schedule += draw_damage(seed, options, len(schedule))
-        self._has_costly = bool(queries or conditions)
-        self.schedule = options.kept(sorted(schedule, key=lambda step: step.at))
+        self._world: WorldT | None = None
+        self._burst = max(1, options.burst)
+        self._steps = list(draw_schedule(seed, profile=options.profile, seconds=options.seconds))
+        self._steps += draw_changes(seed, options, len(self._steps))
+        self._steps += draw_upgrades(seed, options, len(self._steps))
 
     @property
-    def first_violation(self) -> Exception | None:
-        """The first violation, or None."""
-        return None if self._world is None else next(iter(_violations(self._world)), None)
+    def schedule(self) -> tuple[FaultStep, ...]:
+        """The steps that the run executes, in the order of their times."""
+        return self._options.kept(sorted(self._steps, key=lambda step: step.at))
 
-    async def run(self) -> SimulationResult:
-        """Execute the whole run and return its result."""
+    def run(self) -> SimulationResult:
+        """Execute the run on a virtual loop; raise `SimulationFailed` if a property is violated."""
+        try:
+            with _undisturbed():
+                return run_simulated(self._run_with_log)
+        except Exception as error:  # noqa: BLE001 - any exception is a failure of the run
+            violations = [] if self._world is None else _violations(self._world)
+            first = violations[0] if violations else error
+            steps = tuple((step.number, step.at) for step in self.schedule)
+            text = str(first) if isinstance(first, LiferaftError) else repr(first)
+            name = violated_property(first)
+            command = self._options.command(self._seed)
+            raise SimulationFailed(self._seed, name, text, command, steps) from first
+
+    async def _run_with_log(self) -> SimulationResult:
         try:
             return await self._run()
         except LiferaftError:
@@ -251,35 +228,17 @@ class Simulation:
             self._fault_log.finish()
 
     async def _run(self) -> SimulationResult:
-        options = self._options
-        world = self._world = World(
-            self._seed,
-            options.nodes,
-            self._objects,
-            self._observers,
-            self._fault_log,
-            timing=draw_timing(self._seed),
-            segment_bytes=self._segment_bytes,
-            compares_each_command=bool(options.target),
-            has_releases=self._has_releases,
-            has_blobs=options.has_blobs,
-        )
+        world = self._world = self._make_world()
         self._marks.watch(world.cores)
         world.marks = self._marks
         for node_id in world.node_ids:
             await world.start(node_id)
         clients = [
-            WorkloadClient(world, f"client-{number + 1}") for number in range(options.clients)
+            WorkloadClient(world, f"client-{number + 1}") for number in range(self._options.clients)
         ]
-        client_tasks = [asyncio.create_task(self._run_client(world, client)) for client in clients]
-        watcher = asyncio.create_task(self._watch(world))
-        await FaultInjector(world, self.schedule).run(options.seconds)
-        self._is_over = True
-        await asyncio.gather(watcher, *client_tasks)
-        if world.releases is not None:
-            await finish_deployment(world)
+        await self._run_under_faults(world, clients)
         _raise_first(world)
-        judge = WorkloadClient(world, "judge", timeout=_progress_seconds(world))
+        judge = WorkloadClient(world, "judge", timeout=progress_seconds(world))
         await self._check_end(world, judge)
         for client in (*clients, judge):
             await client.leave()
@@ -288,12 +247,23 @@ class Simulation:
         _raise_first(world)
         return self._result(world)
 
-    def _objects(self) -> Mapping[str, object]:
-        return {**self._workload.objects(), **({COSTLY: Costly()} if self._has_costly else {})}
+    @abstractmethod
+    def _make_world(self) -> WorldT:
+        """Return the cluster, with no node started."""
 
-    async def _run_client(self, world: World, client: WorkloadClient) -> None:
-        workload, burst = self._workload, self._burst
-        pause_max = 2 * burst * self._options.clients / self._options.commands_per_second
+    async def _run_under_faults(self, world: WorldT, clients: Sequence[WorkloadClient]) -> None:
+        """Let the clients work until the last fault has ended."""
+        client_tasks = [asyncio.create_task(self._run_client(world, client)) for client in clients]
+        watcher = asyncio.create_task(self._watch(world))
+        await self._inject_faults(world)
+        self._is_over = True
+        await asyncio.gather(watcher, *client_tasks)
+
+    async def _inject_faults(self, world: WorldT) -> None:
+        await FaultInjector(world, ALL_KINDS).run(self.schedule, self._options.seconds)
+
+    async def _run_client(self, world: WorldT, client: WorkloadClient) -> None:
+        pause_max = 2 * self._burst * self._options.clients / self._options.commands_per_second
         while not self._is_over and not world.violations:
             await asyncio.sleep(client.random.uniform(0.0, pause_max))
             if client.is_lost:
@@ -302,14 +272,15 @@ class Simulation:
             if client.random.random() < NEW_SESSION_PROBABILITY:
                 await client.leave()  # the next call opens a new session
             try:
-                if world.releases is not None and client.random.random() < TALLY_PROBABILITY:
-                    await add_to_tally(client, world.releases)
-                elif burst == 1:
-                    await workload.step(client)
-                else:
-                    await asyncio.gather(*(workload.step(client) for _ in range(burst)))
+                await self._step(client)
             except InvariantViolated as violation:
                 world.violate(violation)
+
+    async def _step(self, client: WorkloadClient) -> None:
+        if self._burst == 1:
+            await self._workload.step(client)
+        else:
+            await asyncio.gather(*(self._workload.step(client) for _ in range(self._burst)))
 
     async def _watch(self, world: World) -> None:
         """Call `Workload.check_now` at regular intervals to check the replicas."""
@@ -321,10 +292,10 @@ class Simulation:
                 world.violate(violation)
             await asyncio.sleep(WATCH_INTERVAL)
 
-    async def _check_end(self, world: World, judge: WorkloadClient) -> None:
+    async def _check_end(self, world: WorldT, judge: WorkloadClient) -> None:
         """Check that the cluster answers, the clients' results are right, and replicas agree."""
         try:
-            async with asyncio.timeout(_progress_seconds(world)):
+            async with asyncio.timeout(progress_seconds(world)):
                 await self._workload.check_end(judge, world)
         except (TimeoutError, LiferaftError) as error:
             _raise_first(world)
@@ -336,13 +307,11 @@ class Simulation:
         _raise_first(world)
         await self._settle(world)
         await self._check_replicas(world)
-        if world.blobs is not None:
-            await world.blobs.check_end(_progress_seconds(world))
         self._digest.add(dict(self._workload.outcomes()))
 
     async def _settle(self, world: World) -> None:
         """Wait until membership changes are complete and all removed nodes have ended."""
-        deadline = running_loop().true_time + _progress_seconds(world)
+        deadline = running_loop().true_time + progress_seconds(world)
         while (unaware := _removed(world)) or not world.members.are_settled:
             _raise_first(world)
             await _discard_lost(world)
@@ -358,33 +327,24 @@ class Simulation:
         for node_id in world.non_members:
             await world.discard(node_id)
 
-    async def _check_replicas(self, world: World) -> None:
+    async def _catch_up(self, world: WorldT) -> list[NodeId]:
+        """Wait until every node has applied all entries; return those that are late."""
+        return await wait_for_none(world, behind)
+
+    async def _check_replicas(self, world: WorldT) -> None:
         """Wait until every node has applied all entries, and compare their states."""
-        deadline = running_loop().true_time + _progress_seconds(world)
-        may_intervene = world.may_differ
-        while late := behind(world) or _unhealed(world):
-            _raise_first(world)
-            is_late = running_loop().true_time > deadline
-            if is_late and may_intervene and all(e.driver.halt for e in world.nodes.values()):
-                # A last change of the members has removed the nodes with the right state.
-                may_intervene = False
-                await finish_deployment(world)
-                deadline = running_loop().true_time + _progress_seconds(world)
-            elif is_late:
-                raise PropertyViolated(
-                    "progress",
-                    f"{', '.join(late)} of {', '.join(world.node_ids)} did not catch "
-                    "up after the faults ended",
-                )
-            await asyncio.sleep(0.05)
+        if late := await self._catch_up(world):
+            raise PropertyViolated(
+                "progress",
+                f"{', '.join(late)} of {', '.join(world.node_ids)} did not catch "
+                "up after the faults ended",
+            )
         if any(node.status().compared_index for node in world.nodes.values()):
             self._marks.hit("running replicas compare as equal")
         digests = {node_id: node.digest() for node_id, node in sorted(world.nodes.items())}
         if len({state.digest for state in digests.values()}) != 1:
             raise compare_replicas({node_id: world.instances[node_id] for node_id in digests})
         world.check_equal()
-        if world.releases is not None:
-            world.releases.check_final(world.instances[min(digests)][TALLY])
 
     def _result(self, world: World) -> SimulationResult:
         counts = {**world.counts, **_network_counts(world), **_disk_counts(world)}
@@ -402,6 +362,17 @@ class Simulation:
         )
 
 
+async def wait_for_none(world: World, find: Callable[[World], list[NodeId]]) -> list[NodeId]:
+    """Wait until `find` returns no node. If the time for progress ends first, return its nodes."""
+    deadline = running_loop().true_time + progress_seconds(world)
+    while late := find(world):
+        _raise_first(world)
+        if running_loop().true_time > deadline:
+            break
+        await asyncio.sleep(0.05)
+    return late
+
+
 def behind(world: World) -> list[NodeId]:
     """Return the nodes that do not run or have not applied every entry.
 
@@ -415,13 +386,6 @@ def _is_behind(world: World, node_id: NodeId) -> bool:
     if node is None or not node.is_running:
         return True
     return node.driver.applied_index < len(world.safety.applied)
-
-
-def _unhealed(world: World) -> list[NodeId]:
-    """Return all nodes while a fault makes their states differ."""
-    if world.may_differ and len({node.digest() for node in world.nodes.values()}) > 1:
-        return list(world.nodes)
-    return []
 
 
 def _removed(world: World) -> list[NodeId]:
@@ -438,7 +402,8 @@ async def _discard_lost(world: World) -> None:
             await world.discard(node_id)
 
 
-def _progress_seconds(world: World) -> float:
+def progress_seconds(world: World) -> float:
+    """Return the virtual seconds within which this cluster must work again."""
     return PROGRESS_SECONDS + PROGRESS_FETCH_BYTES / world.settings.snapshots.fetch_bytes_per_second
 
 
@@ -474,40 +439,40 @@ def _raise_first(world: World) -> None:
         raise violation
 
 
-def _drawn_burst(seed: int, options: SimulationOptions) -> int:
-    if options.target or options.recipe or options.profile == "calm":
-        return 1
-    return random_module.Random(f"{seed} burst").choice((1, 1, 1, 3, 10, 20))
+class UserSimulation(Simulation[World]):
+    """A run of a user's class, whose replicas are compared at each command."""
+
+    @override
+    def _make_world(self) -> World:
+        return World(
+            self._seed,
+            self._options.nodes,
+            self._workload.objects,
+            self._observers,
+            self._fault_log,
+            timing=draw_timing(self._seed),
+            compares_each_command=True,
+        )
 
 
 def run_seed(
     seed: int,
-    options: SimulationOptions,
+    options: UserOptions,
     *,
     observers: Sequence[TurnObserver] = (),
     fault_log: FaultLog | None = None,
 ) -> SimulationResult:
-    """Simulate a whole cluster; `fault_log` records the faults.
+    """Simulate a cluster that hosts a user's class; `fault_log` records the faults.
 
     Raises `SimulationFailed` when a property is violated, and `ConfigurationError` for options that
-    conflict or name something that does not exist.
+    are invalid or name something that does not exist.
     """
-    options = checked(options)
-    if options.target:
-        make = user_workload(options.target, options.workload, options.invariants)
-        # A user's code may call the functions of `random`. Seed that module, so that failures are
-        # still repeatable.
-        state = random_module.getstate()
-        random_module.seed(seed)
-        try:
-            return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
-        finally:
-            random_module.setstate(state)
-    make = partial(RecipeWorkload, options.recipe, seed) if options.recipe else BuiltinWorkload
-    return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
-
-
-def known_marks(options: SimulationOptions) -> tuple[str, ...]:
-    """Return the names of all marks that runs with the options can hit."""
-    marks = (*MARKS, *BLOB_MARKS) if options.has_blobs else MARKS
-    return marks if options.changes == "no" else (*marks, *MEMBER_MARKS, *UPGRADE_MARKS)
+    workload = user_workload(options.target, options.workload, options.invariants)
+    # A user's code may call the functions of `random`. Seed that module, so that failures are still
+    # repeatable.
+    state = random_module.getstate()
+    random_module.seed(seed)
+    try:
+        return UserSimulation(seed, options, workload, observers, fault_log).run()
+    finally:
+        random_module.setstate(state)

@@ -22,9 +22,8 @@ from pathlib import Path
 import msgspec
 
 from liferaft.sim.checks.coverage import MARKS
-from liferaft.sim.isolation import run_isolated
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed, SimulationResult, known_marks
+from liferaft.sim.run import SimulationFailed, SimulationResult
 
 
 class SeedFailure(msgspec.Struct, frozen=True):
@@ -61,8 +60,13 @@ class Summary(msgspec.Struct, frozen=True):
 Outcome = SimulationResult | SeedFailure
 OnSeed = Callable[[Outcome], None]
 
+RunSeed = Callable[..., SimulationResult]
+"""A function with the parameters of `isolation.run_isolated`, for one class of options. Other
+processes must be able to import it."""
+
 
 def run_seeds(
+    run: RunSeed,
     first_seed: int,
     seeds: int,
     options: SimulationOptions,
@@ -73,16 +77,18 @@ def run_seeds(
     """Run `seeds` consecutive seeds and return a summary; call `on_seed` after each of them."""
     numbers = range(first_seed, first_seed + seeds)
     outcomes: dict[int, Outcome] = {}
-    for outcome in _run_all(numbers, options, jobs):
+    for outcome in _run_all(run, numbers, options, jobs):
         outcomes[outcome.seed] = outcome
         on_seed(outcome)
-    return summarize(first_seed, [outcomes[seed] for seed in numbers], known_marks(options))
+    return summarize(first_seed, [outcomes[seed] for seed in numbers], options.known_marks)
 
 
-def _run_all(numbers: range, options: SimulationOptions, jobs: int) -> Iterator[Outcome]:
+def _run_all(
+    run: RunSeed, numbers: range, options: SimulationOptions, jobs: int
+) -> Iterator[Outcome]:
     if jobs == 1:
         for seed in numbers:
-            yield _try_seed(seed, options)
+            yield _try_seed(run, seed, options)
         return
     # Start new interpreters, because forked ones would share the open files of the parent.
     context = multiprocessing.get_context("spawn")
@@ -91,7 +97,7 @@ def _run_all(numbers: range, options: SimulationOptions, jobs: int) -> Iterator[
         running: set[Future[Outcome]] = set()
         while True:
             running |= {
-                pool.submit(_try_seed, seed, options)
+                pool.submit(_try_seed, run, seed, options)
                 for seed in islice(remaining, 2 * jobs - len(running))
             }
             if not running:
@@ -109,9 +115,9 @@ def _prepare_job() -> None:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-def _try_seed(seed: int, options: SimulationOptions) -> Outcome:
+def _try_seed(run: RunSeed, seed: int, options: SimulationOptions) -> Outcome:
     try:
-        return run_isolated(seed, options)
+        return run(seed, options)
     except SimulationFailed as failure:
         return SeedFailure(seed, failure.violated_property, failure.violation, failure.command)
 
@@ -161,6 +167,7 @@ failure of the shortest failing run so far."""
 
 
 def shrink(
+    run: RunSeed,
     seed: int,
     options: SimulationOptions,
     failure: SimulationFailed,
@@ -172,7 +179,7 @@ def shrink(
 
     At most `tries_max` runs are made.
     """
-    shrinker = _Shrinker(seed, options, failure, tries_max=tries_max, on_try=on_try)
+    shrinker = _Shrinker(run, seed, options, failure, tries_max=tries_max, on_try=on_try)
     shrinker.drop_steps([number for number, _ in failure.steps])
     shrinker.drop_clients()
     shrinker.cut_time(dict(failure.steps))
@@ -184,6 +191,7 @@ class _Shrinker:
 
     def __init__(
         self,
+        run: RunSeed,
         seed: int,
         options: SimulationOptions,
         failure: SimulationFailed,
@@ -193,6 +201,7 @@ class _Shrinker:
     ) -> None:
         self.options = options
         self.failure = failure
+        self._run = run
         self._seed = seed
         self._tries = 0
         self._tries_max = tries_max
@@ -246,7 +255,7 @@ class _Shrinker:
             return False
         self._tries += 1
         try:
-            run_isolated(self._seed, options)
+            self._run(self._seed, options)
         except SimulationFailed as failure:
             if failure.command and failure.violated_property == self.failure.violated_property:
                 self.options, self.failure = options, failure

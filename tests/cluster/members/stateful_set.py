@@ -43,9 +43,10 @@ from liferaft.sim.checks.safety import SafetyChecker
 from liferaft.sim.environment.disk import Mount
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.workloads import BuiltinWorkload, WorkloadClient
+from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import DATA, Settings, World
 from tests.replicated.schedules.harness import settings_of, until
+from tools.sim.builtin import BuiltinWorkload
 
 FIRST_PODS = ("n1", "n2", "n3")
 RECOVERY_SECONDS = 60.0

@@ -13,7 +13,7 @@ import pytest
 import liferaft
 from liferaft.errors import InvariantViolated
 from liferaft.sim.checks.replicas import compare_replicas
-from liferaft.sim.options import SimulationOptions
+from liferaft.sim.options import UserOptions
 from liferaft.sim.run import SimulationFailed, run_seed
 from liferaft.testing.simulated import SimulatedCluster
 
@@ -75,7 +75,7 @@ async def looking(shop: Any, random: Random) -> None:
 
 
 def violation_of(workload: str) -> str:
-    options = SimulationOptions(
+    options = UserOptions(
         target=f"{__name__}:Shop",
         workload=f"{__name__}:{workload}",
         profile="calm",
@@ -111,7 +111,7 @@ def test_the_report_names_the_command_that_arms_different_timers() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_deterministic_timers_give_equal_replicas_under_faults(seed: int) -> None:
     target = "tests.replicated.schedules.harness:Leases"
-    options = SimulationOptions(target=target, workload=f"{__name__}:leasing", seconds=5.0)
+    options = UserOptions(target=target, workload=f"{__name__}:leasing", seconds=5.0)
 
     assert run_seed(seed, options).outcomes["acknowledged"]
 

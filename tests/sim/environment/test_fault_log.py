@@ -5,10 +5,13 @@ import pytest
 from liferaft.errors import InvariantViolated
 from liferaft.sim.environment.fault_log import Cut, FaultLog, note
 from liferaft.sim.faults.schedule import draw_schedule
-from liferaft.sim.options import FaultStep, SimulationOptions
-from liferaft.sim.run import SimulationFailed, simulate
-from liferaft.sim.workloads import BuiltinWorkload, WorkloadClient
+from liferaft.sim.options import FaultStep
+from liferaft.sim.run import SimulationFailed
+from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import World
+from tools.sim.builtin import BuiltinWorkload
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 
 def first_step(kind: str, *, seconds: float = 3.0) -> tuple[int, FaultStep]:
@@ -25,7 +28,7 @@ def recorded(kind: str) -> tuple[FaultLog, FaultStep]:
     """Simulate one fault of this kind and no others; return the fault log and the fault."""
     seed, step = first_step(kind)
     fault_log = FaultLog()
-    simulate(seed, SimulationOptions(seconds=3.0, keep=(step.number,)), fault_log=fault_log)
+    simulate(seed, OwnOptions(seconds=3.0, keep=(step.number,)), fault_log=fault_log)
     return fault_log, step
 
 
@@ -79,7 +82,7 @@ def test_a_violation_is_recorded_at_the_time_of_its_detection(
     workload: type[BuiltinWorkload],
 ) -> None:
     fault_log = FaultLog()
-    options = SimulationOptions(profile="calm", seconds=1.0)
+    options = OwnOptions(profile="calm", seconds=1.0)
     with pytest.raises(SimulationFailed):
         simulate(1, options, workload=workload, fault_log=fault_log)
 

@@ -11,15 +11,16 @@ from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.faults.membership import ACTIONS, KINDS, Operator, draw_changes
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import behind, simulate
+from liferaft.sim.run import behind
 from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import Settings, World
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 
 def test_membership_changes_do_not_alter_the_other_faults_of_a_seed() -> None:
-    without = simulate(3, SimulationOptions(seconds=0.1, changes="no")).schedule
-    options = SimulationOptions(seconds=60.0, changes="all")
+    without = simulate(3, OwnOptions(seconds=0.1, changes="no")).schedule
+    options = OwnOptions(seconds=60.0, changes="all")
     changes = draw_changes(3, options, len(without))
 
     assert changes == draw_changes(3, options, len(without))
@@ -28,12 +29,12 @@ def test_membership_changes_do_not_alter_the_other_faults_of_a_seed() -> None:
 
 
 def test_some_runs_change_members_and_calm_runs_do_so_without_faults() -> None:
-    some = [bool(draw_changes(seed, SimulationOptions(), 0)) for seed in range(40)]
-    calm = SimulationOptions(profile="calm")
-    calm_all = SimulationOptions(profile="calm", changes="all", seconds=300.0)
+    some = [bool(draw_changes(seed, OwnOptions(), 0)) for seed in range(40)]
+    calm = OwnOptions(profile="calm")
+    calm_all = OwnOptions(profile="calm", changes="all", seconds=300.0)
 
     assert 10 < sum(some) < 30
-    assert [] == draw_changes(1, SimulationOptions(changes="no"), 0)
+    assert [] == draw_changes(1, OwnOptions(changes="no"), 0)
     assert not any(draw_changes(seed, calm, 0) for seed in range(40))
     assert {step.kind for step in draw_changes(1, calm_all, 0)} <= set(ACTIONS)
 

@@ -3,8 +3,8 @@
 import pytest
 
 from liferaft.sim.environment.faulty_disk import Volume
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import simulate
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 
 @pytest.mark.slow
@@ -21,7 +21,7 @@ def test_many_power_cuts_happen_during_a_write(monkeypatch: pytest.MonkeyPatch) 
 
     monkeypatch.setattr(Volume, "stop_work", counted)
     for seed in range(5):
-        simulate(seed, SimulationOptions(profile="process", seconds=6.0))
+        simulate(seed, OwnOptions(profile="process", seconds=6.0))
 
     assert cuts > 50
     assert writes > cuts / 8

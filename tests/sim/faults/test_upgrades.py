@@ -11,8 +11,9 @@ from liferaft.raft.types import Configuration
 from liferaft.sim.checks.coverage import MARKS
 from liferaft.sim.checks.membership import UPGRADE_MARKS, Programs
 from liferaft.sim.faults.upgrades import KINDS, draw_upgrades
-from liferaft.sim.options import PROFILES, SimulationOptions
-from liferaft.sim.run import simulate
+from liferaft.sim.options import PROFILES
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 THREE = Configuration(("n1", "n2", "n3"), learners=("n4",))
 
@@ -63,13 +64,13 @@ def test_machines_are_never_downgraded_and_new_ones_run_the_newest_version() -> 
 
 
 def test_some_runs_have_upgrades_which_do_not_alter_their_other_faults() -> None:
-    options = SimulationOptions()
+    options = OwnOptions()
     some = [draw_upgrades(seed, options, 7) for seed in range(200)]
-    every = [draw_upgrades(seed, SimulationOptions(changes="all"), 7) for seed in range(20)]
+    every = [draw_upgrades(seed, OwnOptions(changes="all"), 7) for seed in range(20)]
 
     assert 30 < sum(map(bool, some)) < 70
     assert all(every)
-    assert [] == draw_upgrades(1, SimulationOptions(changes="no"), 7)
+    assert [] == draw_upgrades(1, OwnOptions(changes="no"), 7)
     for steps in (*some, *every):
         assert [7 + i for i in range(len(steps))] == [step.number for step in steps]
         assert all(0 <= step.at <= options.seconds and step.kind in KINDS for step in steps)
@@ -78,10 +79,10 @@ def test_some_runs_have_upgrades_which_do_not_alter_their_other_faults() -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES)
 def test_upgrades_under_each_profile(profile: str) -> None:
-    seeds = [seed for seed in range(40) if draw_upgrades(seed, SimulationOptions(), 0)]
+    seeds = [seed for seed in range(40) if draw_upgrades(seed, OwnOptions(), 0)]
     hit: Counter[str] = Counter()
     for seed in seeds:
-        hit.update(simulate(seed, SimulationOptions(profile=profile)).marks)
+        hit.update(simulate(seed, OwnOptions(profile=profile)).marks)
         if all(hit[mark] for mark in UPGRADE_MARKS):
             break
 

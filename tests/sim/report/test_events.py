@@ -14,9 +14,9 @@ from liferaft.raft.messages import (
     TimeoutNow,
 )
 from liferaft.raft.types import Configuration, Snapshot
-from liferaft.sim.options import SimulationOptions
 from liferaft.sim.report.events import Transition, TransitionRecorder, traced_message
-from liferaft.sim.run import simulate
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_the_remaining_message_types_can_be_traced(message: Message) -> None:
 def test_every_message_that_arrives_was_sent_before() -> None:
     transitions: list[Transition] = []
     recorder = TransitionRecorder(transitions.append)
-    simulate(2, SimulationOptions(profile="calm", seconds=1.0), observers=(recorder,))
+    simulate(2, OwnOptions(profile="calm", seconds=1.0), observers=(recorder,))
     sent = set()
     unexplained = []
     for transition in transitions:

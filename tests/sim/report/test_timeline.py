@@ -13,10 +13,13 @@ from typing import Any
 import pytest
 
 from liferaft.sim.environment.fault_log import FaultLog
-from liferaft.sim.options import SimulationOptions
+from liferaft.sim.options import SimulationOptions, UserOptions
 from liferaft.sim.report.events import TracedMessage, Transition, TransitionRecorder
 from liferaft.sim.report.timeline import RunSummary, page_data, render_page
 from liferaft.sim.run import SimulationFailed, run_seed
+from liferaft.sim.seeds import RunSeed
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 HOSTILE = "</script><script>alert(1)</script><!-- & \u2028 {{data}} <img src=http://x>"
 PAGE_BYTES_MAX = 2_000_000
@@ -56,14 +59,14 @@ class Page(HTMLParser):
 class Recorded:
     """A run with its transitions, and its page."""
 
-    def __init__(self, seed: int, options: SimulationOptions) -> None:
+    def __init__(self, run: RunSeed, seed: int, options: SimulationOptions) -> None:
         self.transitions: list[Transition] = []
         self.fault_log = FaultLog()
         self.failure: SimulationFailed | None = None
         recorder = TransitionRecorder(self.transitions.append)
         summary = RunSummary(seed, options.command(seed))
         try:
-            run_seed(seed, options, observers=(recorder,), fault_log=self.fault_log)
+            run(seed, options, observers=(recorder,), fault_log=self.fault_log)
         except SimulationFailed as failure:
             self.failure = failure
             violated = failure.violated_property
@@ -75,19 +78,19 @@ class Recorded:
 @pytest.fixture(scope="module")
 def run() -> Recorded:
     """Return a run of the usual length under all faults."""
-    return Recorded(3, SimulationOptions())
+    return Recorded(simulate, 3, OwnOptions())
 
 
 @pytest.fixture(scope="module")
 def failed() -> Recorded:
     """Return a run in which a user's class loses money."""
-    options = SimulationOptions(
+    options = UserOptions(
         target="tests.sim.banks:LossyBank",
         workload="examples.bank.bank:workload",
         invariants=("examples.bank.bank:no_money_lost",),
         seconds=3.0,
     )
-    runs = (Recorded(seed, options) for seed in range(10))
+    runs = (Recorded(run_seed, seed, options) for seed in range(10))
     return next(run for run in runs if run.failure is not None)
 
 

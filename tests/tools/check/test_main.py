@@ -1,4 +1,4 @@
-"""`liferaft check`: results as text, JSON and HTML, and messages for invalid input."""
+"""`python -m tools.check`: results as text, JSON and HTML, and messages for invalid input."""
 
 import json
 from collections.abc import Callable, Sequence
@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.cli.main import run
+from tools.check.__main__ import main
 from tools.check.history import Operation
 from tools.check.linearizability import Outcome, Verdict
 from tools.check.model import Model
 
-HISTORIES = Path(__file__).parents[1] / "check" / "histories"
-REGISTER = ("check", "--model", "cas-register")
-KV = ("check", "--model", "kv")
+HISTORIES = Path(__file__).parent / "histories"
+REGISTER = ("--model", "cas-register")
+KV = ("--model", "kv")
 
 Capture = pytest.CaptureFixture[str]
 
@@ -21,29 +21,29 @@ Capture = pytest.CaptureFixture[str]
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["check", "FILE"], "--model"),
+        (["FILE"], "--model"),
         ([*KV], "FILE"),
         ([*KV, "no-such-file"], "No such file or directory: no-such-file"),
         ([*KV, str(HISTORIES)], "Is a directory"),
-        (["check", "--model", "bogus", "FILE"], "--model is bogus: it must be one of register, "),
+        (["--model", "bogus", "FILE"], "--model is bogus: it must be one of register, "),
         ([*KV, "FILE", "--bogus"], "--bogus"),
         ([*KV, "FILE", "--timeout", "0"], "--timeout"),
         ([*KV, "FILE", "--timeout", "soon"], '"soon"'),
         ([*KV, "FILE", "--memory", "much"], "--memory is much: use a size such as 500MB"),
         ([*KV, "FILE", "--memory", "0"], "--memory is 0"),
         (
-            ["check", "--model", "queue", "FILE", "--initial", "7"],
+            ["--model", "queue", "FILE", "--initial", "7"],
             "--initial: the initial value of a queue",
         ),
     ],
 )
 def test_invalid_arguments(arguments: list[str], message: str, capsys: Capture) -> None:
     file = str(HISTORIES / "kv-ok.edn")
-    status = run([file if each == "FILE" else each for each in arguments])
+    status = main([file if each == "FILE" else each for each in arguments])
     output = capsys.readouterr()
 
     assert [2, "", 1] == [status, output.out, len(output.err.splitlines())]
-    assert output.err.startswith("liferaft: ")
+    assert output.err.startswith("python -m tools.check: ")
     assert message in output.err
 
 
@@ -51,8 +51,10 @@ def test_a_syntax_error_is_reported_with_its_line(tmp_path: Path, capsys: Captur
     path = tmp_path / "history.edn"
     path.write_text("{:process 1, :type :invoke, :f :get, :key 1}\n{:process 1, :type\n")
 
-    assert 2 == run([*KV, str(path)])
-    assert f"liferaft: {path}, line 2: expected }} at column" in capsys.readouterr().err
+    assert 2 == main([*KV, str(path)])
+    assert (
+        f"python -m tools.check: {path}, line 2: expected }} at column" in capsys.readouterr().err
+    )
 
 
 UNDECIDED = Verdict(
@@ -78,21 +80,24 @@ def test_an_undecided_search_has_exit_status_3(
         limits.extend((timeout, memory_bytes))
         return UNDECIDED
 
-    monkeypatch.setattr("liferaft.cli.check.search", search)
+    monkeypatch.setattr("tools.check.__main__.search", search)
     arguments = [*KV, str(HISTORIES / "kv-ok.edn"), "--timeout", "2", "--memory", "1.5GiB"]
 
-    assert 3 == run(arguments)
+    assert 3 == main(arguments)
     assert capsys.readouterr().out.startswith("Undecided: the time limit of 2 s was reached.\n")
     assert [2.0, 3 << 29] == limits
-    assert 3 == run([*arguments, "--json"])
+    assert 3 == main([*arguments, "--json"])
     assert "undecided" == json.loads(capsys.readouterr().out)["outcome"]
 
 
 def test_an_operation_unknown_to_the_model_is_reported_with_its_line(capsys: Capture) -> None:
     path = HISTORIES / "kv-ok.edn"
 
-    assert 2 == run([*REGISTER, str(path)])
-    assert f"liferaft: {path}, line 2: CasRegister has no function 'put'" in capsys.readouterr().err
+    assert 2 == main([*REGISTER, str(path)])
+    assert (
+        f"python -m tools.check: {path}, line 2: CasRegister has no function 'put'"
+        in capsys.readouterr().err
+    )
 
 
 @pytest.mark.parametrize(
@@ -100,7 +105,7 @@ def test_an_operation_unknown_to_the_model_is_reported_with_its_line(capsys: Cap
     [("cas-register", "register-ok.log"), ("kv", "kv-ok.edn"), ("kv", "kv-ok.jsonl")],
 )
 def test_a_linearizable_history_has_exit_status_0(model: str, name: str, capsys: Capture) -> None:
-    assert 0 == run(["check", "--model", model, str(HISTORIES / name)])
+    assert 0 == main(["--model", model, str(HISTORIES / name)])
 
     output = capsys.readouterr()
     assert output.out.startswith("Linearizable: ")
@@ -133,7 +138,7 @@ def test_a_linearizable_history_has_exit_status_0(model: str, name: str, capsys:
 def test_a_violation_has_exit_status_1_and_is_printed_with_its_lines(
     model: str, name: str, prefix: list[str], stuck: list[str], capsys: Capture
 ) -> None:
-    status = run(["check", "--model", model, str(HISTORIES / name)])
+    status = main(["--model", model, str(HISTORIES / name)])
     lines = capsys.readouterr().out.splitlines()
     end = lines.index("After these, no order allows:")
 
@@ -144,7 +149,7 @@ def test_a_violation_has_exit_status_1_and_is_printed_with_its_lines(
 
 
 def test_a_violation_as_json(capsys: Capture) -> None:
-    status = run([*KV, str(HISTORIES / "kv-bad.edn"), "--json"])
+    status = main([*KV, str(HISTORIES / "kv-bad.edn"), "--json"])
     report = json.loads(capsys.readouterr().out)
 
     assert (1, "violation", 4, 2, "a", 2) == (
@@ -165,7 +170,7 @@ def test_a_violation_as_json(capsys: Capture) -> None:
 
 
 def test_a_linearizable_history_as_json(capsys: Capture) -> None:
-    status = run([*REGISTER, str(HISTORIES / "register-ok.log"), "--json"])
+    status = main([*REGISTER, str(HISTORIES / "register-ok.log"), "--json"])
     report = json.loads(capsys.readouterr().out)
 
     assert (0, "linearizable", 6, 1, []) == (
@@ -200,13 +205,13 @@ def test_the_initial_value_is_json_or_text(
 ) -> None:
     arguments = read_of(tmp_path, value)
 
-    assert 0 == run([*arguments, "--initial", initial])
-    assert 1 == run([*arguments, "--initial", "another"])
+    assert 0 == main([*arguments, "--initial", initial])
+    assert 1 == main([*arguments, "--initial", "another"])
 
 
 def test_the_html_page_shows_the_violation(tmp_path: Path, capsys: Capture) -> None:
     page = tmp_path / "verdict.html"
-    status = run([*KV, str(HISTORIES / "kv-bad.edn"), "--html", str(page)])
+    status = main([*KV, str(HISTORIES / "kv-bad.edn"), "--html", str(page)])
 
     assert 1 == status
     assert 1 == page.read_text(encoding="utf-8").count('<div class="bar unplaceable"')
@@ -214,7 +219,7 @@ def test_the_html_page_shows_the_violation(tmp_path: Path, capsys: Capture) -> N
 
 
 def test_an_html_page_that_cannot_be_written(capsys: Capture) -> None:
-    status = run([*KV, str(HISTORIES / "kv-ok.edn"), "--html", str(HISTORIES)])
+    status = main([*KV, str(HISTORIES / "kv-ok.edn"), "--html", str(HISTORIES)])
 
     assert 2 == status
     assert 1 == len(capsys.readouterr().err.splitlines())

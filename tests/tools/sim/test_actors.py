@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import run_seed
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
 pytestmark = pytest.mark.slow
 
-OPTIONS = SimulationOptions(recipe="actors", nodes=1, seconds=3, changes="no")
+OPTIONS = OwnOptions(recipe="actors", nodes=1, seconds=3, changes="no")
 CALLS = ("transfer", "note", "append", "nested read", "delete", "send", "send_once", "visit")
 
 
@@ -44,7 +44,7 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
         "watched states",
     }
     for seed in range(40):
-        result = run_seed(seed, OPTIONS)
+        result = simulate(seed, OPTIONS)
         counts = result.outcomes | result.faults | result.marks
         missing -= {name for name, count in counts.items() if count}
         if not missing:
@@ -54,11 +54,11 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
 
 
 def test_a_run_with_a_restore_repeats_in_another_process() -> None:
-    results = (run_seed(seed, OPTIONS) for seed in range(40))
+    results = (simulate(seed, OPTIONS) for seed in range(40))
     result = next(each for each in results if "restore from a backup" in each.faults)
     program = (
-        "from liferaft.sim.run import SimulationOptions, run_seed;"
-        f"print(run_seed({result.seed}, {OPTIONS!r}).digest)"
+        "from tools.sim.run import OwnOptions, simulate;"
+        f"print(simulate({result.seed}, {OPTIONS!r}).digest)"
     )
 
     output = subprocess.check_output(

@@ -19,6 +19,7 @@ from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.sim.world import DiskDamage
 from liferaft.storage.blobs.store import BLOBS_DIRECTORY
 from liferaft.storage.blobs.values import BlobId, verify
 from liferaft.storage.snapshots.file import read_state, verify_snapshot
@@ -53,6 +54,7 @@ class BlobChecker:
         data: str,
         violate: Callable[[Exception], None],
         hit: Callable[[str], None],
+        damage: DiskDamage,
     ) -> None:
         self._nodes = nodes
         self._disks = disks
@@ -64,8 +66,8 @@ class BlobChecker:
         nodes, because a follower installs a snapshot without the blobs that it cannot get."""
         self.reachable: Final[set[BlobId]] = set()
         """The damaged blobs that a query must get from another member."""
-        self.returned: Final[set[tuple[NodeId, str]]] = set()
-        """The damaged snapshots that a node has given up, and that a fault has put back."""
+        self._returned = damage.returned_snapshots
+        damage.snapshot_observers.append(self._excuse_snapshot)
         self.has_failed_query = False
         """Whether a query has found a blob on no member."""
 
@@ -93,6 +95,11 @@ class BlobChecker:
         """Note that a fault is about to damage a blob."""
         if self.is_durable(node_id, blob):
             self.damaged[blob] = self._disks[node_id].content(self.path(blob))
+
+    def _excuse_snapshot(self, node_id: NodeId, path: str) -> None:
+        # The node may delete the blobs of a damaged snapshot, and only the snapshot is put back.
+        for blob in self.manifest(node_id, path):
+            self.excuse(node_id, blob)
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Check the snapshots that a node has found, and observe it from now on."""
@@ -157,7 +164,7 @@ class BlobChecker:
         """Check rule 6. The blobs of an incoming snapshot are checked when it is renamed."""
         self._hit("an unused blob is deleted")
         for path in self._needed_snapshots(node_id):
-            if blob in self.manifest(node_id, path) and (node_id, path) not in self.returned:
+            if blob in self.manifest(node_id, path) and (node_id, path) not in self._returned:
                 self._forbid("kept blobs", f"{node_id} keeps {path}, but deletes", [blob])
         machine = self._nodes[node_id].machine
         if blob not in machine.blobs.unwritten and blob in machine.live_blobs():

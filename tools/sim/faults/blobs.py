@@ -13,15 +13,16 @@ from typing import Final
 
 from liferaft.raft.types import NodeId
 from liferaft.sim.environment.fault_log import note
-from liferaft.sim.options import FaultStep, SimulationOptions
-from liferaft.sim.world import World
+from liferaft.sim.options import FaultStep
 from liferaft.storage.blobs.values import BlobId
+from tools.sim.options import OwnOptions
+from tools.sim.world import OwnWorld
 
 PUT_BACK_INTERVAL: Final = 1.0
 """Seconds. Much later, the messages to an actor without its state would become dead letters."""
 
 
-def _damage(world: World, node_id: NodeId, blobs: Iterable[BlobId], draw: Random) -> bool:
+def _damage(world: OwnWorld, node_id: NodeId, blobs: Iterable[BlobId], draw: Random) -> bool:
     """Damage those of the blobs that a node has stored, and return whether there were any."""
     assert world.blobs is not None
     disk = world.disks[node_id]
@@ -36,7 +37,7 @@ def _damage(world: World, node_id: NodeId, blobs: Iterable[BlobId], draw: Random
     return bool(stored)
 
 
-async def _damage_one_node(kind: str, share: float, world: World, draw: Random) -> None:
+async def _damage_one_node(kind: str, share: float, world: OwnWorld, draw: Random) -> None:
     assert world.blobs is not None
     node_id = draw.choice(world.node_ids)
     chosen = [each for each in world.blobs.files(node_id) if draw.random() < share]
@@ -45,7 +46,7 @@ async def _damage_one_node(kind: str, share: float, world: World, draw: Random) 
         note(node_id)
 
 
-async def _damage_all_copies(world: World, draw: Random) -> None:
+async def _damage_all_copies(world: OwnWorld, draw: Random) -> None:
     assert world.blobs is not None
     chosen = [
         each for each in world.blobs.files(draw.choice(world.node_ids)) if draw.random() < 0.5
@@ -56,7 +57,7 @@ async def _damage_all_copies(world: World, draw: Random) -> None:
             note(node_id)
 
 
-def damage_calm_leader(world: World, draw: Random) -> None:
+def damage_calm_leader(world: OwnWorld, draw: Random) -> None:
     """Damage the leader's blobs after the other faults have ended. No query may fail for that."""
     checker = world.blobs
     assert checker is not None
@@ -73,7 +74,7 @@ def damage_calm_leader(world: World, draw: Random) -> None:
     world.counts["damaged blobs of a calm leader"] += _damage(world, leader, chosen, draw)
 
 
-async def put_back_lost_blobs(world: World) -> None:
+async def put_back_lost_blobs(world: OwnWorld) -> None:
     """Give the leader those damaged values of its state that no member has, until cancelled."""
     checker = world.blobs
     assert checker is not None
@@ -89,13 +90,13 @@ async def put_back_lost_blobs(world: World) -> None:
 
 _SHARES: Final = {"some damaged blobs": 0.3, "only damaged blobs": 1.0}
 
-KINDS: Final[Mapping[str, Callable[[World, Random], Awaitable[None]]]] = {
+KINDS: Final[Mapping[str, Callable[[OwnWorld, Random], Awaitable[None]]]] = {
     **{kind: partial(_damage_one_node, kind, share) for kind, share in _SHARES.items()},
     "blobs damaged on all nodes": _damage_all_copies,
 }
 
 
-def draw_damage(seed: int, options: SimulationOptions, first_number: int) -> list[FaultStep]:
+def draw_damage(seed: int, options: OwnOptions, first_number: int) -> list[FaultStep]:
     """Return these steps of a run, numbered from `first_number`."""
     if not options.has_blobs or options.profile not in ("mixed", "disk"):
         return []

@@ -17,21 +17,20 @@ import msgspec
 from liferaft.cluster.status.tolerance import judge_members
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
-from liferaft.raft.config import PROFILES, RaftConfig
+from liferaft.raft.config import PROFILES
 from liferaft.rpc.context.deadline import deadline
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.environment.fault_log import note
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.network import Conditions
 from liferaft.sim.faults.process import restart
-from liferaft.sim.options import FaultStep, SimulationOptions
+from liferaft.sim.options import FaultStep
+from liferaft.sim.run import draw_timing
 from liferaft.sim.world import DISK_LATENCY_MIN, World
 from tools.sim.faults.queries import costly_stub, elections_when_steady
+from tools.sim.options import OwnOptions
 
 KIND: Final = "lasting conditions"
-
-EVENTFUL: Final = RaftConfig(election_timeout=0.3, disk_stall_max=3.0)
-"""The timing of most runs. Faults last about a second, so they cause many elections with it."""
 
 SEGMENT_BYTES: Final = 512 * 1024
 """The segment size of runs with this step. A new segment costs several syncs. With the small ones
@@ -139,17 +138,11 @@ CALM_KINDS: Final[Mapping[str, Callable[[World, Random], Awaitable[None]]]] = {
 }
 
 
-def draw_timing(seed: int) -> RaftConfig:
-    """Return the profile whose times a run uses."""
-    timings = EVENTFUL, PROFILES["default"], PROFILES["lan"]
-    return Random(f"{seed} timing").choices(timings, weights=(67, 30, 3))[0]
-
-
 def draw_conditions(
-    seed: int, options: SimulationOptions, number: int, *, becomes_calm: bool
+    seed: int, options: OwnOptions, number: int, *, becomes_calm: bool
 ) -> list[FaultStep]:
     """Return the step of a run with the default timing; for `becomes_calm`, see `draw_queries`."""
-    if options.target or options.recipe or options.profile == "calm":
+    if options.recipe or options.profile == "calm":
         return []
     if becomes_calm and draw_timing(seed) == PROFILES["default"]:
         return [FaultStep(number, options.seconds, KIND)]

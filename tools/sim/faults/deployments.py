@@ -1,6 +1,6 @@
 """Changes of the hosted code and of its environment, and replicas that differ, during other faults.
 
-A run with one of these steps also hosts `tools.sim.tally.Tally`. A deployment restarts the nodes without
+A run with one of these steps also hosts a `Tally`. A deployment restarts the nodes without
 regard to the other faults, so the cluster may have to wait for an operator. After the last fault,
 `finish_deployment` does what the log messages tell an operator to do.
 
@@ -17,10 +17,11 @@ from typing import Any, Final
 from liferaft.raft.types import NodeId
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.faults.process import restart
-from liferaft.sim.options import FaultStep, SimulationOptions
-from liferaft.sim.world import World
+from liferaft.sim.options import FaultStep
 from tools.sim.checks.releases import TALLY, Release
+from tools.sim.options import OwnOptions
 from tools.sim.tally import EditedTally, NewTally, Tally
+from tools.sim.world import OwnWorld
 
 _CHANCE: Final = 0.3
 """Probability of these steps in runs with `changes="some"`."""
@@ -31,7 +32,7 @@ STUCK_AFTER: Final = 15.0
 _INTERVENTIONS_MAX: Final = 4
 
 
-async def _deploy(cls: type[Tally] | None, kind: str, world: World, draw: Random) -> None:
+async def _deploy(cls: type[Tally] | None, kind: str, world: OwnWorld, draw: Random) -> None:
     """Install a class, or a new environment for None, and restart the nodes."""
     assert world.releases is not None
     world.counts[kind] += 1
@@ -50,7 +51,7 @@ async def _deploy(cls: type[Tally] | None, kind: str, world: World, draw: Random
         await asyncio.sleep(draw.uniform(0.0, pause_max))
 
 
-async def _make_replica_differ(world: World, draw: Random) -> None:
+async def _make_replica_differ(world: OwnWorld, draw: Random) -> None:
     """Change the state of one node outside of a command."""
     if running := sorted(world.cores()):
         world.counts["a replica differs"] += 1
@@ -61,17 +62,17 @@ async def _make_replica_differ(world: World, draw: Random) -> None:
 
 _CLASSES: Final = {"edited class": EditedTally, "new version": NewTally}
 
-KINDS: Final[Mapping[str, Callable[[World, Random], Awaitable[None]]]] = {
+KINDS: Final[Mapping[str, Callable[[OwnWorld, Random], Awaitable[None]]]] = {
     **{kind: partial(_deploy, cls, kind) for kind, cls in _CLASSES.items()},
     "new environment": partial(_deploy, None, "new environment"),
     "a replica differs": _make_replica_differ,
 }
 
 
-def draw_deployments(seed: int, options: SimulationOptions, first_number: int) -> list[FaultStep]:
+def draw_deployments(seed: int, options: OwnOptions, first_number: int) -> list[FaultStep]:
     """Return these steps of a run, numbered from `first_number`. A run changes its class once."""
     draw = Random(f"{seed} deployments")
-    if options.target or options.changes == "no":
+    if options.changes == "no":
         return []
     # A copy of the state must bring its blobs. These runs take twice as long, so they are optional.
     if options.recipe and (options.recipe, options.changes) != ("actors", "all"):
@@ -86,7 +87,7 @@ def draw_deployments(seed: int, options: SimulationOptions, first_number: int) -
     ]
 
 
-async def finish_deployment(world: World) -> None:
+async def finish_deployment(world: OwnWorld) -> None:
     """Make all members run the target release and apply entries; raises `InvariantViolated`."""
     releases = world.releases
     assert releases is not None
@@ -119,7 +120,7 @@ async def finish_deployment(world: World) -> None:
     )
 
 
-async def _start_old_code(world: World, first: NodeId, release: Release, index: int) -> None:
+async def _start_old_code(world: OwnWorld, first: NodeId, release: Release, index: int) -> None:
     """Let a node execute the entry at `index`, and the others too if they cannot copy its state."""
     assert world.releases is not None
     world.releases.exceptions[first] = release
@@ -132,7 +133,7 @@ async def _start_old_code(world: World, first: NodeId, release: Release, index: 
             await _restart(world, node_id)
 
 
-def _release_for(world: World, node_id: NodeId) -> Release:
+def _release_for(world: OwnWorld, node_id: NodeId) -> Release:
     """Return a release that can execute the entry at which a node has halted."""
     assert world.releases is not None
     versions, target = world.releases.machines[node_id].versions, world.releases.target
@@ -141,12 +142,12 @@ def _release_for(world: World, node_id: NodeId) -> Release:
     return Release(target.cls if is_new_class else Tally, target.environment * is_new_environment)
 
 
-async def _restart(world: World, node_id: NodeId) -> None:
+async def _restart(world: OwnWorld, node_id: NodeId) -> None:
     await world.shut_down(node_id)
     await restart(world, node_id, after=0.0)
 
 
-async def _wait_until_applying(world: World) -> dict[NodeId, int]:
+async def _wait_until_applying(world: OwnWorld) -> dict[NodeId, int]:
     """Wait until the members have applied their logs; return the halted ones with their indexes."""
     until = asyncio.get_running_loop().time() + STUCK_AFTER
     while True:

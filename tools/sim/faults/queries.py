@@ -1,6 +1,6 @@
 """Clients whose queries cost a node much time: slow and endless ones, and floods of waiting ones.
 
-A run with one of these steps also hosts `tools.sim.costly.Costly`. Each fault has two kinds. One happens
+A run with one of these steps also hosts `Costly`. Each fault has two kinds. One happens
 during the other faults, and the usual checks apply. The other happens when all other faults have
 ended. Only then can an election be blamed on the client, so that kind also checks the number of
 elections and the client's result.
@@ -25,9 +25,10 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.faults.process import restart
-from liferaft.sim.options import FaultStep, SimulationOptions
+from liferaft.sim.options import FaultStep
 from liferaft.sim.world import World
 from tools.sim.costly import COSTLY, Costly
+from tools.sim.options import OwnOptions
 
 _CHANCE: Final = 0.1
 """Probability of a step during the other faults. It is doubled for a step after them, which only
@@ -196,11 +197,11 @@ CALM_KINDS: Final[Mapping[str, Callable[[World, Random], Awaitable[None]]]] = {
     f"{kind} when calm": partial(_when_calm, f"{kind} when calm", *load)
     for kind, load in _LOADS.items()
 }
-"""The kinds that `FaultInjector` executes after all other faults have ended."""
+"""The kinds that `OwnSimulation` executes after all other faults have ended."""
 
 
 def draw_queries(
-    seed: int, options: SimulationOptions, first_number: int, *, becomes_calm: bool
+    seed: int, options: OwnOptions, first_number: int, *, becomes_calm: bool
 ) -> list[FaultStep]:
     """Return these steps of a run, numbered from `first_number`.
 
@@ -208,7 +209,7 @@ def draw_queries(
     changes may come after the last fault.
     """
     draw = Random(f"{seed} queries")
-    if options.target or options.recipe or options.profile not in ("mixed", "process"):
+    if options.recipe or options.profile not in ("mixed", "process"):
         return []
     steps: list[tuple[float, str]] = []
     if draw.random() < _CHANCE:

@@ -6,7 +6,7 @@ run reached. This module detects the situations by observing the events, effects
 node, so the code under test needs no instrumentation.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 import msgspec
@@ -47,7 +47,6 @@ from liferaft.raft.messages import (
 from liferaft.raft.state import Leader
 from liferaft.raft.types import NodeId
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
-from tools.sim.checks.blobs import BLOB_MARKS
 
 SNAPSHOT_MARKS: Final = (
     "a snapshot is taken",
@@ -203,10 +202,13 @@ class _Before(msgspec.Struct, frozen=True):
 
 
 class Coverage:
-    """Counts how often a run reaches each of the named rare situations (coverage marks)."""
+    """Counts how often a run reaches each of the named rare situations (coverage marks).
 
-    def __init__(self) -> None:
-        self._hits = dict.fromkeys(_KNOWN, 0)
+    `more_marks` are the names that a workload counts besides those of this package.
+    """
+
+    def __init__(self, more_marks: Sequence[str] = ()) -> None:
+        self._hits = dict.fromkeys((*_KNOWN, *more_marks), 0)
         self._before: dict[NodeId, _Before] = {}
         self._led: dict[NodeId, int] = {}
         self._cores: Callable[[], Mapping[NodeId, RaftCore]] = dict
@@ -485,7 +487,7 @@ def _observe(core: RaftCore, writes: _Writes) -> _Before:
     )
 
 
-_KNOWN: Final = (*MARKS, *BLOB_MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
+_KNOWN: Final = (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
 
 
 def _hits(look: MarkDetector) -> Callable[..., None]:

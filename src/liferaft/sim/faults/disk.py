@@ -295,10 +295,8 @@ def _flip_snapshot(
     if not paths:
         return None
     path, content = paths[-1], disk.content(paths[-1])
-    if world.blobs is not None:
-        # The node may delete them, and `undo` brings back only the snapshot.
-        for blob in world.blobs.manifest(node_id, path):
-            world.blobs.excuse(node_id, blob)
+    for observer in world.damage.snapshot_observers:
+        observer(node_id, path)
     offset = draw.randrange(len(content))
     back = disk.overwrite(path, offset, bytes([content[offset] ^ (1 << draw.randrange(8))]))
     world.safety.snapshot_damaged(node_id, int(path.rpartition("/")[2].partition("-")[0]))
@@ -307,8 +305,7 @@ def _flip_snapshot(
         back()
         if f"{path}.damaged" in disk.paths() and path not in disk.paths():
             disk.move(f"{path}.damaged", path)
-            if world.blobs is not None:
-                world.blobs.returned.add((node_id, path))
+            world.damage.returned_snapshots.add((node_id, path))
 
     return undo
 

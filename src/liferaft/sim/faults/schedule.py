@@ -11,23 +11,12 @@ are used.
 
 import asyncio
 import random as random_module
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, Generic, TypeVar
 
 from liferaft.errors import ConfigurationError
 from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.faults import (
-    blobs,
-    clock,
-    conditions,
-    deployments,
-    disk,
-    membership,
-    network,
-    process,
-    queries,
-    upgrades,
-)
+from liferaft.sim.faults import clock, disk, membership, network, process, upgrades
 from liferaft.sim.options import PROFILES, FaultStep
 from liferaft.sim.world import World
 
@@ -45,17 +34,10 @@ KINDS: Final[Mapping[str, Fault]] = {
     name: fault for family in FAMILIES.values() for name, fault in family.items()
 }
 
-_CALM_KINDS: Final[Mapping[str, Fault]] = {**queries.CALM_KINDS, **conditions.CALM_KINDS}
+ALL_KINDS: Final[Mapping[str, Fault]] = {**KINDS, **membership.KINDS, **upgrades.KINDS}
+"""The faults and the actions of an operator."""
 
-_ALL_KINDS: Final[Mapping[str, Fault]] = {
-    **KINDS,
-    **blobs.KINDS,
-    **membership.KINDS,
-    **upgrades.KINDS,
-    **deployments.KINDS,
-    **queries.KINDS,
-    **_CALM_KINDS,
-}
+WorldT = TypeVar("WorldT", bound=World)
 
 _FAMILIES_OF: Final[Mapping[str, Mapping[str, float]]] = {
     "mixed": {"network": 3.0, "process": 3.0, "disk": 2.0, "clock": 1.0},
@@ -91,40 +73,38 @@ def draw_schedule(seed: int, *, profile: str, seconds: float) -> tuple[FaultStep
     return tuple(steps)
 
 
-class FaultInjector:
-    """Injects each fault of a schedule into a `World` at the scheduled time."""
+class FaultInjector(Generic[WorldT]):
+    """Injects faults into a `World`. `kinds` has the function for each kind of step."""
 
-    def __init__(self, world: World, schedule: tuple[FaultStep, ...]) -> None:
+    def __init__(
+        self,
+        world: WorldT,
+        kinds: Mapping[str, Callable[[WorldT, random_module.Random], Awaitable[None]]],
+    ) -> None:
         self._world = world
-        self._schedule = schedule
+        self._kinds = kinds
         self._running: set[asyncio.Task[None]] = set()
 
-    async def run(self, seconds: float) -> None:
-        """Inject the faults for this number of virtual seconds, then end all of them.
-
-        The steps that need a calm cluster follow after that.
-        """
+    async def run(self, schedule: Sequence[FaultStep], seconds: float) -> None:
+        """Start each fault at its time, and end all of them after these virtual seconds."""
         loop = asyncio.get_running_loop()
-        calm = [step for step in self._schedule if step.kind in _CALM_KINDS]
-        for step in (step for step in self._schedule if step not in calm):
+        for step in schedule:
             await asyncio.sleep(max(0.0, step.at - loop.time()))
             if self._world.violations:
                 break
-            task = asyncio.create_task(self._execute(step))
+            task = asyncio.create_task(self.execute(step))
             self._running.add(task)
             task.add_done_callback(self._ended)
         await asyncio.sleep(max(0.0, seconds - loop.time()))
         await self._end_all()
-        for step in calm:
-            if not self._world.violations:
-                await self._execute(step)
 
-    async def _execute(self, step: FaultStep) -> None:
+    async def execute(self, step: FaultStep) -> None:
+        """Inject one fault now, and wait for its end."""
         if len(self._world.node_ids) < 2 and step.kind in network.KINDS:
             return  # a single node has no connections to other nodes
         draw = random_module.Random(f"{self._world.seed} fault {step.number}")
         with self._world.fault_log.fault(step.number, step.kind, _family_of(step.kind)):
-            await _ALL_KINDS[step.kind](self._world, draw)
+            await self._kinds[step.kind](self._world, draw)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)

@@ -6,11 +6,12 @@ import pytest
 
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.gate import VersionGate
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed, run_seed, simulate
+from liferaft.sim.run import SimulationFailed
 from tools.sim.faults.deployments import KINDS, draw_deployments
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
 
-OPTIONS = SimulationOptions(changes="all", profile="process", seconds=4.0)
+OPTIONS = OwnOptions(changes="all", profile="process", seconds=4.0)
 
 
 def seeds_with(kind: str, count: int) -> list[int]:
@@ -20,13 +21,12 @@ def seeds_with(kind: str, count: int) -> list[int]:
     ]
 
 
-def test_some_runs_have_each_kind_and_runs_of_a_users_class_have_none() -> None:
+def test_some_runs_have_each_kind() -> None:
     kinds = Counter(
-        step.kind for seed in range(100) for step in draw_deployments(seed, SimulationOptions(), 0)
+        step.kind for seed in range(100) for step in draw_deployments(seed, OwnOptions(), 0)
     )
 
     assert kinds.keys() == KINDS.keys()
-    assert not draw_deployments(1, SimulationOptions(changes="all", target="bank:Bank"), 0)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -64,4 +64,4 @@ def test_a_node_that_ignores_the_change_is_found(
 @pytest.mark.slow
 def test_the_operator_finds_the_release_for_a_rise_that_no_node_has_applied() -> None:
     """All nodes get a new environment while the entry that raises the version is not applied."""
-    run_seed(4300650, SimulationOptions())
+    simulate(4300650, OwnOptions())

@@ -1,0 +1,167 @@
+"""One run of liferaft's own workloads: the library's run, with more faults and more checks."""
+
+from collections.abc import Callable, Mapping, Sequence
+from random import Random
+from typing import Final
+
+from typing_extensions import override
+
+from liferaft.errors import LiferaftError
+from liferaft.raft.types import NodeId
+from liferaft.sim.environment.fault_log import FaultLog
+from liferaft.sim.faults.schedule import ALL_KINDS, KINDS, FaultInjector
+from liferaft.sim.report.events import TurnObserver
+from liferaft.sim.run import (
+    Simulation,
+    SimulationResult,
+    behind,
+    draw_timing,
+    progress_seconds,
+    wait_for_none,
+)
+from liferaft.sim.workloads import Workload, WorkloadClient
+from liferaft.sim.world import SEGMENT_BYTES, World
+from tools.sim.builtin import BuiltinWorkload
+from tools.sim.checks.blobs import BLOB_MARKS
+from tools.sim.checks.releases import TALLY, Releases
+from tools.sim.costly import COSTLY, Costly
+from tools.sim.faults import blobs, conditions, deployments, queries
+from tools.sim.options import OwnOptions
+from tools.sim.recipes import RecipeWorkload
+from tools.sim.tally import Tally
+from tools.sim.world import OwnWorld
+
+TALLY_PROBABILITY: Final = 0.3
+"""Probability that a client's next step calls the `Tally`, in runs that host one."""
+
+_CALM_KINDS: Final = {**queries.CALM_KINDS, **conditions.CALM_KINDS}
+"""The steps that need a calm cluster. They follow after all other faults have ended."""
+
+_KINDS: Final = {**ALL_KINDS, **blobs.KINDS, **deployments.KINDS, **queries.KINDS, **_CALM_KINDS}
+
+
+class OwnSimulation(Simulation[OwnWorld]):
+    """A run with the faults of `tools.sim.faults`, and with the objects that these need."""
+
+    def __init__(
+        self,
+        seed: int,
+        options: OwnOptions,
+        workload: Workload,
+        observers: Sequence[TurnObserver] = (),
+        fault_log: FaultLog | None = None,
+    ) -> None:
+        super().__init__(seed, options, workload, observers, fault_log, more_marks=BLOB_MARKS)
+        self._burst = options.burst or _drawn_burst(seed, options)
+        self._has_blobs = options.has_blobs
+        steps = self._steps
+        releases = deployments.draw_deployments(seed, options, len(steps))
+        steps += releases
+        becomes_calm = all(step.kind in KINDS for step in steps)
+        costly = queries.draw_queries(seed, options, len(steps), becomes_calm=becomes_calm)
+        steps += costly
+        lasting = conditions.draw_conditions(seed, options, len(steps), becomes_calm=becomes_calm)
+        steps += lasting
+        steps += blobs.draw_damage(seed, options, len(steps))
+        self._has_releases = bool(releases)
+        self._has_costly = bool(costly or lasting)
+        self._segment_bytes = conditions.SEGMENT_BYTES if lasting else SEGMENT_BYTES
+
+    @override
+    def _make_world(self) -> OwnWorld:
+        return OwnWorld(
+            self._seed,
+            self._options.nodes,
+            self._objects,
+            self._observers,
+            self._fault_log,
+            timing=draw_timing(self._seed),
+            segment_bytes=self._segment_bytes,
+            has_releases=self._has_releases,
+            has_blobs=self._has_blobs,
+        )
+
+    def _objects(self) -> Mapping[str, object]:
+        return {**self._workload.objects(), **({COSTLY: Costly()} if self._has_costly else {})}
+
+    @override
+    async def _run_under_faults(self, world: OwnWorld, clients: Sequence[WorkloadClient]) -> None:
+        await super()._run_under_faults(world, clients)
+        if world.releases is not None:
+            await deployments.finish_deployment(world)
+
+    @override
+    async def _inject_faults(self, world: OwnWorld) -> None:
+        injector = FaultInjector(world, _KINDS)
+        timed = [step for step in self.schedule if step.kind not in _CALM_KINDS]
+        await injector.run(timed, self._options.seconds)
+        for step in self.schedule:
+            if step.kind in _CALM_KINDS and not world.violations:
+                await injector.execute(step)
+
+    @override
+    async def _step(self, client: WorkloadClient) -> None:
+        assert self._world is not None
+        releases = self._world.releases
+        if releases is not None and client.random.random() < TALLY_PROBABILITY:
+            await _add_to_tally(client, releases)
+        else:
+            await super()._step(client)
+
+    @override
+    async def _catch_up(self, world: OwnWorld) -> list[NodeId]:
+        late = await wait_for_none(world, _behind_or_unhealed)
+        if late and world.may_differ and all(each.driver.halt for each in world.nodes.values()):
+            # A last change of the members has removed the nodes with the right state.
+            await deployments.finish_deployment(world)
+            return await wait_for_none(world, _behind_or_unhealed)
+        return late
+
+    @override
+    async def _check_replicas(self, world: OwnWorld) -> None:
+        await super()._check_replicas(world)
+        if world.releases is not None:
+            world.releases.check_final(world.instances[min(world.nodes)][TALLY])
+        if world.blobs is not None:
+            await world.blobs.check_end(progress_seconds(world))
+
+
+def _drawn_burst(seed: int, options: OwnOptions) -> int:
+    if options.recipe or options.profile == "calm":
+        return 1
+    return Random(f"{seed} burst").choice((1, 1, 1, 3, 10, 20))
+
+
+async def _add_to_tally(client: WorkloadClient, releases: Releases) -> None:
+    """Call the `Tally`, and record the result for `Releases.check_final`."""
+    key = f"{client.name} at {client.now}"
+    try:
+        releases.receipts[key] = await client.stub(TALLY, Tally).add(key)
+    except LiferaftError as error:
+        client.failed(error)
+
+
+def _behind_or_unhealed(world: World) -> list[NodeId]:
+    """Return the nodes that are behind, or all nodes while a fault makes their states differ."""
+    if late := behind(world):
+        return late
+    if world.may_differ and len({node.digest() for node in world.nodes.values()}) > 1:
+        return list(world.nodes)
+    return []
+
+
+def simulate(
+    seed: int,
+    options: OwnOptions,
+    *,
+    workload: Callable[[], Workload] = BuiltinWorkload,
+    observers: Sequence[TurnObserver] = (),
+    fault_log: FaultLog | None = None,
+) -> SimulationResult:
+    """Run one cluster with the workload of `options.recipe`, or else with `workload`.
+
+    Raises `SimulationFailed` if a property is violated, and `ConfigurationError` for invalid
+    options. `fault_log` records the faults.
+    """
+    chosen = RecipeWorkload(options.recipe, seed) if options.recipe else workload()
+    return OwnSimulation(seed, options, chosen, observers, fault_log).run()

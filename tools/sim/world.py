@@ -1,0 +1,76 @@
+"""The simulated cluster of liferaft's own workloads: its code changes, and blobs are checked."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from liferaft.errors import ConfigurationError, LiferaftError
+from liferaft.raft.config import RaftConfig
+from liferaft.raft.types import NodeId
+from liferaft.sim.environment.fault_log import FaultLog
+from liferaft.sim.report.events import TurnObserver
+from liferaft.sim.world import DATA, MakeMachine, World
+from tools.sim.checks.blobs import BlobChecker
+from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases
+
+
+class OwnWorld(World):
+    """A `World` with two optional parts.
+
+    With `has_releases`, the nodes also serve a `Tally`, whose class and environment change during
+    the run. With `has_blobs`, the values that the nodes keep on disk are checked.
+    """
+
+    def __init__(
+        self,
+        seed: int,
+        node_count: int,
+        objects: Callable[[], Mapping[str, object]],
+        observers: Sequence[TurnObserver],
+        fault_log: FaultLog,
+        *,
+        timing: RaftConfig,
+        segment_bytes: int,
+        has_releases: bool,
+        has_blobs: bool,
+    ) -> None:
+        super().__init__(seed, node_count, objects, observers, fault_log, timing=timing)
+        self.settings = replace(self.settings, segment_bytes=segment_bytes)
+        if has_releases:
+            self.settings = replace(self.settings, compare_interval=2.0)
+        self.releases: Final = Releases(self.violate) if has_releases else None
+        self.blobs: BlobChecker | None = None
+        if has_blobs:
+            self.blobs = BlobChecker(
+                self.nodes, self.disks, DATA, self.violate, self._hit, self.damage
+            )
+            self.observers.append(self.blobs)
+
+    @override
+    def _hosted(self, node_id: NodeId) -> tuple[Mapping[str, object], MakeMachine]:
+        objects, machine = super()._hosted(node_id)
+        if self.releases is None:
+            return objects, machine
+        release = self.releases.started(node_id)
+        self.environments[node_id] = release.described_environment
+        return {**objects, TALLY: release.cls()}, partial(ReleasedMachine, self.releases)
+
+    @override
+    def _explain(self, node_id: NodeId, failure: LiferaftError) -> None:
+        if isinstance(failure, ConfigurationError) and self._has_outdated_class(node_id):
+            # The version rose between the node's start and its first message from a member.
+            self.counts["a node starts with an outdated class, and ends"] += 1
+        else:
+            super()._explain(node_id, failure)
+
+    def _has_outdated_class(self, node_id: NodeId) -> bool:
+        if self.releases is None:
+            return False
+        own = self.releases.running[node_id].cls.liferaft_version
+        active = (
+            each.versions.report.active.get(TALLY) for each in self.releases.machines.values()
+        )
+        return any(each is not None and each.version > own for each in active)
