@@ -20,6 +20,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 import liferaft
@@ -39,6 +40,11 @@ class Tally:
         """Add an amount and return the sum."""
         self.value += amount
         return self.value
+
+
+async def add_some(tally: Any, random: Random) -> None:
+    """Make one step of a simulated client."""
+    await tally.add(random.randint(1, 9))
 
 
 def use_core() -> None:
@@ -66,7 +72,7 @@ def use_cli() -> None:
         assert "leader" in _run("status", address)
         assert _run("call", address, "Counter.add", "visits", "7") == "7\n"
     assert "03:00" in _run("cron", "report", "0 3 * * *", "--next", "1")
-    _run("sim", "--seed", "1", "--trace", "run.html")
+    _run("sim", "uses:Tally", "--workload", "uses:add_some", "--seed", "1", "--trace", "run.html")
     assert "<script" in Path("run.html").read_text(encoding="utf-8")
 
 

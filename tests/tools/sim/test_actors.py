@@ -1,0 +1,68 @@
+"""The workload of actors reaches each of its features, and repeats in another process."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
+
+pytestmark = pytest.mark.slow
+
+OPTIONS = OwnOptions(recipe="actors", nodes=1, seconds=3, changes="no")
+CALLS = ("transfer", "note", "append", "nested read", "delete", "send", "send_once", "visit")
+
+
+def test_each_feature_and_fault_of_actors_occurs() -> None:
+    missing = {
+        *(f"actor calls: {kind}" for kind in CALLS),
+        *(
+            f"actor calls with {error}"
+            for error in ("NotStarted", "Unreachable", "CommandTimedOut")
+        ),
+        *(f"{kind} worker" for kind in ("killed", "paused", "stopped", "cut-off", "poisoned")),
+        "actor calls: history",
+        "a query waits for a blob",
+        "a query finds a blob on no member",
+        "an unused blob is deleted",
+        "applying pauses for unwritten blobs",
+        "actor calls that were undone",
+        "actors that expired",
+        "cancelled timers",
+        "dead letters",
+        "direct queries",
+        "logged queries",
+        "duplicate messages",
+        "failed messages and timers",
+        "methods that ran again",
+        "migrations",
+        "queries whose page was dropped",
+        "restore from a backup",
+        "timers",
+        "watched states",
+    }
+    for seed in range(40):
+        result = simulate(seed, OPTIONS)
+        counts = result.outcomes | result.faults | result.marks
+        missing -= {name for name, count in counts.items() if count}
+        if not missing:
+            break
+
+    assert not missing
+
+
+def test_a_run_with_a_restore_repeats_in_another_process() -> None:
+    results = (simulate(seed, OPTIONS) for seed in range(40))
+    result = next(each for each in results if "restore from a backup" in each.faults)
+    program = (
+        "from tools.sim.run import OwnOptions, simulate;"
+        f"print(simulate({result.seed}, {OPTIONS!r}).digest)"
+    )
+
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], env=os.environ | {"PYTHONHASHSEED": "7"}, text=True
+    )
+
+    assert result.digest == output.strip()
