@@ -11,8 +11,8 @@ from tests.mutation.mutants import (
     direct_queries,
     disk,
     elections,
-    etcd,
     histories,
+    key_history,
     membership,
     queries,
     recipes,
@@ -44,7 +44,7 @@ ALL = [
         direct_queries,
         histories,
         space,
-        etcd,
+        key_history,
         timing,
     )
     for mutant in module.MUTANTS

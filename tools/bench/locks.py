@@ -11,9 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from liferaft.etcd.messages import pb
 from liferaft.recipes import AsyncSession
 from liferaft.testing.processes import LocalCluster, free_addresses
+from liferaft_etcd.messages import pb
 from tools.bench.builds import WORKING_TREE
 from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
 from tools.bench.samples import Options, Sample, in_turns

@@ -85,7 +85,7 @@ def use_etcd() -> None:
     from jh2.connection import H2Connection
     from jh2.events import StreamEnded
 
-    from liferaft.etcd.messages import pb
+    from liferaft_etcd.messages import pb
 
     async def put() -> None:
         reader, writer = await asyncio.open_connection(*address.split(":"))
