@@ -224,7 +224,6 @@ def test_commands_that_windows_cannot_run_give_the_reason(tmp_path: Path) -> Non
         f"{node} n1=10.0.0.1:1": "cannot sync a directory",
         f"{node} n1=127.0.0.1:1 --listen 0.0.0.0:1": "cannot sync a directory",
         f"{node} n1=127.0.0.1:1 --http-listen 0.0.0.0:2": "cannot sync a directory",
-        "up --etcd --data data": "file descriptor",
         "lock a -- true": "uses signals",
         "status unix:/a": "use host:port",
     }

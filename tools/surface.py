@@ -30,7 +30,6 @@ MODULES: Final = (
     "liferaft.interceptors",
     "liferaft.http",
     "liferaft.dashboard",
-    "liferaft.etcd",
     "liferaft.check",
 )
 PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}

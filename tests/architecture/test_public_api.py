@@ -136,7 +136,7 @@ def imported_names(file: Path) -> Iterator[str]:
             yield from (f"{node.module}.{each.name}" for each in node.names)
 
 
-@pytest.mark.parametrize("package", ["recipes", "etcd"])
+@pytest.mark.parametrize("package", ["recipes"])
 def test_a_package_that_users_could_have_written_uses_only_public_objects(package: str) -> None:
     def identity(name: str) -> tuple[str, int]:
         # Unrelated constants can be one object, so the last part of the name counts too.
@@ -206,7 +206,6 @@ WITHOUT_BLOCKING_FORM = {
     "liferaft.RetryPolicy.asleep",
     "liferaft.acall",
     "liferaft.dashboard.Dashboard.aclose",
-    "liferaft.etcd.aserve",
     "liferaft.testing.SimulatedClient.aclose",
 }
 

@@ -91,8 +91,6 @@ class Shell:
         if addresses := re.findall(r"is ready at (127.*)", page):
             # Pages run at the same time, so each needs its own default address.
             self._execute(f"export LIFERAFT_ADDRESS={addresses[-1]}")
-        for endpoints in re.findall("The etcd API is at (.*)", page):
-            self._execute(f"export LIFERAFT_ETCD_LISTEN={endpoints}")
         blocks = [block for block in blocks_of(page) if not block.is_checked_elsewhere]
         while blocks:
             note, language, text = blocks.pop(0)

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.testing.processes import free_addresses
 from tests.docs.pages import BLOCK, PAGES, ROOT, blocks_of, open_shell, wait_until
 from tests.javascript.test_javascript import node
 from tools.chaos.__main__ import APP as CHAOS
@@ -43,7 +42,7 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
 
     steps, _, rest = PAGES["README.md"].partition("## Also included")
     included = re.findall("`(liferaft .*?)`", rest.partition("\n## ")[0])
-    lock, dashboard, init, playground, etcd = included
+    lock, dashboard, init, playground = included
     (tutorial,) = re.findall(r"\$ (liferaft up.*)", PAGES["docs/tutorial/actors.md"])
     (tmp_path / "deploy.sh").write_text("#!/bin/sh\necho deployed\n")
     (tmp_path / "deploy.sh").chmod(0o755)
@@ -55,9 +54,9 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
         shell.check(f"{dashboard} --listen 127.0.0.1:0 &", "The dashboard is at")
         shell.check(init, "... Check it with: ...")
         shell.check(f"{playground} --listen 127.0.0.1:0 &", "The playground is at")
-        shell.check(f"{etcd} # exit status 2", "liferaft: a cluster already runs ... Ctrl-C ...")
-        etcd += f" --etcd-listen {','.join(free_addresses(3))}"
-        shell.check(etcd, "... The etcd API is at", "own terminal, after Ctrl-C")
+        shell.check(
+            "liferaft up # exit status 2", "liferaft: a cluster already runs ... Ctrl-C ..."
+        )
         shell.check(tutorial, "The cluster is ready", "own terminal, after Ctrl-C")
 
 

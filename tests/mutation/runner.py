@@ -25,6 +25,7 @@ from tests.mutation.mutant import ROOT, SOURCE, Edit, Mutant, applied, files_by_
 RunTests = Callable[[Sequence[Edit], Sequence[str]], tuple[int, str]]
 """Runs the named tests with the edits; returns the exit status and the output of pytest."""
 
+TESTS = ROOT / "tests"
 PLUGINS = ("asyncio", "timeout", "looptime_plugin", "liferaft")
 PRELOADED = (
     "cyclopts",
@@ -41,23 +42,26 @@ OPTIONS = (
 )
 
 
-def pytest_id(test: str) -> str:
-    file, name = find(test, ROOT / "tests")
+def pytest_id(test: str, folder: Path = TESTS) -> str:
+    file, name = find(test, folder)
     return f"{file.relative_to(ROOT)}::{name}"
 
 
 @contextmanager
-def runner(output: Path) -> Iterator[RunTests]:
-    """Start the process that runs the tests. It writes the output of each run to `output`."""
+def runner(output: Path, source: Path = SOURCE, folder: Path = TESTS) -> Iterator[RunTests]:
+    """Start the process that runs the tests. It writes the output of each run to `output`.
+
+    `source` is the package to edit, and `folder` has its tests.
+    """
 
     def run_tests(edits: Sequence[Edit], tests: Sequence[str]) -> tuple[int, str]:
         assert process.stdout is not None
-        request = json.dumps([edits, [pytest_id(test) for test in tests]])
+        request = json.dumps([edits, [pytest_id(test, folder) for test in tests]])
         print(request, file=process.stdin, flush=True)
         return int(process.stdout.readline()), output.read_text(encoding="utf-8")
 
     with subprocess.Popen(
-        [sys.executable, "-m", "tests.mutation.runner", str(output)],
+        [sys.executable, "-m", "tests.mutation.runner", str(output), str(source)],
         cwd=ROOT,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -82,14 +86,14 @@ class _LoadedPlugins:
             pluginmanager.register(module, name)
 
 
-def _serve(output: Path) -> None:
+def _serve(output: Path, source: Path) -> None:
     """Execute each request on the standard input in a child, and print its exit status."""
     plugins = [_LoadedPlugins()]
     for name in PRELOADED:
         importlib.import_module(name)
     with redirect_stdout(io.StringIO()):
         pytest.main([*OPTIONS, "--markers"], plugins)  # pytest loads much only in its first run
-    files_by_name(SOURCE)  # fill the cache for all children
+    files_by_name(source)  # fill the cache for all children
     gc.freeze()
     for line in sys.stdin:
         edits, tests = json.loads(line)
@@ -99,7 +103,7 @@ def _serve(output: Path) -> None:
                 with output.open("wb") as file:
                     os.dup2(file.fileno(), 1)
                     os.dup2(file.fileno(), 2)
-                with applied(Mutant("the mutant", *map(Edit._make, edits))):
+                with applied(Mutant("the mutant", *map(Edit._make, edits)), source):
                     result = pytest.main([*OPTIONS, *tests], plugins)
                 status = result
                 sys.stdout.flush()
@@ -111,4 +115,4 @@ def _serve(output: Path) -> None:
 
 
 if __name__ == "__main__":
-    _serve(Path(sys.argv[1]))
+    _serve(Path(sys.argv[1]), Path(sys.argv[2]))

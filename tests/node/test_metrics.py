@@ -51,9 +51,7 @@ def test_the_reference_has_every_metric_and_the_shipped_files_use_no_other() -> 
     shipped = (FILES / "alerts.yml").read_text() + (FILES / "grafana.json").read_text()
     used = {name.removesuffix("_bucket") for name in re.findall(r"liferaft_\w+", shipped)}
 
-    # The front of the etcd API is a process of its own, and its tests check its section.
-    of_a_node = set(names("metrics")) - set(names("metrics", "The etcd API"))
-    assert {f"liferaft_{name}" for name in of_a_node} == {
+    assert {f"liferaft_{name}" for name in names("metrics")} == {
         name for name in real if not name.startswith("process_")
     }
     assert used <= real

@@ -1,17 +1,14 @@
 """All ports refuse the folders of removed hosts and revoked clients; with real processes."""
 
 import asyncio
-import json
 import re
 import shutil
-import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
 import liferaft
@@ -45,22 +42,12 @@ OBJECTS: dict[str, Any] = {
 
 
 class Cluster(Provisioned):
-    def start(self, node: str, *options: str) -> None:
-        super().start(node, f"--etcd-listen={self.host(node)}:2379", *options)
-
     def run(self, folder: str, *words: str) -> int:
         return main.run([*words, f"--config={self.config(folder)}", f"--timeout={DEADLINE}"])
 
     def tls(self, folder: str) -> liferaft.Tls:
         files = (f"{folder}.crt", f"{folder}.key", "authority.crt")
         return liferaft.Tls(*(str(self.directory / folder / each) for each in files))
-
-    def etcd(self, folder: str, node: str) -> httpx.Client:
-        tls = self.tls(folder)
-        context = ssl.create_default_context(cafile=tls.authority)
-        context.load_cert_chain(tls.certificate, tls.key)
-        url = f"https://{self.host(node)}:2379"
-        return httpx.Client(base_url=url, verify=context, trust_env=False, timeout=DEADLINE)
 
     def open_doors(self, folder: str, node: str) -> list[str]:
         """Return what a node lets this folder reach."""
@@ -77,14 +64,11 @@ class Cluster(Provisioned):
             return name
 
         doors = [asyncio.run(bind(name)) for name in OBJECTS]
-        with self.etcd(folder, node) as etcd, suppress(httpx.TransportError):
-            etcd.post("/v3/kv/put", json={"key": "YQ==", "value": "Yg=="})
-            doors.append("etcd")
         return list(filter(None, doors))
 
     def assert_locked_out(self, folder: str, *nodes: str) -> None:
         for node in nodes:
-            assert [*OBJECTS, "etcd"] == self.open_doors("client", node)
+            assert list(OBJECTS) == self.open_doors("client", node)
             assert wait_until(lambda: not self.open_doors(folder, node))  # noqa: B023
 
 
@@ -102,14 +86,7 @@ def test_a_revoked_client_loses_every_port_also_after_a_restore(
     cluster.kill("n3")
     todo = cluster.client("web").connect(Todo, "Todo")
     changes = liferaft.watch(todo.items)
-    watch = {"create_request": {"key": "YQ=="}}
-    with (
-        ThreadPoolExecutor(1) as thread,
-        cluster.etcd("web", "n1") as etcd,
-        etcd.stream("POST", "/v3/watch", json=watch) as stream,
-    ):
-        events = stream.iter_lines()
-        assert json.loads(next(events))["result"]["created"]
+    with ThreadPoolExecutor(1) as thread:
         assert [] == next(changes)
         waiting = thread.submit(next, changes)
         try:
@@ -120,8 +97,6 @@ def test_a_revoked_client_loses_every_port_also_after_a_restore(
                 todo.add("milk")
         finally:
             liferaft.close(todo)
-        with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):
-            next(events)
     cluster.start("n3")
     cluster.assert_locked_out("web", *NODES)
 
@@ -158,7 +133,7 @@ def test_the_folder_of_a_removed_host_opens_nothing(cluster: Cluster, tmp_path: 
     # n2 is down while a new node replaces it on its host.
     cluster.kill("n2")
     cluster.init(f"n4={cluster.host('n2')}:7410", "--replaces=n2")
-    Provisioned.start(cluster, "n4")
+    cluster.start("n4")
     cluster.wait_for(lambda s: sorted(s.addresses) == ["n1", "n3", "n4"] and s.health == "healthy")
     cluster.assert_locked_out("n2", "n1", "n3")
     cluster.start("n2")

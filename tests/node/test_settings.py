@@ -77,9 +77,9 @@ def test_an_invalid_file_is_refused(file: Path, text: str | None, message: str) 
 
 
 def test_a_setting_after_the_table_of_peers_is_not_taken_for_a_node(file: Path) -> None:
-    file.write_text('[peers]\nn1 = "a:1"\netcd_listen = "a:2379"')
+    file.write_text('[peers]\nn1 = "a:1"\nhttp_listen = "a:7500"')
 
-    with pytest.raises(ConfigurationError, match="etcd_listen is inside the table"):
+    with pytest.raises(ConfigurationError, match="http_listen is inside the table"):
         read_settings(file)
 
 

@@ -31,11 +31,9 @@ NEVER_BY_INSECURE = {
     "dashboard": f"dashboard {NO_SERVER} --listen",
     "playground": "playground --listen",
     "up": "up --address",
-    "etcd of up": "up --etcd-listen",
     "control": f"{NODE} --control",
-    "etcd with tokens": f"{NODE} --tokens tokens.json --etcd-listen",
 }
-COMMANDS = {"node": f"{NODE} --listen", "etcd": f"{NODE} --etcd-listen"}
+COMMANDS = {"node": f"{NODE} --listen"}
 
 # 192.0.2.1 is reserved for documentation, and "0" is a short form of 0.0.0.0.
 HOSTS = ["0.0.0.0", "[::]", "192.0.2.1", "[::ffff:192.0.2.1]", "0", "localhost.example"]
@@ -120,8 +118,6 @@ def test_a_server_with_a_network_does_not_ignore_insecure() -> None:
     "command",
     [
         f"{NODE} --insecure --listen",
-        f"{NODE} --insecure --etcd-listen",
-        f"{NODE} --tokens t --tls-certificate c --tls-key k --tls-authority a --etcd-listen",
         f"{NODE} --http-listen",
         f"http {NO_SERVER} --allow-unauthenticated --listen",
     ],
@@ -181,7 +177,6 @@ def test_a_new_listener_cannot_avoid_the_rule() -> None:
     assert {"transport/tcp.py", "transport/system.py", "testing/processes.py"} == opening
     assert {
         "transport/system.py",
-        "node/etcd_process.py",
         "node/endpoints.py",
         "node/runner.py",
         "cli/http.py",

@@ -245,9 +245,10 @@ async def _kill(process: asyncio.subprocess.Process) -> None:
 
 @contextlib.asynccontextmanager
 async def targets(folder: Path) -> AsyncIterator[dict[str, Target]]:
-    """Run a node from `liferaft init`, a gateway and a dashboard with TLS."""
+    """Run a node from `liferaft init`, its etcd API, a gateway and a dashboard with TLS."""
     peer, etcd, gateway, dashboard, node = free_addresses(5)
     liferaft = [sys.executable, "-m", "liferaft"]
+    front = [sys.executable, "-m", "liferaft_etcd"]
     init = [*liferaft, "init", f"n1={peer}"]
     await asyncio.to_thread(subprocess.run, init, cwd=folder, check=True, capture_output=True)
     own, admin = folder / "cluster/n1", folder / "cluster/admin"
@@ -257,7 +258,8 @@ async def targets(folder: Path) -> AsyncIterator[dict[str, Target]]:
     async with contextlib.AsyncExitStack() as stack:
 
         async def start(url: str, command: str, config: Path, *options: str) -> Target:
-            limited = ["sh", "-c", f'ulimit -n {FILES} && exec "$@"', "sh", *liferaft, command]
+            program = front if command == "etcd" else [*liferaft, command]
+            limited = ["sh", "-c", f'ulimit -n {FILES} && exec "$@"', "sh", *program]
             limited += [f"--config={config}/liferaft.toml", *options]
             log = folder / f"{command}.log"
             with log.open("wb") as file:
@@ -273,12 +275,10 @@ async def targets(folder: Path) -> AsyncIterator[dict[str, Target]]:
                     await asyncio.sleep(0.1)
             return target
 
-        ports = f"--etcd-listen={etcd}", f"--http-listen={node}"
         files = f"--certificate={own}/n1.crt", f"--key={own}/n1.key"
-        front = await start(f"https://{etcd}/readyz", "node", own, *ports)
         yield {
-            "etcd": front,
-            "node": msgspec.structs.replace(front, url=f"http://{node}/readyz"),
+            "node": await start(f"http://{node}/readyz", "node", own, f"--http-listen={node}"),
+            "etcd": await start(f"https://{etcd}/readyz", "etcd", own, f"--listen={etcd}"),
             "gateway": await start(
                 f"http://{gateway}/openapi.json", "http", admin, f"--listen={gateway}"
             ),

@@ -15,9 +15,10 @@ from cyclopts import App, Parameter
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from tools.command_line import run_app
-from tools.release.archives import ROOT, build, problems_of_source, problems_of_wheel
+from tools.release.archives import ADDON, ROOT, build, problems_of_source, problems_of_wheel
 from tools.release.environments import (
     NO_EXTRA,
+    WITH_ADDON,
     Environment,
     Versions,
     find_python,
@@ -35,7 +36,7 @@ PYTHONS: Final = tuple(
     for each in _PROJECT["classifiers"]
     if each.startswith("Programming Language :: Python :: 3.")
 )
-EXTRAS: Final = (NO_EXTRA, *_PROJECT["optional-dependencies"])
+EXTRAS: Final = (NO_EXTRA, *_PROJECT["optional-dependencies"], WITH_ADDON)
 
 
 @APP.default
@@ -46,7 +47,7 @@ def check(
     extra: tuple[str, ...] = EXTRAS,
     versions: tuple[Versions, ...] = ("newest", "lowest"),
 ) -> int:
-    """Build the source distribution and the wheel into dist/, check them, and try them out.
+    """Build the source distributions and the wheels into dist/, check them, and try them out.
 
     Each combination of the options gets an empty environment. Each option can be repeated.
 
@@ -57,7 +58,7 @@ def check(
     python
         Name or path of an interpreter.
     extra
-        The only extra to install with the wheel, or none.
+        The only extra to install with the wheel, or none, or the add-on liferaft-etcd.
     versions
         Give the wheel the newest dependencies, or the lowest ones that pyproject.toml allows.
     """
@@ -65,13 +66,16 @@ def check(
         raise ConfigurationError(f"there is no extra {unknown[0]}: use {', '.join(EXTRAS)}")
     interpreters = dict(map(find_python, python))
     try:
-        source, wheel = build(ROOT / "dist")
+        source, wheel = build(ROOT, ROOT / "dist")
+        addon_source, addon_wheel = build(ADDON, ROOT / "dist" / ADDON.name)
     except subprocess.CalledProcessError as error:
         print(error, file=sys.stderr)
         return ExitStatus.NEGATIVE
     problems = [
         *problems_of_source(source, ROOT),
         *problems_of_wheel(wheel, ROOT / "src" / "liferaft"),
+        *problems_of_source(addon_source, ADDON),
+        *problems_of_wheel(addon_wheel, ADDON / "src" / "liferaft_etcd"),
     ]
     trials: list[tuple[str, Callable[[], str | None]]] = []
     if "wheel" in part:
@@ -79,7 +83,7 @@ def check(
         for each in itertools.starmap(Environment, combinations):
             version = interpreters[each.python]
             title = f"Python {version}, extra {each.extra}, {each.versions} versions"
-            trials.append((title, partial(try_out, wheel, each)))
+            trials.append((title, partial(try_out, wheel, addon_wheel, each)))
     if "tests" in part:
         for executable, version in interpreters.items():
             trials.append((f"Python {version}, make test", partial(run_tests, source, executable)))

@@ -10,11 +10,12 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[2]
+ADDON: Final = ROOT / "addons" / "etcd"
 # Behind a proxy, uv needs the system's certificates, which pip uses by default.
 UV: Final = (sys.executable, "-m", "uv", "--quiet", "--system-certs")
 
 
-def build(directory: Path) -> tuple[Path, Path]:
+def build(project: Path, directory: Path) -> tuple[Path, Path]:
     """Replace `directory` by one with the source distribution and the wheel, and return both.
 
     Raises `CalledProcessError` if the build fails, or if PyPI would refuse the metadata.
@@ -22,7 +23,7 @@ def build(directory: Path) -> tuple[Path, Path]:
     if directory.exists():
         shutil.rmtree(directory)
     # Without --wheel, uv builds the wheel from the source distribution, which tests that too.
-    subprocess.run([*UV, "build", "--out-dir", directory, ROOT], check=True)  # noqa: S603
+    subprocess.run([*UV, "build", "--out-dir", directory, project], check=True)  # noqa: S603
     (source,), (wheel,) = directory.glob("*.tar.gz"), directory.glob("*.whl")
     twine = [sys.executable, "-m", "twine", "--no-color", "check", "--strict"]
     subprocess.run([*twine, str(source), str(wheel)], check=True)  # noqa: S603
@@ -35,9 +36,8 @@ def problems_of_source(source: Path, repository: Path) -> Iterator[str]:
     expected = {*filter(None, listing.split("\0")), "PKG-INFO"}
     with tarfile.open(source) as archive:
         found = {each.name.partition("/")[2] for each in archive if not each.isdir()}
-    yield from (
-        f"{source.name} has {name}, which is not in git" for name in sorted(found - expected)
-    )
+    stray = found - expected - {".gitignore"}  # Hatch copies it from the root into an add-on.
+    yield from (f"{source.name} has {name}, which is not in git" for name in sorted(stray))
     yield from (f"{source.name} lacks {name}" for name in sorted(expected - found))
 
 

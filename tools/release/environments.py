@@ -10,11 +10,14 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from liferaft.errors import ConfigurationError
-from tools.release.archives import ROOT, UV
+from tools.release.archives import ADDON, ROOT, UV
 
 Versions: TypeAlias = Literal["newest", "lowest"]
 
 NO_EXTRA: Final = "none"
+WITH_ADDON: Final = "liferaft-etcd"
+"""In the place of an extra: the wheel of the add-on, and the extras that it requires."""
+
 USE_TIMEOUT: Final = 300.0
 TESTS_TIMEOUT: Final = 3600.0
 
@@ -41,18 +44,26 @@ def find_python(name: str) -> tuple[Path, str]:
     return Path(executable), version
 
 
-def try_out(wheel: Path, environment: Environment) -> str | None:
+def try_out(wheel: Path, addon_wheel: Path, environment: Environment) -> str | None:
     """Install the wheel and use it. Return the output if a step fails, otherwise None."""
     extra = environment.extra
     with tempfile.TemporaryDirectory(prefix="liferaft-release-") as name:
         directory = Path(name)
         python = directory / "venv" / "bin" / "python"
         install = [*UV, "pip", "install", "--python", str(python), "--only-binary=:all:"]
-        install += [str(wheel) if extra == NO_EXTRA else f"{wheel}[{extra}]"]
+        if extra == NO_EXTRA:
+            install += [str(wheel)]
+            direct = []
+        elif extra == WITH_ADDON:
+            install += [str(wheel), str(addon_wheel)]
+            direct = ["-r", str(ADDON / "pyproject.toml")]
+        else:
+            install += [f"{wheel}[{extra}]"]
+            direct = ["--extra", extra]
         if environment.versions == "lowest":
             # uv lowers only the requirements that it gets directly, not those of the wheel.
             install += ["--resolution=lowest-direct", "-r", str(ROOT / "pyproject.toml")]
-            install += [] if extra == NO_EXTRA else ["--extra", extra]
+            install += direct
         shutil.copy(Path(__file__).with_name("uses.py"), directory)
         log = directory / "log"
         for command in (

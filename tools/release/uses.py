@@ -81,7 +81,7 @@ def use_cron() -> None:
 
 
 def use_etcd() -> None:
-    """Write a key over gRPC, and read it as JSON."""
+    """Run the add-on beside `liferaft up`, write a key over gRPC, and read it as JSON."""
     from jh2.connection import H2Connection
     from jh2.events import StreamEnded
 
@@ -102,8 +102,11 @@ def use_etcd() -> None:
                 break
         writer.close()
 
-    (address,) = free_addresses(1)
-    with liferaft.Node(liferaft.RECIPES, etcd_listen=address):
+    node, address = free_addresses(2)
+    with (
+        _running("up", "--address", node, until="The cluster is ready"),
+        _running("--address", node, "--listen", address, until=address, program=f"{COMMAND}-etcd"),
+    ):
         asyncio.run(put())
         answer = _fetch(
             f"http://{address}/v3/kv/range", {"key": base64.b64encode(b"color").decode()}
@@ -208,7 +211,6 @@ def miss_extras_in_python() -> None:
     (address,) = free_addresses(1)
     for extra, use in (
         ("cron", lambda: recipes.Cron("report", "0 3 * * *").next_runs(1)),
-        ("etcd", lambda: liferaft.Node(liferaft.RECIPES, etcd_listen=address).start()),
         ("http", partial(importlib.import_module, "liferaft.http")),
         ("http", partial(importlib.import_module, "liferaft.dashboard")),
         ("otel", partial(interceptors.trace, "client")),
@@ -228,7 +230,6 @@ def miss_extras_in_commands() -> None:
     """Run each command that needs another extra besides `cli`."""
     address, other = free_addresses(2)
     node = ("node", "--id", "n1", "--peers", f"n1={address}", "--data", "alone")
-    _miss_extra("etcd", "up", "--address", address, "--etcd-listen", other)
     _miss_extra("http", "up", "--address", address, "--dashboard")
     _miss_extra("http", "dashboard", address)
     _miss_extra("http", "http", address)
@@ -242,14 +243,14 @@ USES: Final[dict[str, tuple[Callable[[], None], ...]]] = {
     "none": (use_core, miss_extras_in_python),
     "cli": (use_cli, miss_extras_in_commands),
     "cron": (use_cron,),
-    "etcd": (use_etcd,),
     "http": (use_http,),
     "otel": (use_otel,),
     "prometheus": (use_prometheus,),
     "tls": (use_tls,),
-    "all": (use_all, use_core, use_cli, use_etcd, use_http, use_otel, use_prometheus, use_tls),
+    "all": (use_all, use_core, use_cli, use_http, use_otel, use_prometheus, use_tls),
+    "liferaft-etcd": (use_etcd,),
 }
-"""The functions that run in the environment of each extra."""
+"""The functions that run in the environment of each extra, and of the add-on."""
 
 
 def _miss_extra(extra: str, *words: str) -> None:
@@ -272,9 +273,9 @@ def _run(*words: str) -> str:
 
 
 @contextlib.contextmanager
-def _running(*words: str, until: str) -> Iterator[None]:
+def _running(*words: str, until: str, program: str = COMMAND) -> Iterator[None]:
     """Run a command during the block, which begins when the command has printed `until`."""
-    with subprocess.Popen([COMMAND, *words], stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen([program, *words], stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
             assert any(until in line for line in process.stdout), f"{words[0]} has ended"

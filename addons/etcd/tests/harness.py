@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import socket
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -16,11 +17,16 @@ from typing_extensions import override
 
 from liferaft.client.client import local_client
 from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.node.child import TERMINATE_TIMEOUT, ChildProcess
+from liferaft.settings import environment_without_settings
 from liferaft.testing.processes import LocalCluster, free_addresses
-from liferaft_etcd import aserve
 from liferaft_etcd.messages import Message, pb
+from liferaft_etcd.server import aserve
 from tests.cli.harness import DEADLINE
 from tests.running import running
+
+ADDON = Path(__file__).parents[1]
+COMMAND = (sys.executable, "-m", "liferaft_etcd")
 
 RESPONSES = {
     "KV/Range": pb.RangeResponse,
@@ -53,16 +59,47 @@ async def eventually(condition: Callable[[], Awaitable[object]]) -> None:
 
 
 class EtcdCluster(LocalCluster):
-    """Node processes that start their fronts."""
+    """Node processes, each with a front that starts and ends with it, as on one machine."""
 
     def __init__(self, size: int = 3, **options: Any) -> None:
         super().__init__(size, objects=["liferaft.recipes:KeyValue"], **options)
         self.fronts = dict(zip(self.nodes, free_addresses(size), strict=True))
         self.endpoints = ",".join(self.fronts.values())
+        self._front_processes: dict[str, ChildProcess] = {}
 
     @override
-    def _command(self, node: str) -> list[str]:
-        return [*super()._command(node), f"--etcd-listen={self.fronts[node]}"]
+    async def spawn(self, node: str, *, is_log_piped: bool = False) -> ChildProcess:
+        child = await super().spawn(node, is_log_piped=is_log_piped)
+        urls = ",".join(f"{name}=http://{address}" for name, address in self.fronts.items())
+        command = [*COMMAND, f"--id={node}", f"--listen={self.fronts[node]}", f"--urls={urls}"]
+        self._front_processes[node] = await ChildProcess.start(
+            [*command, f"--address={self.address}"],
+            log=self.log_file(node),
+            env=environment_without_settings(),
+        )
+        return child
+
+    @override
+    async def _wait_listening(self, node: str) -> None:
+        await super()._wait_listening(node)
+        assert await self._front_processes[node].read_line(), self.last_log_line(node)
+
+    @override
+    async def kill(self, *nodes: str) -> None:
+        for node in nodes:
+            await self._front_processes[node].kill()
+        await super().kill(*nodes)
+
+    @override
+    async def stop_node(self, node: str) -> int:
+        assert 0 == await self._front_processes[node].stop(DEADLINE)
+        return await super().stop_node(node)
+
+    @override
+    async def stop(self, timeout: float = TERMINATE_TIMEOUT) -> None:
+        for process in self._front_processes.values():
+            await process.kill()
+        await super().stop(timeout)
 
     async def disturb_leader(self, fault: str, during: Callable[[], Awaitable[object]]) -> None:
         """Kill, pause or cut off the leader until `during` has returned."""
@@ -149,7 +186,8 @@ async def front_of(cluster: LocalCluster, **options: Any) -> AsyncIterator[Clien
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         nodes = local_client(cluster.address, DEADLINE)
-        serving = asyncio.create_task(aserve(listener, nodes, cluster="test", node="n1", **options))
+        options |= {"cluster": "test", "node": "n1", "urls": {"n1": f"http://{address}"}}
+        serving = asyncio.create_task(aserve(listener, nodes, **options))
         try:
             async with connected(address) as client:
                 yield client

@@ -132,7 +132,7 @@ async def test_calls_beyond_the_limits_are_refused_and_the_others_continue(
 async def test_only_failed_requests_start_garbage_collections(
     lab: Lab, response_bytes: int, collections: int
 ) -> None:
-    with patch("liferaft.etcd.backend.GARBAGE_BYTES_MAX", 25_000), patch("gc.collect") as collect:
+    with patch("liferaft_etcd.backend.GARBAGE_BYTES_MAX", 25_000), patch("gc.collect") as collect:
         for _ in range(7):
             lab.call(value=bytes(10_000), lease=response_bytes)
             await lab.exchange()
@@ -143,7 +143,7 @@ async def test_only_failed_requests_start_garbage_collections(
 @virtual_time
 async def test_a_refused_waiting_call_counts_for_the_garbage_collection(lab: Lab) -> None:
     with (
-        patch("liferaft.etcd.backend.GARBAGE_BYTES_MAX", 5000),
+        patch("liferaft_etcd.backend.GARBAGE_BYTES_MAX", 5000),
         patch.object(grpc, "HELD_BYTES_MAX", grpc.RESERVED_BYTES + 20_000),
         patch("gc.collect") as collect,
     ):

@@ -19,7 +19,7 @@ async def test_a_round_that_fails_after_its_client_has_left_is_no_unhandled_erro
         await asyncio.sleep(2)
         raise TlsFailed("the certificate has expired")
 
-    members = Members(Mock(), Mock(status=status), "n1")
+    members = Members(Mock(), Mock(status=status), "n1", {})
     leaving = asyncio.create_task(members.member_list(Mock()))
     await asyncio.sleep(1)
     await cancel_and_wait(leaving)

@@ -14,9 +14,16 @@ from typing import Any
 import httpx
 import pytest
 
-from addons.etcd.tests.harness import EtcdCluster, connected, eventually, needs, output_of, started
+from addons.etcd.tests.harness import (
+    ADDON,
+    EtcdCluster,
+    connected,
+    eventually,
+    needs,
+    output_of,
+    started,
+)
 from liferaft.cluster.tasks import cancel_and_wait
-from tests.docs.pages import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -109,7 +116,7 @@ async def test_patroni_keeps_its_primary_without_the_leader_and_fails_over(
     # PostgreSQL refuses root. The other user must still be able to read this checkout.
     unprivileged = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
     unprivileged += ["--inh-caps=+dac_override", "--ambient-caps=+dac_override"]
-    command = [sys.executable, "-B", f"{ROOT}/addons/etcd/examples/patroni/start.py"]
+    command = [sys.executable, "-B", f"{ADDON}/examples/patroni/start.py"]
     environment = {"PATH": os.environ["PATH"], "PYTHONDONTWRITEBYTECODE": "1"}
     prefix = unprivileged if os.geteuid() == 0 else []
     async with (
@@ -185,7 +192,7 @@ DEFINITION = {
 async def test_kubernetes_loses_no_write_and_no_event_when_leaders_fail(
     cluster: EtcdCluster, tmp_path: Path
 ) -> None:
-    command = [sys.executable, f"{ROOT}/addons/etcd/examples/kubernetes/start.py"]
+    command = [sys.executable, f"{ADDON}/examples/kubernetes/start.py"]
     async with started(*command, f"--endpoints={cluster.endpoints}") as example:
         settings = Path(await line_with(example, "KUBECONFIG=(.*)"))
         program = ["kubectl", f"--kubeconfig={settings}", f"--cache-dir={tmp_path}"]

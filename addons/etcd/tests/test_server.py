@@ -8,12 +8,11 @@ import pytest
 from grpclib import GRPCError
 from prometheus_client.parser import text_string_to_metric_families
 
-from addons.etcd.tests.harness import Client, eventually, front_of
+from addons.etcd.tests.harness import ADDON, Client, eventually, front_of
 from liferaft.http import listener
 from liferaft.testing.processes import LocalCluster
 from liferaft_etcd.messages import pb
 from liferaft_etcd.server import Refusals
-from tests.docs.pages import ROOT
 
 
 def http_of(address: str) -> httpx.AsyncClient:
@@ -68,7 +67,7 @@ async def test_the_metrics_count_both_protocols_and_are_documented(client: Clien
         await client.answer("KV/Put", pb.PutRequest())
         families = text_string_to_metric_families((await http.get("metrics")).text)
     found = {(s.name, *s.labels.values()): s.value for each in families for s in each.samples}
-    page = (ROOT / "docs/reference/metrics.md").read_text()
+    page = (ADDON / "README.md").read_text()
 
     assert 2 == found["liferaft_etcd_calls_total", "OK", "KV/Put"]
     assert 1 == found["liferaft_etcd_calls_total", "INVALID_ARGUMENT", "KV/Put"]

@@ -22,9 +22,8 @@ Several commands share `connection` (the options for address, TLS and token), `o
 `streams` escapes the control characters in all output.
 `guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
 `dead_letters` has the arguments and output that `queue` and `actors` share.
-`http_server` serves all commands that speak HTTP. `etcd_front` is the process that a node starts to
-serve etcd's API. `reloading` watches the source files for --reload, and `supervisor` runs the
-processes of `worker` and `serve`.
+`http_server` serves all commands that speak HTTP. `reloading` watches the source files for
+--reload, and `supervisor` runs the processes of `worker` and `serve`.
 
 The docstring of a command is its `--help`, and the source of docs/reference/cli.md. The package
 needs `liferaft[cli]`; importing it does not import cyclopts or rich.

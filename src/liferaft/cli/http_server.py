@@ -1,8 +1,7 @@
 """The HTTP server of the commands: for the gateway, the dashboard and the playground.
 
-`etcd.server` shares `http.listener` with it, which limits unfinished requests. `node.endpoints`
-shares only `open_listener`: it must answer while the event loop is blocked, and without the extra
-`http`.
+It uses `http.listener`, which limits unfinished requests. `node.endpoints` shares only
+`open_listener`: it must answer while the event loop is blocked, and without the extra `http`.
 """
 
 import asyncio

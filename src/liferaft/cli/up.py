@@ -31,7 +31,6 @@ from liferaft.client.monitor import POLL_INTERVAL, astatus
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Problem
 from liferaft.errors import AddressError, ConfigurationError
-from liferaft.node.etcd_process import check_available
 from liferaft.node.loader import load_objects
 from liferaft.node.settings import FOR_DEVELOPMENT, read_settings
 from liferaft.operating_system import (
@@ -56,8 +55,6 @@ START_TIMEOUT: Final = 600.0
 STUCK_AFTER: Final = 1.0
 """Seconds without progress after which nodes with edited classes count as stuck."""
 
-ETCD_DEFAULT: Final = "127.0.0.1:2379"
-
 _COLORS: Final = ("cyan", "magenta", "green", "blue", "bright_cyan")
 _LEVEL_STYLES: Final = {"WARNING": "yellow", "ERROR": "red", "CRITICAL": "red"}
 _LOG_LINE: Final = re.compile(r"\S+ (?P<time>[\d:]+),\d+ (?P<level>[A-Z]+) \S+: (?P<text>.*)")
@@ -73,8 +70,6 @@ def up(
     reload: bool = False,
     reset: bool = False,
     dashboard: bool = False,
-    etcd: bool = False,
-    etcd_listen: str = "",
     verbose: Annotated[bool, Parameter(alias="-v")] = False,
     json: Json = False,
 ) -> int:
@@ -99,7 +94,7 @@ def up(
         Addresses of the nodes, by default 127.0.0.1:7401 to 7403. Further nodes take the following
         ports.
     config
-        Configuration file, of which only address, peers, object, recipes and etcd_listen are used.
+        Configuration file, of which only address, peers, object and recipes are used.
     reload
         When a Python file below the current directory changes, start the nodes again with the new
         classes. The state is kept.
@@ -107,12 +102,6 @@ def up(
         Delete the data of the nodes, and start a new cluster.
     dashboard
         Open the cluster's dashboard in the browser, with its data and with changes allowed.
-    etcd
-        Serve the etcd v3 API too, for etcdctl and other programs. See
-        docs/guides/recipes/etcd-api.md.
-    etcd_listen
-        Addresses of the etcd API, which implies --etcd; by default 127.0.0.1:2379. Further nodes
-        take the following ports.
     verbose
         Print the whole log of the nodes with their process ids, and not only warnings and errors.
         The short form is -v.
@@ -122,9 +111,7 @@ def up(
     addresses = _addresses(address or configured, nodes)
     hosted = read_settings(file)
     classes = classes or tuple(hosted.get("object") or ())
-    etcd_listen = etcd_listen or hosted.get("etcd_listen") or (ETCD_DEFAULT if etcd else "")
-    # The etcd API stores its keys in the recipe `KeyValue`.
-    has_recipes = recipes or bool(etcd_listen) or hosted.get("recipes", False) or not classes
+    has_recipes = recipes or hosted.get("recipes", False) or not classes
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     if reload:
         # Cached bytecode would hide a second edit within one second that keeps the file's size.
@@ -135,17 +122,13 @@ def up(
     own = dict(zip(names, classes, strict=False))  # The recipes follow the user's classes.
     for name in own:
         ReplicatedObject(name, objects[name])  # This refuses a class that cannot be replicated.
-    endpoints = _addresses(etcd_listen, len(addresses)) if etcd_listen else {}
-    if endpoints:
-        check_available()
     folder = UpData(data)
     if folder.processes():
         raise ConfigurationError(
             f"a cluster already runs in {data}. Stop it with Ctrl-C in its terminal, or start a"
             " second one with another --data and --address"
         )
-    _check_free(addresses.values(), "--address")
-    _check_free(endpoints.values(), "--etcd-listen")
+    _check_free(addresses.values())
     if reset:
         folder.reset()
     folder.check_fits(len(addresses), names)
@@ -158,7 +141,6 @@ def up(
         objects=classes,
         directory=data,
         options=["--recipes"] * has_recipes + ["--log-level=warning"] * (not verbose),
-        node_options={node: [f"--etcd-listen={each}"] for node, each in endpoints.items()},
         addresses=list(addresses.values()),
         has_faults=False,
     )
@@ -177,10 +159,6 @@ def up(
         lines = [f"The cluster is ready at {contacts}", f"It hosts {', '.join(names)}."]
         if held.objects:
             lines += ["It continues with the data of its last run; --reset starts without it."]
-        if endpoints:
-            facts["etcd"] = ",".join(endpoints.values())
-            lines += [f"The etcd API is at {facts['etcd']}"]
-            steps += [f"etcdctl --endpoints {endpoints['n1']} get color"]
         if url:
             facts["dashboard"] = url
             lines += [f"The dashboard is at {url}"]
@@ -207,7 +185,7 @@ def optional_dashboard(address: str, *, is_wanted: bool) -> AbstractAsyncContext
     return for_local_cluster(address)
 
 
-def _check_free(addresses: Iterable[str], option: str) -> None:
+def _check_free(addresses: Iterable[str]) -> None:
     for address in addresses:
         try:
             open_listener(parse_address(address), Exposure(name="the cluster", advice="")).close()
@@ -216,7 +194,7 @@ def _check_free(addresses: Iterable[str], option: str) -> None:
                 raise
             raise AddressError(
                 f"{address} is in use. If `liferaft serve` or `liferaft up` runs in another"
-                f" terminal, stop it with Ctrl-C. Or choose other ports with {option}"
+                " terminal, stop it with Ctrl-C. Or choose other ports with --address"
             ) from error
 
 

@@ -16,7 +16,6 @@
     watchdog         reports a blocked event loop, and interrupts an endless query
     backups          writes the scheduled backups
     certificates     makes and reads certificates
-    etcd_process     runs the process that serves etcd's API
     child            a child process that never outlives its parent
     network_control  changes the network faults of a running node, for tests
 """

@@ -125,16 +125,14 @@ class ChildProcess:
         _check_can_pause()
         self.send_signal(signal.SIGCONT)
 
-    def write_line(self, line: str) -> bool:
-        """Write a line to the child's standard input; return whether the pipe took all of it."""
+    def write_line(self, line: str) -> None:
+        """Write a line to the child's standard input, unless the child has closed it."""
         assert self.stdin is not None
-        data = f"{line}\n".encode()
         try:
-            return self.stdin.write(data) == len(data)
+            self.stdin.write(f"{line}\n".encode())
         except OSError as error:
             if not is_broken_pipe(error):
                 raise
-            return False
 
     def close_stdin(self) -> None:
         """Close the child's standard input, which asks the child to finish its work and exit."""

@@ -1,4 +1,4 @@
-"""The log of a node's processes on stderr, as text or as JSON."""
+"""The log of a node on stderr, as text or as JSON."""
 
 import datetime as dt
 import json

@@ -33,7 +33,6 @@ from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ConfigurationError
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.endpoints import Endpoints
-from liferaft.node.etcd_process import EtcdProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.node.process_status import ProcessStatus
 from liferaft.node.settings import NodeSettings
@@ -84,8 +83,6 @@ class NodeOptions(msgspec.Struct, frozen=True):
     http_listen: str = ""
     backups: BackupPolicy | None = None
     auto_join: bool = False
-    etcd_listen: str = ""
-    log_format: str = "text"
 
     @classmethod
     def of(cls, settings: NodeSettings, objects: dict[str, object]) -> Self:
@@ -102,8 +99,6 @@ class NodeOptions(msgspec.Struct, frozen=True):
             settings.http_listen,
             backups if backups.directory else None,
             settings.auto_join,
-            settings.etcd_listen,
-            settings.log_format,
         )
 
 
@@ -143,10 +138,6 @@ async def serve_node(
         endpoints = Endpoints(options.http_listen, recorder) if options.http_listen else None
         if endpoints is not None:
             stack.push_async_callback(endpoints.stop)
-        etcd = None
-        if options.etcd_listen:
-            etcd = EtcdProcess(options.etcd_listen, config, options.objects)
-            stack.callback(etcd.close)
 
         node = replicated_node(
             config,
@@ -177,9 +168,6 @@ async def serve_node(
             node.status_parts.append(backups.complete)
             _run_aside(stack, backups.run())
             _run_aside(stack, backups.watch_space())
-        if etcd is not None:
-            node.status_parts.append(etcd.complete)
-            _run_aside(stack, etcd.run(options.log_format, node.revocations))
         on_listening(
             f"node {config.node_id} of cluster {config.cluster_name} "
             f"listens on {config.address}, data in {config.data}"
@@ -187,8 +175,6 @@ async def serve_node(
         await _wait_stopped_or_failed(node, stop)
         # Set this first, so that /readyz fails while the node hands over its leadership.
         process.is_stopping = True
-        if etcd is not None:
-            await etcd.stop()  # It may need this node to finish its calls.
         await node.prepare_stop()
 
 

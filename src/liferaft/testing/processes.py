@@ -12,7 +12,7 @@ import shutil
 import socket
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from subprocess import PIPE
@@ -71,7 +71,7 @@ class LocalCluster:
     `objects` are the objects to serve, as for `liferaft node --object`. `directory` contains the
     nodes' data and logs (n1.log, ...); by default it is temporary. `leak` sets the faults for
     outgoing frames, and `seed` makes them reproducible. `options` are additional options of
-    `liferaft node`, and `node_options` those of single nodes. `addresses` replaces free ports.
+    `liferaft node`. `addresses` replaces free ports.
 
     Without `has_faults`, the nodes use the network directly, and `leak`, `cut` and the other faults
     of connections are not available. With `is_checked`, the end of the block raises
@@ -88,7 +88,6 @@ class LocalCluster:
         seed: int = 0,
         segment_bytes: int = SEGMENT_BYTES,
         options: Sequence[str] = (),
-        node_options: Mapping[NodeId, Sequence[str]] | None = None,
         addresses: Sequence[str] = (),
         has_faults: bool = True,
         is_checked: bool = False,
@@ -106,7 +105,6 @@ class LocalCluster:
         self._seed = seed
         self._segment_bytes = segment_bytes
         self._options = tuple(options)
-        self._node_options = node_options or {}
         self._has_faults = has_faults
         self._is_checked = is_checked
         self._mistakes: list[str] = []
@@ -396,7 +394,7 @@ class LocalCluster:
         command += ["--join"] if node in self._joining else []
         for spec in self._objects:
             command += ["--object", spec]
-        return [*command, *self._options, *self._node_options.get(node, ())]
+        return [*command, *self._options]
 
     def _control(self, node: NodeId) -> str:
         if HAS_UNIX_SOCKETS:

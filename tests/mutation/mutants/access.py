@@ -157,14 +157,9 @@ MUTANTS = (
         test="test_a_client_that_reads_nothing_cannot_keep_its_connection",
     ),
     Mutant(
-        "serve_the_data_of_a_refused_etcd_client",
+        "serve_the_data_of_a_refused_http_client",
         Edit("_Connection.connection_made", "self._transport.abort()", "pass"),
         test="test_a_connection_that_is_not_admitted_is_not_read",
-    ),
-    Mutant(
-        "keep_an_etcd_process_that_misses_revocations",
-        Edit("etcd_process:_send", "process.send_signal(signal.SIGKILL)", "pass"),
-        test="test_a_process_that_does_not_read_the_revoked_names_is_killed",
     ),
     Mutant(
         "take_revocations_from_another_cluster",

@@ -1,4 +1,4 @@
-"""Mutants of the history of `KeyValue`, and of the limits of the etcd API."""
+"""Mutants of the history of `KeyValue`."""
 
 from tests.mutation.mutant import Edit, Mutant
 
@@ -24,25 +24,5 @@ MUTANTS = (
             "KeyValue._drop_if_due", "count > DELAYED_CHANGES_FACTOR * self._changes_max", "False"
         ),
         test="test_an_automatic_compaction_waits_for_watchers_below_a_hard_limit",
-    ),
-    Mutant(
-        "repeat_the_items_of_a_failed_joined_call",
-        Edit("Joiner._execute", "[error] * len(batch)", "[]"),
-        test="test_the_items_of_a_call_that_may_have_been_executed_are_not_repeated",
-    ),
-    Mutant(
-        "run_all_calls_of_a_grpc_connection_at_once",
-        Edit("GrpcConnection._begin_queued", "self._running_count < RUNNING_MAX", "True"),
-        test="test_resets_are_no_way_around_the_limit_of_running_calls",
-    ),
-    Mutant(
-        "grant_each_large_request_at_once",
-        Edit("GrpcConnection._open_window", "self._granted_bytes > GRANTED_BYTES_MAX", "False"),
-        test="test_large_requests_are_completed_a_few_at_a_time",
-    ),
-    Mutant(
-        "parse_a_flood_in_one_step",
-        Edit("GrpcConnection._parse", "time.perf_counter() > end", "False"),
-        test="test_a_flood_is_parsed_in_slices_or_ends_its_connection",
     ),
 )

@@ -36,7 +36,7 @@ def test_make_test_runs_in_the_source_distribution_and_decides_the_result(
     source = tmp_path / "shop-1.tar.gz"
     with tarfile.open(source, "w:gz") as archive:
         archive.add(makefile, "shop-1/Makefile")
-    monkeypatch.setattr("tools.release.__main__.build", lambda _: (source, tmp_path / "no.whl"))
+    monkeypatch.setattr("tools.release.__main__.build", lambda *_: (source, tmp_path / "no.whl"))
     monkeypatch.setattr("tools.release.__main__.problems_of_source", lambda *_: [])
     monkeypatch.setattr("tools.release.__main__.problems_of_wheel", lambda *_: [])
     monkeypatch.setenv("MAKEFLAGS", "-- VENV=outer")

@@ -74,9 +74,6 @@ class Store(ABC):
     Without it, `round_trip` can add that many seconds to each round trip between two nodes.
     """
 
-    _permanent_children = 0
-    """The child processes of an idle node. A further one writes a snapshot."""
-
     def __init__(self, name: str, *, is_secure: bool = False, round_trip: float = 0.0) -> None:
         assert not (is_secure and round_trip)
         self.name: Final = name
@@ -203,11 +200,8 @@ class Store(ABC):
         for _ in range(IDLE_INTERVALS_MAX):
             before = self.cpu_seconds()
             await asyncio.sleep(IDLE_INTERVAL)
-            children = max(len(children_of(each.pid)) for each in self._processes.values())
-            if (
-                children <= self._permanent_children
-                and self.cpu_seconds() - before < IDLE_INTERVAL / 4
-            ):
+            is_writing_snapshot = any(children_of(each.pid) for each in self._processes.values())
+            if not is_writing_snapshot and self.cpu_seconds() - before < IDLE_INTERVAL / 4:
                 return
 
 

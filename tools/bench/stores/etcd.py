@@ -11,6 +11,7 @@ import json
 import re
 import shutil
 import sys
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, Final
 
@@ -172,9 +173,7 @@ class EtcdFromPython(Etcd):
 
 
 class EtcdApi(Etcd):
-    """Three liferaft nodes with the etcd API, for the same clients."""
-
-    _permanent_children = 1
+    """Three liferaft nodes with `liferaft-etcd` beside each, for the same clients."""
 
     def __init__(self) -> None:
         super().__init__("liferaft")
@@ -185,8 +184,20 @@ class EtcdApi(Etcd):
         return [
             *(sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"),
             *("--id", f"n{node}", "--peers", peers, "--data", f"{self._directory}/n{node}"),
-            *("--etcd-listen", self._addresses[node]),
         ]
+
+    @override
+    async def start(self, node: int, prefix: Sequence[str] = ()) -> None:
+        await super().start(node, prefix)
+        command = [
+            *("setpriv", "--pdeathsig", "KILL"),  # It must end even if the benchmark is killed.
+            *(sys.executable, "-m", "liferaft_etcd", "--id", f"n{node}"),
+            *("--listen", self._addresses[node], "--address", ",".join(self._peer_addresses)),
+        ]
+        with (self._directory / "log").open("ab") as log:
+            front = await self._stack.enter_async_context(running(command, stderr=log.fileno()))
+        # The fronts follow the nodes, so that their CPU time and their memory count too.
+        self._processes[len(NODES) + node] = front
 
 
 def _request_of(load: Load) -> tuple[str, bytes]:

@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 
@@ -32,6 +33,11 @@ def wait(process: subprocess.Popen[bytes], name: str, is_ready: Callable[[], boo
             last_lines = Path(f"{name}.log").read_text().splitlines()[-10:]
             sys.exit("\n".join([f"{name} has ended. Its last lines:", *last_lines]))
         time.sleep(0.5)
+
+
+def has_logged(name: str, text: str) -> bool:
+    """Return whether the log of a process contains a text."""
+    return text in Path(f"{name}.log").read_text()
 
 
 def succeeds(*command: str) -> bool:
@@ -67,6 +73,21 @@ def server_options(endpoints: str) -> list[str]:
     ]
 
 
+def start_liferaft(stack: ExitStack) -> str:
+    """Run three nodes with an etcd API for each, and return the endpoints."""
+    nodes = "--address=127.0.0.1:23784,127.0.0.1:23785,127.0.0.1:23786"
+    fronts = {"n1": "127.0.0.1:23794", "n2": "127.0.0.1:23795", "n3": "127.0.0.1:23796"}
+    urls = ",".join(f"{node}=http://{address}" for node, address in fronts.items())
+    cluster = run(stack, "liferaft", sys.executable, "-m", "liferaft", "up", "-v", nodes)
+    wait(cluster, "liferaft", partial(has_logged, "liferaft", "is ready"))
+    for node, address in fronts.items():
+        name = f"etcd-{node}"
+        options = [nodes, f"--id={node}", f"--listen={address}", f"--urls={urls}"]
+        front = run(stack, name, sys.executable, "-m", "liferaft_etcd", *options)
+        wait(front, name, partial(has_logged, name, "The etcd API is at"))
+    return ",".join(fronts.values())
+
+
 def main(endpoints: str) -> None:
     """Start everything in a temporary directory, and stop it at Ctrl-C."""
     if not all(map(shutil.which, ("kube-apiserver", "kubectl", "openssl"))):
@@ -75,10 +96,7 @@ def main(endpoints: str) -> None:
     with suppress(KeyboardInterrupt), ExitStack() as stack:
         os.chdir(stack.enter_context(tempfile.TemporaryDirectory(prefix="kubernetes-")))
         if not endpoints:
-            endpoints = "127.0.0.1:23794,127.0.0.1:23795,127.0.0.1:23796"
-            options = [f"--etcd-listen={endpoints}", "--address=127.0.0.1:23784", "--nodes=3"]
-            cluster = run(stack, "liferaft", sys.executable, "-m", "liferaft", "up", "-v", *options)
-            wait(cluster, "liferaft", lambda: "is ready" in Path("liferaft.log").read_text())
+            endpoints = start_liferaft(stack)
         server = run(stack, "apiserver", "kube-apiserver", *server_options(endpoints))
         stack.callback(server.kill)  # It would wait a minute for its watches.
         kubectl = ["kubectl", "--kubeconfig=kubeconfig", "--cache-dir=cache"]

@@ -58,6 +58,18 @@ def run(stack: ExitStack, name: str, *arguments: str) -> int:
     return process.pid
 
 
+def start_liferaft(stack: ExitStack) -> str:
+    """Run three nodes with an etcd API for each, and return the endpoints."""
+    nodes = "--address=127.0.0.1:23781,127.0.0.1:23782,127.0.0.1:23783"
+    fronts = {"n1": "127.0.0.1:23791", "n2": "127.0.0.1:23792", "n3": "127.0.0.1:23793"}
+    urls = ",".join(f"{node}=http://{address}" for node, address in fronts.items())
+    run(stack, "liferaft", "liferaft", "up", "-v", nodes)
+    for node, address in fronts.items():
+        options = [nodes, f"--id={node}", f"--listen={address}", f"--urls={urls}"]
+        run(stack, f"etcd-{node}", "liferaft_etcd", *options)
+    return ",".join(fronts.values())
+
+
 def main(endpoints: str) -> None:
     """Start everything in a temporary directory, and stop it at Ctrl-C."""
     debian = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
@@ -69,9 +81,7 @@ def main(endpoints: str) -> None:
     with suppress(KeyboardInterrupt), ExitStack() as stack:
         os.chdir(stack.enter_context(tempfile.TemporaryDirectory(prefix="patroni-")))
         if not endpoints:
-            endpoints = "127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793"
-            options = [f"--etcd-listen={endpoints}", "--address=127.0.0.1:23781", "--nodes=3"]
-            run(stack, "liferaft", "liferaft", "up", "-v", *options)
+            endpoints = start_liferaft(stack)
         for name in ("pg1", "pg2"):
             settings = configuration(name, endpoints, Path(initdb).resolve().parent)
             Path(f"{name}.yaml").write_text(json.dumps(settings))  # JSON is valid YAML.

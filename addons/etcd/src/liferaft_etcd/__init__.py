@@ -1,9 +1,10 @@
 """The etcd v3 API on a cluster's `KeyValue`, for programs that only speak etcd's protocol.
 
-The package needs `liferaft[etcd]`, and uses only public names. A *front* is one process that serves
-the API. It stores nothing, and forwards each request to the leader. See
-docs/guides/recipes/etcd-api.md.
+A *front* is one process that serves the API. It is a client of the cluster: it stores nothing, and
+forwards each request to the leader. The README describes the command; no Python name is public.
 
+    command    `liferaft-etcd`: the options, the signals and the log
+    access     which clients may connect: the listener's rules, and revoked certificates
     server     aserve: one port for both protocols
     grpc       the methods over gRPC, on jh2's HTTP/2; the limits of a connection
     gateway    the methods as JSON over HTTP/1.1, with Starlette; probes
@@ -20,7 +21,3 @@ docs/guides/recipes/etcd-api.md.
     messages   the message types of etcd, and their JSON form
     errors     etcd's errors, whose texts clients compare
 """
-
-from liferaft_etcd.server import Refusals, aserve
-
-__all__ = ["Refusals", "aserve"]

@@ -1,6 +1,7 @@
 """The services Cluster and Maintenance, from the public status of the cluster."""
 
 import asyncio
+from collections.abc import Mapping
 from typing import Final
 
 from liferaft.client.health import ClusterStatus
@@ -18,16 +19,20 @@ NODE_TIMEOUT: Final = 1.0
 
 
 class Members:
-    """The methods that describe the cluster, for the front of `node`."""
+    """The methods that describe the cluster, for the front of `node`.
 
-    def __init__(self, backend: Backend, monitor: AsyncMonitor, node: str) -> None:
+    `urls` has the URLs of the fronts by member. The cluster does not know them.
+    """
+
+    def __init__(
+        self, backend: Backend, monitor: AsyncMonitor, node: str, urls: Mapping[str, str]
+    ) -> None:
         self._backend = backend
         self._monitor = monitor
         self._node = node
         self._size_bytes = 0
         self._asking: asyncio.Task[ClusterStatus] | None = None
-        # As in etcd, a member that is down keeps its URL.
-        self._urls: dict[str, str] = {}
+        self._urls = urls
 
     async def close(self) -> None:
         """Close the connections to the nodes."""
@@ -36,7 +41,7 @@ class Members:
         await self._monitor.close()
 
     async def member_list(self, _: Message) -> Message:
-        """List the members. One that serves no etcd API has no client URL."""
+        """List the members. One without a known front has no client URL."""
         found = await self._status()
         members = [
             pb.Member(
@@ -94,7 +99,6 @@ class Members:
         found = asking.result()
         if not found.addresses:
             raise EtcdError(*errors.NO_LEADER)
-        self._urls |= {name: each.etcd_url for name, each in found.nodes.items()}
         return found
 
 

@@ -120,6 +120,6 @@ def unimplemented(name: str) -> EtcdError:
     advice = (
         _REPLACEMENTS[words[0]]
         if words
-        else "see `liferaft --help` and docs/guides/recipes/etcd-api.md"
+        else "see `liferaft --help` and the README of liferaft-etcd"
     )
     return EtcdError(Status.UNIMPLEMENTED, f"liferaft does not implement {name[:100]}: {advice}")

@@ -1,4 +1,4 @@
-"""The metrics of a front, in the format of Prometheus. docs/reference/metrics.md lists them."""
+"""The metrics of a front, in the format of Prometheus. The README lists them."""
 
 from collections import Counter, defaultdict
 from types import SimpleNamespace

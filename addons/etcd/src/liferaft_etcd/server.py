@@ -4,7 +4,7 @@ import asyncio
 import ipaddress
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import Final, Literal
 
@@ -61,6 +61,7 @@ async def aserve(
     *,
     cluster: str,
     node: str,
+    urls: Mapping[str, str],
     tls: Callable[[], ssl.SSLContext] | None = None,
     refusals: Refusals | None = None,
     on_serving: Callable[[], object] | None = None,
@@ -73,6 +74,7 @@ async def aserve(
         client: the access to a cluster that hosts `KeyValue`.
         cluster: the name of the cluster, from which its id in the responses is computed.
         node: the name of the member that this front represents.
+        urls: the URLs of the fronts by member, which MemberList gives to clients.
         tls: returns the server's context, always the same object. It is called for each connection,
             so that it can load changed certificates.
         refusals: locks out clients, for example by their certificates.
@@ -95,7 +97,7 @@ async def aserve(
             cluster=cluster,
             node=node,
         )
-        members = Members(backend, AsyncMonitor(client), node)
+        members = Members(backend, AsyncMonitor(client), node, urls)
         stack.push_async_callback(members.close)
         methods = methods_of(backend, members)
 

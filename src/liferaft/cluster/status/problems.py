@@ -127,11 +127,6 @@ class ProblemKind(Enum):
         " needs its own key. {node} tries again by itself. Do not restart it before",
         "changed-files-are-not-loaded",
     )
-    ETCD_API_DOWN = _Wording(
-        "it does not serve the etcd API at {url}",
-        "fix the cause; {node} tries again by itself, and its other calls work meanwhile",
-        "the-etcd-api-is-down",
-    )
 
     # A member that does not answer the client.
 
