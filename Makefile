@@ -4,7 +4,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 PIP    := $(BIN)/python -m pip install -q --no-compile -c constraints.txt
 PYTEST := $(BIN)/python -m pytest -q --dist worksteal
-JS     := $(shell find clients examples src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
+JS     := $(shell find addons clients examples src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
 GROUPS := test slow style bench docs fuzz
 
 # Unset it, or each of the many test processes would compile all modules again.
@@ -37,7 +37,7 @@ test-macos: $(VENV)/.test ## The types and the tests of `make test`, in an imita
 	  TMPDIR=$$scratch/T/ PYTHONPATH='$(CURDIR)/tests/macos' $(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)
 
 # Many slow tests wait for real processes, so two cores need three workers to stay busy.
-test-slow: setup ## All other tests; .ci/run lists the programs that they need
+test-slow: setup ## All other tests, with those of add-ons and tools; .ci/run lists the programs that they need
 	@$(PYTEST) -n 3 -m 'slow and not sample' $(ARGS)
 
 test-windows: $(VENV)/.test ## The README, the demo and Ctrl-C with Windows' Python under Wine; needs Linux
@@ -50,9 +50,10 @@ lint-quick: $(VENV)/.test
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/mypy src
 
-lint: lint-quick setup ## All static checks: also JavaScript, and the types of tests, tools and examples
+lint: lint-quick setup ## All static checks: also JavaScript, add-ons, and the types of tests, tools and examples
 	@$(BIN)/deno lint --quiet --rules-exclude=require-await,no-window $(JS)
 	@$(BIN)/deno fmt --quiet --line-width 100 --check $(JS)
+	@$(BIN)/lint-imports --no-logo --config addons/etcd/pyproject.toml
 	@$(BIN)/mypy
 
 fix: $(VENV)/.style ## Format the code, and correct what ruff can correct
@@ -64,7 +65,7 @@ docs: $(VENV)/.docs ## Write docs/reference/cli.md, and build the documentation 
 	@$(BIN)/python -m tools.cli_reference
 	@$(BIN)/python -m tools.site
 
-bench: $(VENV)/.bench ## Compare the speed with etcd and other libraries, and write the benchmark pages
+bench: $(VENV)/.bench $(VENV)/.etcd ## Compare the speed with etcd and other libraries, and write the benchmark pages
 	@$(BIN)/python -m tools.bench compare $(ARGS)
 	@$(BIN)/python -m tools.bench page docs
 
@@ -72,10 +73,10 @@ soak: SECONDS ?= 600
 soak: $(VENV)/.test $(VENV)/.fuzz ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
 	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART))
 
-release-check: $(VENV)/.release ## Build dist/; with each Python, try each extra of the wheel and run `make test`
+release-check: $(VENV)/.release ## Build dist/; with each Python, try each extra and liferaft-etcd, and run `make test`
 	@$(BIN)/python -m tools.release $(ARGS)
 
-setup: $(GROUPS:%=$(VENV)/.%) ## Install liferaft with all extras and development tools
+setup: $(GROUPS:%=$(VENV)/.%) $(VENV)/.etcd ## Install liferaft with all extras, liferaft-etcd and the development tools
 
 clean: ## Delete .venv and the caches
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .fuzz dist
@@ -98,6 +99,11 @@ $(VENV)/.all: pyproject.toml constraints.txt | $(BIN)/pip
 	@$(PIP) 'pip>=25.1'
 	@$(PIP) -e '.[all]'
 	@touch $@ $(VENV)/.cli $(VENV)/.http
+
+$(VENV)/.etcd: addons/etcd/pyproject.toml $(VENV)/.all
+	@echo 'Installing liferaft-etcd into $(VENV)'
+	@$(PIP) -e addons/etcd
+	@touch $@
 
 # One file for each dependency group of pyproject.toml.
 $(GROUPS:%=$(VENV)/.%) $(VENV)/.release: $(VENV)/.%: $(VENV)/.all

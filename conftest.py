@@ -1,4 +1,4 @@
-"""Setup that applies to all tests."""
+"""Setup that applies to all tests, also to those of the add-ons."""
 
 import asyncio
 import gc
@@ -7,6 +7,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -24,20 +25,23 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # On a desktop, the dashboard and the playground would open the developer's browser.
 os.environ["BROWSER"] = "true"
 
+ROOT = Path(__file__).parent
+
 NEED_MORE_TOOLS = {
-    Path(__file__).parent / name
+    ROOT / "tests" / name
     for name in (
         "dashboard/test_actors.py",
         "dashboard/test_page.py",
         "deploy/test_kubernetes.py",
         "docs/test_site.py",
-        "etcd/test_gateway.py",
         "examples/test_chat_rooms.py",
         "playground/test_page.py",
-        "tools/test_picture.py",
     )
 }
 """Modules that import packages which `make test` does not install. All their tests are slow."""
+
+BEYOND_THE_LIBRARY = {ROOT / "addons", ROOT / "tests" / "tools"}
+"""`make test` neither covers nor installs these. All their tests count as slow."""
 
 LONGEST = (
     "tests/docs/test_site.py",
@@ -48,6 +52,11 @@ LONGEST = (
 """These tests run first. At the end, one of them would keep the other workers waiting."""
 
 
+@cache
+def is_left_to_slow_tests(path: Path) -> bool:
+    return path in NEED_MORE_TOOLS or not BEYOND_THE_LIBRARY.isdisjoint([path, *path.parents])
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
 
@@ -55,12 +64,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not import those modules if slow tests are deselected. None leaves it to other rules."""
     is_fast = config.getoption("markexpr").startswith("not slow")
-    return True if is_fast and collection_path in NEED_MORE_TOOLS else None
+    return True if is_fast and is_left_to_slow_tests(collection_path) else None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Without this mark, a test in such a module would run in neither target."""
-    if item.path in NEED_MORE_TOOLS:
+    if is_left_to_slow_tests(item.path):
+        if item.get_closest_marker("sample"):
+            raise pytest.UsageError(f"`make test` never runs {item.nodeid}: remove the mark sample")
         item.add_marker(pytest.mark.slow)
 
 

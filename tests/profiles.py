@@ -1,6 +1,6 @@
 """Hypothesis profiles: a few fixed examples by default, or many random ones.
 
-`LIFERAFT_TEST_PROFILE=soak` selects the second. tests/conftest.py loads the profile.
+`LIFERAFT_TEST_PROFILE=soak` selects the second. conftest.py loads the profile.
 """
 
 import os

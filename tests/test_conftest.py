@@ -1,5 +1,6 @@
 """The options of the test suite."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -7,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-TESTS = Path(__file__).parent
+ROOT = Path(__file__).parents[1]
 
 
 @pytest.mark.slow
@@ -16,10 +17,55 @@ TESTS = Path(__file__).parent
 def test_a_skipped_test_fails_only_with_the_option(
     options: tuple[str, ...], status: int, tmp_path: Path
 ) -> None:
-    shutil.copy(TESTS / "conftest.py", tmp_path)
+    shutil.copy(ROOT / "conftest.py", tmp_path)
     (tmp_path / "test_it.py").write_text("import pytest\ndef test_it(): pytest.skip()")
     command = [sys.executable, "-m", "pytest", "-n", "1", str(tmp_path), *options]
 
-    done = subprocess.run(command, cwd=TESTS.parent, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
-    assert (status, True) == (done.returncode, "1 skipped" in done.stdout), done.stdout
+    assert status == done.returncode, done.stdout
+    assert "1 skipped" in done.stdout
+
+
+def collect(
+    project: Path, folder: str, source: str, marks: str
+) -> subprocess.CompletedProcess[str]:
+    """Collect the tests of a project that has one test file, and the settings of this one."""
+    for name in ("conftest.py", "pyproject.toml"):
+        shutil.copy(ROOT / name, project)
+    (project / folder).mkdir(parents=True)
+    (project / folder / "test_it.py").write_text(source)
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", marks]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    return subprocess.run(
+        command, cwd=project, env=environment, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_make_test_does_not_import_the_tests_of_an_add_on(tmp_path: Path) -> None:
+    done = collect(tmp_path, "addons/shop/tests", "import not_installed", "not slow or sample")
+
+    assert pytest.ExitCode.NO_TESTS_COLLECTED == done.returncode, done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("folder", ["addons/shop/tests", "tests/tools"])
+def test_the_slow_tests_include_the_fast_ones_of_add_ons_and_tools(
+    folder: str, tmp_path: Path
+) -> None:
+    done = collect(tmp_path, folder, "def test_it(): pass", "slow and not sample")
+
+    assert f"{folder}/test_it.py::test_it" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_sample_that_neither_target_would_run_is_refused(tmp_path: Path) -> None:
+    source = "import pytest\n@pytest.mark.sample\ndef test_it(): pass"
+
+    done = collect(tmp_path, "addons/shop/tests", source, "slow and not sample")
+
+    assert "remove the mark sample" in done.stderr

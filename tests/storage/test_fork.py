@@ -25,7 +25,7 @@ from tools.processes import resident_bytes
 
 @pytest.fixture(autouse=True)
 def nothing_frozen() -> None:
-    """Undo the `gc.freeze` of tests/conftest.py, because it changes what `run_forked` does."""
+    """Undo the `gc.freeze` of conftest.py, because it changes what `run_forked` does."""
     gc.unfreeze()
 
 
