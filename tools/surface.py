@@ -31,7 +31,6 @@ MODULES: Final = (
     "liferaft.interceptors",
     "liferaft.http",
     "liferaft.dashboard",
-    "liferaft.etcd",
 )
 PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}
 

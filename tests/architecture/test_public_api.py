@@ -90,7 +90,6 @@ WITHOUT_BLOCKING_FORM = {
     "liferaft.AsyncMonitor",
     "liferaft.acall",
     "liferaft.dashboard.Dashboard.aclose",
-    "liferaft.etcd.aserve",
 }
 
 

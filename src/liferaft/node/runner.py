@@ -34,7 +34,6 @@ from liferaft.errors import ConfigurationError
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.config import node_config
 from liferaft.node.endpoints import Endpoints
-from liferaft.node.etcd_process import EtcdProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.node.process_status import ProcessStatus
 from liferaft.node.tls_log import watch_handshakes
@@ -108,10 +107,6 @@ async def serve_node(
         endpoints = Endpoints(settings.http_listen, recorder) if settings.http_listen else None
         if endpoints is not None:
             stack.push_async_callback(endpoints.stop)
-        etcd = None
-        if settings.etcd_listen:
-            etcd = EtcdProcess(settings.etcd_listen, config, objects)
-            stack.callback(etcd.close)
 
         node = replicated_node(
             config,
@@ -144,9 +139,6 @@ async def serve_node(
             node.status_parts.append(backups.complete)
             _run_aside(stack, backups.run())
             _run_aside(stack, backups.watch_space())
-        if etcd is not None:
-            node.status_parts.append(etcd.complete)
-            _run_aside(stack, etcd.run(settings.log_format, node.revocations))
         on_listening(
             f"node {config.node_id} of cluster {config.cluster_name} "
             f"listens on {config.address}, data in {config.data}"
@@ -154,8 +146,6 @@ async def serve_node(
         await _wait_stopped_or_failed(node, stop)
         # Set this first, so that /readyz fails while the node hands over its leadership.
         process.is_stopping = True
-        if etcd is not None:
-            await etcd.stop()  # It may need this node to finish its calls.
         await node.prepare_stop()
 
 

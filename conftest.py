@@ -1,0 +1,121 @@
+"""Setup that applies to all tests, also to those of the add-ons."""
+
+import asyncio
+import gc
+import os
+import signal
+import sys
+import tempfile
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests.profiles import load_profile
+
+load_profile()
+
+# With the default of Python 3.11, 700, the collector takes a quarter of the time to load the tests.
+gc.set_threshold(20_000)
+
+# A shell starts background jobs with SIGINT ignored, and test processes would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# On a desktop, the dashboard and the playground would open the developer's browser.
+os.environ["BROWSER"] = "true"
+
+ROOT = Path(__file__).parent
+
+NEED_MORE_TOOLS = {
+    ROOT / "tests" / name
+    for name in (
+        "dashboard/test_actors.py",
+        "dashboard/test_page.py",
+        "deploy/test_kubernetes.py",
+        "docs/test_site.py",
+        "examples/test_chat_rooms.py",
+    )
+}
+"""Modules that import packages which `make test` does not install. All their tests are slow."""
+
+BEYOND_THE_LIBRARY = {ROOT / "addons", ROOT / "tests" / "tools"}
+"""`make test` neither covers nor installs these. All their tests count as slow."""
+
+LONGEST = (
+    "tests/docs/test_site.py",
+    "tests/tools/sim/test_actors.py",
+    "tests/sim/test_random_faults.py",
+    "tests/tools/chaos/test_",
+)
+"""These tests run first. At the end, one of them would keep the other workers waiting."""
+
+
+@cache
+def is_left_to_slow_tests(path: Path) -> bool:
+    return path in NEED_MORE_TOOLS or not BEYOND_THE_LIBRARY.isdisjoint([path, *path.parents])
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import those modules if slow tests are deselected. None leaves it to other rules."""
+    is_fast = config.getoption("markexpr").startswith("not slow")
+    return True if is_fast and is_left_to_slow_tests(collection_path) else None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Without this mark, a test in such a module would run in neither target."""
+    if is_left_to_slow_tests(item.path):
+        if item.get_closest_marker("sample"):
+            raise pytest.UsageError(f"`make test` never runs {item.nodeid}: remove the mark sample")
+        item.add_marker(pytest.mark.slow)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for mark in item.iter_markers("linux"):
+        (reason,) = mark.args
+        if sys.platform != "linux":
+            pytest.skip(f"needs Linux: {reason}")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--fail-on-skip", action="store_true", help="fail if a test is skipped")
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """In CI, a test whose program is missing must not look like a test that passed."""
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    if reporter and session.config.getoption("--fail-on-skip") and reporter.stats.get("skipped"):
+        reporter.write_line(
+            "\nFAILED: tests were skipped, and --fail-on-skip forbids that", red=True
+        )
+        session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Leave the main thread without a current event loop.
+
+    looptime asks for the current loop around synchronous tests too. asyncio would then create one
+    that is never closed, and the resulting warning would fail the next test.
+    """
+    asyncio.set_event_loop(None)
+
+
+@pytest.fixture
+def socket_path() -> Iterator[Path]:
+    """A path for a Unix socket. On macOS, `tmp_path` is longer than the limit of 103 bytes."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory) / "socket"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def short_garbage_collections() -> None:
+    """Hide the objects that exist before a test module runs from the garbage collector.
+
+    Each full collection would need 0.2 s to visit the imported modules and the collected tests.
+    """
+    gc.collect()
+    gc.freeze()
