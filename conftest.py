@@ -30,8 +30,8 @@ ROOT = Path(__file__).parent
 NEED_MORE_TOOLS = {
     ROOT / "tests" / name
     for name in (
-        "dashboard/test_actors.py",
-        "dashboard/test_page.py",
+        "http/dashboard/test_actors.py",
+        "http/dashboard/test_page.py",
         "deploy/test_kubernetes.py",
         "docs/test_site.py",
         "examples/test_chat_rooms.py",
@@ -45,7 +45,7 @@ BEYOND_THE_LIBRARY = {ROOT / "addons", ROOT / "tests" / "tools"}
 LONGEST = (
     "tests/docs/test_site.py",
     "tests/tools/sim/test_actors.py",
-    "tests/sim/test_random_faults.py",
+    "tests/testing/sim/test_random_faults.py",
     "tests/tools/chaos/test_",
 )
 """These tests run first. At the end, one of them would keep the other workers waiting."""

@@ -6,8 +6,8 @@ from random import Random
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.node import ClusterNode
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.snapshots.backup_file import open_backup
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 
 VALUES = [b"blob:a:apple", b"blob:b:banana", b"blob:c:cherry"]

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from liferaft.node.certificates import issue_certificate, make_authority
-from liferaft.transport.tls import Tls
+from liferaft.rpc.transport.tls import Tls
 
 LOCAL = ("localhost", "127.0.0.1")
 

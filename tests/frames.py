@@ -1,6 +1,6 @@
 """Frames as bytes, for tests that write to a socket or a splitter themselves."""
 
-from liferaft.transport.frames import encode_header
+from liferaft.rpc.transport.frames import encode_header
 
 
 def encode_frame(frame: bytes, frame_bytes_max: int) -> bytes:

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 import pytest
 
 from liferaft.errors import LiferaftError
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.base import Network, Transport
+from liferaft.rpc.transport.tls import Certificate
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.transport.address import parse_address
-from liferaft.transport.base import Network, Transport
-from liferaft.transport.tls import Certificate
 from tools.memory_network import MemoryTransport
 
 

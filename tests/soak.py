@@ -43,7 +43,7 @@ WORKLOADS = {
 FIGURES = ("seeds", "virtual_hours", "events", "elections", "applied")
 ATTACKS = 16
 MACHINES = (
-    "tests/transport/test_transport_machine.py",
+    "tests/rpc/transport/test_transport_machine.py",
     "tests/rpc/protocol/test_session_machine.py",
     "tests/storage/wal/test_log_random_operations.py",
     "tests/tools/check/test_twin.py",
@@ -94,7 +94,7 @@ def _schedules(seconds: float) -> bool:
         "tests/cluster/members/test_auto_join_schedules.py",
         "tests/admin/test_promise.py",
         "tests/replicated/serving/test_reads_under_faults.py",
-        "tests/sim/test_workloads.py::test_reads_through_views_are_linearizable_under_faults",
+        "tests/testing/sim/test_workloads.py::test_reads_through_views_are_linearizable_under_faults",
     )
     count, has_held = 0, True
     while has_held and time.monotonic() < end:

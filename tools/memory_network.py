@@ -14,16 +14,16 @@ import itertools
 from collections.abc import Callable
 
 from liferaft.errors import AddressError, ConnectionLost, LiferaftError
-from liferaft.transport.address import Address
-from liferaft.transport.base import (
+from liferaft.rpc.transport.address import Address
+from liferaft.rpc.transport.base import (
     FRAME_BYTES_MAX,
     HIGH_WATER_BYTES,
     NothingListens,
     Receiver,
     Transport,
 )
-from liferaft.transport.frames import Sendable, check_frame, joined
-from liferaft.transport.tls import Certificate
+from liferaft.rpc.transport.frames import Sendable, check_frame, joined
+from liferaft.rpc.transport.tls import Certificate
 
 
 class MemoryNetwork:

@@ -30,8 +30,8 @@ from liferaft.cli.http_server import serving
 from liferaft.recipes import AsyncJobs, KeyValue
 from liferaft.recipes.queue import JobQueue
 from liferaft.recipes.todo import TodoList
+from liferaft.rpc.transport.exposure import Exposure
 from liferaft.testing.processes import LocalCluster
-from liferaft.transport.exposure import Exposure
 from liferaft_playground.app import playground_app
 from liferaft_playground.lessons import LESSONS
 

@@ -30,7 +30,7 @@ MODULES: Final = (
     "liferaft.testing",
     "liferaft.interceptors",
     "liferaft.http",
-    "liferaft.dashboard",
+    "liferaft.http.dashboard",
 )
 PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}
 

@@ -101,7 +101,7 @@ jobs:
       - name: Test Raft, clients, servers and the simulator
         run: >-
           python -m pytest -q -m 'not slow and not processes'
-          tests/http tests/interceptors tests/raft tests/releases tests/sim tests/vectors
+          tests/http tests/interceptors tests/raft tests/releases tests/testing/sim tests/vectors
           tests/rpc/context tests/rpc/protocol tests/rpc/schema tests/tools/check tests/tools/sim
       - run: python examples/bank/bank.py --seeds 5
       - run: liferaft demo

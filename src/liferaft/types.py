@@ -28,10 +28,10 @@ from liferaft.errors import Removed as Removed
 from liferaft.errors import StorageError as StorageError
 from liferaft.rpc.client.watch import Watch as Watch
 from liferaft.rpc.schema.description import Description as Description
-from liferaft.transport.address import Address as Address
-from liferaft.transport.base import Network as Network
-from liferaft.transport.base import Receiver as Receiver
-from liferaft.transport.base import Transport as Transport
+from liferaft.rpc.transport.address import Address as Address
+from liferaft.rpc.transport.base import Network as Network
+from liferaft.rpc.transport.base import Receiver as Receiver
+from liferaft.rpc.transport.base import Transport as Transport
 
 if not TYPE_CHECKING:  # Type checkers cannot evaluate this. For them, `X as X` exports a name.
     __all__ = [name for name, value in vars().items() if isinstance(value, type)]

@@ -7,8 +7,8 @@ from typing import Any
 import liferaft
 from liferaft.actors.store import ActorStore
 from liferaft.client.client import default_clients
-from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
+from liferaft.testing.sim.world import Settings
 
 effects: list[str] = []
 """What the methods have done outside of the cluster."""

@@ -11,8 +11,8 @@ from liferaft import acall, asend
 from liferaft.actors.store import ActorStore
 from liferaft.rpc.protocol.core import RpcProtocol
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
+from liferaft.testing.sim.world import Settings
 from tests.actors.harness import Probe, effects, notes, probes, scripted, simulated
 
 

@@ -22,10 +22,10 @@ from liferaft.actors.store import ActorStore
 from liferaft.rpc.protocol.core import RpcProtocol
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Ping
-from liferaft.sim.faults.clock import slow_and_isolated
-from liferaft.sim.world import Settings
 from liferaft.testing import SimulatedCluster
 from liferaft.testing.processes import LocalCluster
+from liferaft.testing.sim.faults.clock import slow_and_isolated
+from liferaft.testing.sim.world import Settings
 from tests.actors.harness import Declined, effects, script, scripted, simulated
 
 

@@ -16,8 +16,8 @@ from liferaft import AsyncMonitor
 from liferaft.admin import node_connection
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus, StatusSource
 from liferaft.node.certificates import issue_certificate, make_authority
-from liferaft.transport import names
-from liferaft.transport.tls import Credentials
+from liferaft.rpc.transport import names
+from liferaft.rpc.transport.tls import Credentials
 from tests.admin.reports import follower
 from tests.certificates import Files
 

@@ -89,7 +89,7 @@ WITHOUT_BLOCKING_FORM = {
     "liferaft.History.aread",
     "liferaft.AsyncMonitor",
     "liferaft.acall",
-    "liferaft.dashboard.Dashboard.aclose",
+    "liferaft.http.dashboard.Dashboard.aclose",
 }
 
 

@@ -23,7 +23,7 @@ FORMS = [
     ("liferaft serve", "liferaft.serve", "listen reload drain log_level"),
     ("liferaft worker", "liferaft.Worker", "processes reload log_level"),
     ("liferaft http", "liferaft.http.Gateway", "listen actors allow_unauthenticated"),
-    ("liferaft dashboard", "liferaft.dashboard.Dashboard", "listen open certificate key"),
+    ("liferaft dashboard", "liferaft.http.dashboard.Dashboard", "listen open certificate key"),
     ("liferaft member add", "liferaft.Admin.add", ""),
     ("liferaft member remove", "liferaft.Admin.remove", ""),
     ("liferaft transfer", "liferaft.Admin.transfer", ""),

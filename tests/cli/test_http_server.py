@@ -19,7 +19,7 @@ from starlette.routing import Route
 from liferaft.cli.dashboard import for_local_cluster
 from liferaft.cli.http_server import HttpServer, serving
 from liferaft.node.certificates import issue_certificate, make_authority
-from liferaft.transport.exposure import Exposure
+from liferaft.rpc.transport.exposure import Exposure
 from tests.cli.harness import DEADLINE
 
 APP = Starlette(routes=[Route("/", lambda request: Response(request.url.scheme))])

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.catalog import RECIPES
 from liferaft.cli.kill import kill
 from liferaft.cli.up_data import Contents, UpData
 from liferaft.errors import ConfigurationError, DataDirectoryError
+from liferaft.node.catalog import RECIPES
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk
 from tests.signals import Timeout, interrupted_by, interrupting_after

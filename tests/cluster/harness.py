@@ -25,11 +25,11 @@ from liferaft.errors import DamagedSnapshot, NoSuchObject
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.versions.gate import VersionGate
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.rpc.transport.tls import Tls
 from liferaft.storage.blobs.values import Manifest, id_of
 from liferaft.storage.disk import Disk
 from liferaft.storage.snapshots.store import SnapshotStore
-from liferaft.transport.tls import Tls
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tools.memory_network import MemoryNetwork
 
 

@@ -11,9 +11,9 @@ from liferaft.cluster.members.member_table import MemberTable
 from liferaft.errors import DamagedLog, DataDirectoryError
 from liferaft.raft.messages import AppendEntriesReply, RequestVoteReply
 from liferaft.raft.types import Configuration, EntryId
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.inspection import inspect
 from liferaft.storage.repair import repair
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -29,10 +29,10 @@ from liferaft.cluster.divergence import (
 from liferaft.cluster.engine.pending import Proposal
 from liferaft.errors import ChangeRefused, ConfigurationError, DiskFailed, LiferaftError, Refused
 from liferaft.raft.types import NodeId
-from liferaft.sim.environment.disk import Mount
-from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.world import Settings
 from liferaft.storage.disk import SystemDisk
+from liferaft.testing.sim.environment.disk import Mount
+from liferaft.testing.sim.environment.loop import running_loop
+from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.admin.reports import cluster_status
 from tests.replicated.schedules.harness import machine_of, until

@@ -6,7 +6,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import InvalidArgument
-from liferaft.sim.environment.network import Conditions
+from liferaft.testing.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
 from tools.sim.dictionary import Dictionary
 

@@ -9,8 +9,8 @@ from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import DiskFailed, DiskFull, InvariantViolated, LiferaftError
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tools.memory_network import MemoryNetwork
 
 

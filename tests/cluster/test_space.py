@@ -14,10 +14,10 @@ from liferaft.actors.store import ActorStore, ledger
 from liferaft.actors.worker import room
 from liferaft.admin.recipe_warnings import actor_warnings
 from liferaft.cluster import space
-from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import Manifest
 from liferaft.storage.snapshots.store import KEPT_AFTER_READ
 from liferaft.testing import SimulatedCluster
+from liferaft.testing.sim.world import Settings
 
 UNIT = 16 * 1024
 """Stands for one MiB."""

@@ -11,9 +11,7 @@ from tests.docs.pages import PAGES
 DURATION = re.compile(r"^([A-Z]\w*)(?:: Final)? = \d+\.\d+$", re.MULTILINE)
 
 
-@pytest.mark.parametrize(
-    "package", ["transport", "rpc", "raft", "storage", "cluster", "replicated"]
-)
+@pytest.mark.parametrize("package", ["rpc", "raft", "storage", "cluster", "replicated"])
 def test_the_page_of_time_limits_names_each_constant(package: str) -> None:
     files = (Path(liferaft.__file__).parent / package).rglob("*.py")
     names = {name for file in files for name in DURATION.findall(file.read_text(encoding="utf-8"))}

@@ -17,10 +17,10 @@ from liferaft.recipes.todo import TodoList
 from liferaft.replicated.command import CommandKind, pack, pieces_of_calls
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import SectionKind, read_sections, write_sections
+from liferaft.rpc.transport.address import parse_addresses
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.transport.address import parse_addresses
-from liferaft.transport.frames import joined
 from tests.fuzz.target import Broken, Target, join, pieces
 from tools.sim.dictionary import Dictionary
 

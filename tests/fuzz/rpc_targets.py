@@ -18,11 +18,11 @@ from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface, oneway, raises
 from liferaft.rpc.server.server import Limits, Server
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.frames import FrameSplitter, joined
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_failure
-from liferaft.sim.environment.loop import VirtualLoop
-from liferaft.transport.address import parse_address
-from liferaft.transport.frames import FrameSplitter, joined
+from liferaft.testing.sim.environment.loop import VirtualLoop
 from tests.frames import encode_frame
 from tests.fuzz.target import Broken, Target, join, pieces
 from tests.rpc.manual_client import RecordedCalls, deliver

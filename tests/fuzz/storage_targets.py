@@ -7,7 +7,6 @@ from random import Random
 from liferaft.errors import DamagedLog, DataDirectoryError, InvariantViolated
 from liferaft.raft.log import LogSummary, RaftLog
 from liferaft.raft.types import Configuration, Entry, HardState
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import Identity, open_directory, segment_path
 from liferaft.storage.wal.index import EMPTY
@@ -20,6 +19,7 @@ from liferaft.storage.wal.records import (
     encode_segment_header,
 )
 from liferaft.storage.wal.recovery import Recovery, recover
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.fuzz.rpc_targets import run_on_loop
 from tests.fuzz.target import Broken, Target, join, pieces
 

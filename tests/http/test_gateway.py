@@ -20,7 +20,7 @@ from starlette.routing import Mount
 import liferaft
 from liferaft.errors import ConfigurationError, InterfaceError, Overloaded
 from liferaft.http.gateway import Gateway
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.modules import module_of
 from tests.rpc.schema.test_compatibility import with_type
 from tests.rpc.schema.test_plain_classes import PUMP

@@ -9,8 +9,8 @@ import liferaft
 from liferaft.http import Gateway
 from liferaft.interceptors import retry
 from liferaft.recipes.todo import Todo, TodoList
+from liferaft.rpc.transport.leaky import Leak
 from liferaft.testing.local import LocalClusterFactory
-from liferaft.transport.leaky import Leak
 from tests.http.test_gateway import client_of
 from tools.memory_network import MemoryNetwork
 

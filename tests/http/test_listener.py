@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 from liferaft.http import listener
 from liferaft.http.listener import GRACE, PROGRESS_BYTES, REQUEST_TIMEOUT, Listener
 from liferaft.node.certificates import issue_certificate, make_authority
-from liferaft.transport.tls import Credentials, Tls
+from liferaft.rpc.transport.tls import Credentials, Tls
 from tests.cli.harness import DEADLINE
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"

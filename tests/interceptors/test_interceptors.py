@@ -26,7 +26,7 @@ from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 

@@ -22,9 +22,9 @@ from liferaft.rpc.protocol.dispatch import Deferred, Request
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.server.access import add_token
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.system import SystemNetwork
 from liferaft.testing.local import LocalClusterFactory
-from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.system import SystemNetwork
 from tests.replicated.board import Board
 from tests.rpc.modules import module_of
 from tests.rpc.schema.test_plain_classes import PUMP

@@ -8,7 +8,7 @@ longer, until `python -m tests.mutation.seeds` has recorded them again.
 import json
 from pathlib import Path
 
-from liferaft.sim.run import SimulationFailed
+from liferaft.testing.sim.run import SimulationFailed
 from tests.mutation.catalog import ALL
 from tests.mutation.mutant import Mutant, applied
 from tools.sim.options import OwnOptions

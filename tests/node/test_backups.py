@@ -24,9 +24,9 @@ from liferaft.errors import ChangeRefused, DiskFull
 from liferaft.node.backups import SMALL_BYTES, BackupPolicy, Backups
 from liferaft.node.metrics import exposition
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.world import Settings
 from liferaft.storage.blobs.values import id_of, pack
 from liferaft.storage.disk import SystemDisk
+from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.admin.reports import leader
 from tests.backups import VALUES

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from liferaft.node.child import ChildProcess
-from liferaft.operating_system import end_descriptor
+from liferaft.system.operating_system import end_descriptor
 
 pytestmark = pytest.mark.processes
 

@@ -3,8 +3,8 @@
 import asyncio
 
 from liferaft.node.network_control import ConnectionController
-from liferaft.transport.address import parse_address
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tools.memory_network import MemoryNetwork
 
 

@@ -22,9 +22,9 @@ from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
 from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.raft.types import Configuration
 from liferaft.recipes.todo import Todo, TodoList
-from liferaft.transport.address import parse_address
-from liferaft.transport.checked import CheckedNetwork
-from liferaft.transport.system import SystemNetwork
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.checked import CheckedNetwork
+from liferaft.rpc.transport.system import SystemNetwork
 from tests.cli.harness import DEADLINE, TODO
 from tests.cli.provisioned import NODES, Provisioned
 from tests.docs.pages import wait_until

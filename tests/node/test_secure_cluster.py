@@ -17,8 +17,8 @@ from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.runner import serve_node
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.rpc.server.access import add_token
+from liferaft.rpc.transport.tls import Tls
 from liferaft.testing.processes import free_addresses
-from liferaft.transport.tls import Tls
 
 pytestmark = pytest.mark.slow
 

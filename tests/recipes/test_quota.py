@@ -13,8 +13,8 @@ from liferaft.recipes.counter import Counter
 from liferaft.recipes.queue import DEAD_SECONDS, JobQueue
 from liferaft.recipes.quota import text_bytes
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.testing.clock import ManualClock
+from liferaft.testing.sim.checks.violation import PropertyViolated
 from tests.recipes.harness import refused
 from tools.sim.checks.quotas import check_quotas
 

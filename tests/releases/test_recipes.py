@@ -135,7 +135,7 @@ class Further(Counter):
 
 RECIPES: Final[dict[str, type]] = {"Further": Further} | {"""
     old = "RECIPES: Final[dict[str, type]] = {"
-    release = edited_copy(tmp_path, "catalog.py", old, further)
+    release = edited_copy(tmp_path, "node/catalog.py", old, further)
     installation = Installation(tmp_path)
 
     with installation.run(None):

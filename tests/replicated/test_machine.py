@@ -16,9 +16,9 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import monotonic, now, random, uuid4
 from liferaft.replicated.sessions import REPLIES_MAX, SESSION_IDLE_MAX
 from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.frames import Call
-from liferaft.transport.frames import joined
 from tests.replicated.commands import ALICE, BOB, Log, failure_of, result_of
 
 

@@ -15,8 +15,8 @@ from liferaft.rpc.runtime.stub import borrowing_stub, core_of
 from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.server import Limits, Server
-from liferaft.transport.address import parse_address, parse_addresses
-from liferaft.transport.base import Network
+from liferaft.rpc.transport.address import parse_address, parse_addresses
+from liferaft.rpc.transport.base import Network
 
 
 @dataclasses.dataclass

@@ -16,7 +16,7 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.server.callee_stub import CalleeStub
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tools.memory_network import MemoryNetwork
 
 EXPECTED_ERRORS: Final = (

@@ -14,11 +14,11 @@ import pytest
 
 import liferaft
 from liferaft.errors import StubClosed
-from liferaft.operating_system import without_fork_warning
 from liferaft.rpc.context import deadline
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.stub import StubCore
-from liferaft.transport import descriptors
+from liferaft.rpc.transport import descriptors
+from liferaft.system.operating_system import without_fork_warning
 
 pytestmark = pytest.mark.processes
 

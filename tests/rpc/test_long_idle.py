@@ -7,7 +7,7 @@ from typing import Protocol
 import pytest
 
 import liferaft
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

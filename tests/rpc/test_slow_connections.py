@@ -11,8 +11,8 @@ import liferaft
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN
 from liferaft.rpc.server.server import Limits
-from liferaft.transport.base import Network
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

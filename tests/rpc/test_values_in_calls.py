@@ -15,9 +15,9 @@ import liferaft
 from liferaft.http.gateway import Gateway
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.codec import decode_failure, decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
-from liferaft.transport.frames import joined
 from tests.rpc.values import Account, Customer, Money, Order, RushOrder, customer
 from tools.memory_network import MemoryNetwork
 

@@ -11,8 +11,8 @@ import liferaft
 from liferaft.cluster.admin.service import AdminService
 from liferaft.errors import Overloaded
 from liferaft.raft.config import RaftConfig
-from liferaft.sim.environment.network import Conditions
-from liferaft.sim.world import Settings
+from liferaft.testing.sim.environment.network import Conditions
+from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tools.sim.faults.conditions import Cloud, lasting
 

@@ -13,8 +13,8 @@ import pytest
 from liferaft.errors import LiferaftError
 from liferaft.raft.config import PROFILES
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.environment.network import Conditions
-from liferaft.sim.world import Settings
+from liferaft.testing.sim.environment.network import Conditions
+from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.stubs import stub_of
 

@@ -22,11 +22,11 @@ import msgspec
 
 from liferaft.errors import DamagedLog, DataDirectoryError
 from liferaft.raft.types import Entry, HardState
-from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.environment.loop import run_simulated
 from liferaft.storage.directory import Identity, open_directory, segment_path
 from liferaft.storage.wal.index import EMPTY
 from liferaft.storage.wal.recovery import Recovered, recover
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.loop import run_simulated
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries, open_log
 
 ALL_MASKS = (0x01, 0xFF, 0x80, 0x10, 0x02, 0x7F, 0x40, 0x20, 0x08, 0x04)

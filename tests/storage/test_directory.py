@@ -13,7 +13,6 @@ import pytest
 
 from liferaft.errors import DataDirectoryError, DiskFailed
 from liferaft.raft.types import Configuration
-from liferaft.sim.environment.faulty_disk import FaultyDisk, Operation
 from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Founding,
@@ -26,6 +25,7 @@ from liferaft.storage.directory import (
     read_identity,
 )
 from liferaft.storage.disk import SystemDisk
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
 
 pytestmark = pytest.mark.looptime
 

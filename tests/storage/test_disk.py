@@ -17,7 +17,6 @@ from unittest import mock
 import pytest
 
 from liferaft.errors import DataDirectoryError
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import (
     LOCK_RELEASE_TIMEOUT,
     ZEROED_AHEAD_BYTES,
@@ -26,6 +25,7 @@ from liferaft.storage.disk import (
     SystemDisk,
     is_locked,
 )
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 
 
 @pytest.fixture(params=["system", "faulty"])

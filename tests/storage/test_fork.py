@@ -16,10 +16,10 @@ import pytest
 
 from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.errors import DiskFailed
-from liferaft.operating_system import CAN_FORK, close_descriptors_from
 from liferaft.storage.blobs.values import Verified
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX, Progress, run_forked
+from liferaft.system.operating_system import CAN_FORK, close_descriptors_from
 from tools.processes import resident_bytes
 
 

@@ -10,10 +10,10 @@ from random import Random
 import pytest
 
 from liferaft.raft.types import Configuration, Entry, EntryId, EntryKind, HardState, TermRun
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import Founding, Identity, join_cluster, open_directory
 from liferaft.storage.snapshots.store import open_snapshots
 from liferaft.storage.wal.log import WriteAheadLog
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import DIRECTORY, OpenLog, open_log, read_log
 
 pytestmark = pytest.mark.looptime

@@ -9,7 +9,6 @@ import pytest
 
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState, TermRun
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Founding,
@@ -41,6 +40,7 @@ from liferaft.storage.wal.records import (
     encode_segment_header,
 )
 from liferaft.storage.wal.recovery import Damage, TornTail
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import DIRECTORY, make_entries, open_log, read_log
 
 pytestmark = pytest.mark.looptime

@@ -8,11 +8,11 @@ import pytest
 
 from liferaft.errors import DiskFailed
 from liferaft.raft.types import HardState
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
 from liferaft.storage.disk import File
 from liferaft.storage.inspection import ATTEMPTS_MAX, Inspection, inspect, inspect_running
 from liferaft.storage.snapshots.store import open_snapshots
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import DIRECTORY, make_entries, open_log
 from tests.storage.test_inspection import NODE, THREE, make_directory
 

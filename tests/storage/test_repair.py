@@ -10,12 +10,12 @@ from typing_extensions import override
 
 from liferaft.errors import DamagedLog, DiskFailed, InvariantViolated
 from liferaft.raft.types import Entry, HardState
-from liferaft.sim.environment.faulty_disk import FaultyDisk, Operation
 from liferaft.storage import repair as repair_module
 from liferaft.storage.directory import segment_path
 from liferaft.storage.inspection import RecordSummary, inspect
 from liferaft.storage.repair import next_backup_directory, repair
 from liferaft.storage.wal.records import SEGMENT_HEADER_BYTES
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
 from tests.storage.logs import DIRECTORY, make_entries, open_log, read_log
 from tests.storage.test_inspection import FIRST, make_directory, make_log
 

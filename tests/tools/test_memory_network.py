@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from liferaft.errors import AddressError, ConnectionLost, Unreachable
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.base import HIGH_WATER_BYTES
-from tests.transport.recorder import Acceptor, Recorder, make_pair, pass_turns
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.base import HIGH_WATER_BYTES
+from tests.rpc.transport.recorder import Acceptor, Recorder, make_pair, pass_turns
 from tools.memory_network import MemoryNetwork
 
 HERE = Address(kind="memory", host="here")

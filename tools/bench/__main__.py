@@ -16,7 +16,7 @@ from cyclopts.validators import Number
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from liferaft.operating_system import new_event_loop
+from liferaft.system.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.concurrency import IN_FLIGHT, compare_cpu_times
 from tools.bench.counts import SCENARIOS, count_work, write_budgets

@@ -39,11 +39,16 @@ from liferaft.api import aclose, aconnect
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import Unreachable
 from liferaft.replicated.node_factory import replicated_node
-from liferaft.sim.environment.loop import WALL_START, run_simulated, running_loop
+from liferaft.rpc.transport.address import Address
+from liferaft.rpc.transport.base import Listener, Transport
+from liferaft.rpc.transport.stream import (
+    FRAME_TIMEOUT,
+    StreamListener,
+    StreamShares,
+    StreamTransport,
+)
 from liferaft.storage.disk import SystemDisk
-from liferaft.transport.address import Address
-from liferaft.transport.base import Listener, Transport
-from liferaft.transport.stream import FRAME_TIMEOUT, StreamListener, StreamShares, StreamTransport
+from liferaft.testing.sim.environment.loop import WALL_START, run_simulated, running_loop
 from tools.sim.dictionary import Dictionary
 
 BUDGETS: Final = Path(__file__).with_name("budgets.json")
@@ -58,7 +63,7 @@ DISK_WRITE: Final = 100e-6
 LARGE_BYTES: Final = 65_536
 
 _PACKAGE: Final = str(Path(liferaft.__file__).parent)
-_SIMULATOR: Final = str(Path(_PACKAGE, "sim", "environment"))
+_SIMULATOR: Final = str(Path(_PACKAGE, "testing", "sim", "environment"))
 
 Result = TypeVar("Result")
 

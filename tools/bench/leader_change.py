@@ -17,7 +17,7 @@ import msgspec
 
 import liferaft
 from liferaft.node.child import ChildProcess
-from liferaft.operating_system import new_event_loop
+from liferaft.system.operating_system import new_event_loop
 from liferaft.testing.processes import LocalCluster
 
 Change = Literal["kill", "transfer", "pause", "cut"]

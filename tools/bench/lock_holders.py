@@ -6,7 +6,7 @@ from typing import Final
 
 from liferaft.client.client import Client
 from liferaft.recipes import AsyncSession
-from liferaft.transport.descriptors import raise_limit
+from liferaft.rpc.transport.descriptors import raise_limit
 from tools.bench.builds import WORKING_TREE
 from tools.bench.samples import COUNT, Options, Sample
 from tools.bench.stores.base import WAIT_MAX

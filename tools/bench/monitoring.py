@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from liferaft.client.client import local_client
 from liferaft.cluster.tasks import cancel_and_wait
-from liferaft.dashboard.history import History
+from liferaft.http.dashboard.history import History
 from tools.bench.load import CLOSED_WARM_UP, measurement_of
 from tools.bench.samples import Options, Sample, in_turns
 from tools.bench.stores.base import Load

@@ -19,8 +19,8 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from liferaft.operating_system import new_event_loop
-from liferaft.transport.tls import Tls
+from liferaft.rpc.transport.tls import Tls
+from liferaft.system.operating_system import new_event_loop
 from tools.bench.rpc_service import HOST, LENGTH, Counter, Order, OrderBook, Orders, Receipt
 
 GRPC_METHOD: Final = "/bench.Orders/Place"

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
 from liferaft.errors import LiferaftError
-from liferaft.sim.seeds import run_seeds
+from liferaft.testing.sim.seeds import run_seeds
 from tools.bench.samples import Options, Sample, in_turns
 from tools.bench.worker import Worker, running, worker_command
 from tools.sim.options import OwnOptions

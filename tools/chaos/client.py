@@ -20,9 +20,9 @@ import liferaft
 from liferaft.errors import LiferaftError, Refused, RemoteError, Unreachable
 from liferaft.node.child import watch_stdin_in_thread
 from liferaft.recipes.todo import Todo
-from liferaft.transport.base import Network
-from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.system import SystemNetwork
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.system import SystemNetwork
 from tools.chaos.history import CallEvent, Recorder, Value
 
 CALL_TIMEOUT: Final = 5.0

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from liferaft.node.child import ChildProcess, finish_children
-from liferaft.transport.leaky import Leak
+from liferaft.rpc.transport.leaky import Leak
 from tools.chaos.client import CALL_TIMEOUT, ClientOptions
 from tools.chaos.history import Call, calls_of, read_events
 

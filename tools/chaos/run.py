@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from liferaft import api
+from liferaft.cli.demo.verification import PROBLEMS_MAX, NodeView, inspect, longest_gap
 from liferaft.cluster.status.report import NodeStatus
-from liferaft.demo.verification import PROBLEMS_MAX, NodeView, inspect, longest_gap
 from liferaft.errors import LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.testing.processes import LocalCluster

@@ -23,11 +23,11 @@ from liferaft import api
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import LiferaftError
-from liferaft.operating_system import new_event_loop
 from liferaft.raft.config import RaftConfig
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.storage.disk import Disk, SystemDisk
+from liferaft.system.operating_system import new_event_loop
 from tools.memory_network import MemoryNetwork
 
 NODE: Final = "n1"

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 import msgspec
 
 from liferaft.node.child import watch_stdin
-from liferaft.operating_system import new_event_loop
-from liferaft.transport.tls import Tls
+from liferaft.rpc.transport.tls import Tls
+from liferaft.system.operating_system import new_event_loop
 from tools.hostile.attacks import ATTACKS, Target
 from tools.hostile.measure import Outcome, attack, measure, serve, table
 

@@ -26,11 +26,11 @@ from liferaft.raft.messages import (
     RequestVoteReply,
 )
 from liferaft.raft.types import NodeId
+from liferaft.rpc.transport.base import FRAME_BYTES_MAX
+from liferaft.rpc.transport.tls import Tls
+from liferaft.rpc.transport.tls_session import TlsSession
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
-from liferaft.transport.base import FRAME_BYTES_MAX
-from liferaft.transport.tls import Tls
-from liferaft.transport.tls_session import TlsSession
 
 _LENGTH: Final = struct.Struct(">I")
 

@@ -121,8 +121,8 @@ def use_etcd() -> None:
 
 def use_http() -> None:
     """Call a method through the gateway, and load the dashboard with its files and its stream."""
-    from liferaft.dashboard import Dashboard
     from liferaft.http import Gateway
+    from liferaft.http.dashboard import Dashboard
 
     gateway = Gateway()
     gateway.host(Tally(), Tally)
@@ -213,7 +213,7 @@ def miss_extras_in_python() -> None:
     for extra, use in (
         ("cron", lambda: recipes.Cron("report", "0 3 * * *").next_runs(1)),
         ("http", partial(importlib.import_module, "liferaft.http")),
-        ("http", partial(importlib.import_module, "liferaft.dashboard")),
+        ("http", partial(importlib.import_module, "liferaft.http.dashboard")),
         ("otel", partial(interceptors.trace, "client")),
         ("prometheus", partial(interceptors.measure, "client")),
         ("prometheus", lambda: liferaft.Node(Tally, http_listen=address).start()),

@@ -16,7 +16,7 @@ from liferaft.actors.worker.pages import PageDropped
 from liferaft.replicated.object_api import after, cancel_timer, query
 from liferaft.replicated.state.history import History
 from liferaft.rpc.schema.interface import raises
-from liferaft.sim.environment.loop import running_loop
+from liferaft.testing.sim.environment.loop import running_loop
 
 START_BALANCE: Final = 100
 

@@ -44,11 +44,11 @@ from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.typed_calls import acall
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.client import SimulatedClient, hosts_of, update_addresses
-from liferaft.sim.environment.loop import current_machine, running_loop
-from liferaft.sim.faults.clock import slow_and_isolated
-from liferaft.sim.worker import SimulatedWorker
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.client import SimulatedClient, hosts_of, update_addresses
+from liferaft.testing.sim.environment.loop import current_machine, running_loop
+from liferaft.testing.sim.faults.clock import slow_and_isolated
+from liferaft.testing.sim.worker import SimulatedWorker
 from tools.check.history import UNKNOWN, Operation
 from tools.sim import actor_classes as classes
 from tools.sim.actor_classes import AccountInCents, Chronicle, Journal, Recipient, Visit

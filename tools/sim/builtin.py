@@ -15,9 +15,9 @@ from liferaft.errors import (
     OutcomeUnknown,
 )
 from liferaft.recipes.todo import Item, NoSuchItem, Todo, TodoList
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.workloads import WorkloadClient
-from liferaft.sim.world import World
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.workloads import WorkloadClient
+from liferaft.testing.sim.world import World
 from tools.check.history import Operation
 from tools.check.linearizability import Outcome, check
 from tools.check.models import KeyValue as KeyValueModel

@@ -5,7 +5,7 @@ from typing import Final
 
 from liferaft.errors import NotYet
 from liferaft.replicated.object_api import changed, depends_on, query
-from liferaft.sim.environment.loop import current_machine
+from liferaft.testing.sim.environment.loop import current_machine
 
 COSTLY: Final = "Costly"
 """The name of the hosted object."""

@@ -4,7 +4,7 @@ from typing import Literal
 
 from typing_extensions import override
 
-from liferaft.sim.options import SimulationOptions
+from liferaft.testing.sim.options import SimulationOptions
 from tools.sim.checks.blobs import BLOB_MARKS
 
 Recipe = Literal["all", "coordination", "kv", "queue", "schedule", "limiter", "counter", "actors"]

@@ -37,11 +37,11 @@ from liferaft.recipes.limiter import RateLimiter
 from liferaft.recipes.queue import JobQueue
 from liferaft.recipes.schedule import ANSWER_WAIT, RUNS_KEPT, Run, Schedule
 from liferaft.rpc.runtime.typed_calls import acall
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.client import SimulatedClient
-from liferaft.sim.environment.loop import WALL_START, running_loop
-from liferaft.sim.workloads import WorkloadClient
-from liferaft.sim.world import World
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.client import SimulatedClient
+from liferaft.testing.sim.environment.loop import WALL_START, running_loop
+from liferaft.testing.sim.workloads import WorkloadClient
+from liferaft.testing.sim.world import World
 from tools.sim.actors import ActorCalls
 from tools.sim.checks.actors import check_store
 from tools.sim.checks.quotas import check_quotas

@@ -6,10 +6,10 @@ import math
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.service import AdminService
 from liferaft.raft.types import Configuration
-from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.world import DATA, World
 from liferaft.storage.directory import Identity
 from liferaft.storage.snapshots.restore import restore_backup
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.world import DATA, World
 from tools.sim.world import OwnWorld
 
 

@@ -8,10 +8,10 @@ from typing_extensions import override
 
 from liferaft.errors import LiferaftError
 from liferaft.raft.types import NodeId
-from liferaft.sim.environment.fault_log import FaultLog
-from liferaft.sim.faults.schedule import ALL_KINDS, KINDS, FaultInjector
-from liferaft.sim.report.events import TurnObserver
-from liferaft.sim.run import (
+from liferaft.testing.sim.environment.fault_log import FaultLog
+from liferaft.testing.sim.faults.schedule import ALL_KINDS, KINDS, FaultInjector
+from liferaft.testing.sim.report.events import TurnObserver
+from liferaft.testing.sim.run import (
     Simulation,
     SimulationResult,
     behind,
@@ -19,8 +19,8 @@ from liferaft.sim.run import (
     progress_seconds,
     wait_for_none,
 )
-from liferaft.sim.workloads import Workload, WorkloadClient
-from liferaft.sim.world import SEGMENT_BYTES, World
+from liferaft.testing.sim.workloads import Workload, WorkloadClient
+from liferaft.testing.sim.world import SEGMENT_BYTES, World
 from tools.sim.builtin import BuiltinWorkload
 from tools.sim.checks.blobs import BLOB_MARKS
 from tools.sim.checks.releases import TALLY, Releases

@@ -12,10 +12,10 @@ from typing import ClassVar
 from liferaft.errors import QuotaExceeded
 from liferaft.recipes.helpers.base import TEMPORARY
 from liferaft.rpc.runtime.typed_calls import acall
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.client import SimulatedClient
-from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.world import World
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.client import SimulatedClient
+from liferaft.testing.sim.environment.loop import running_loop
+from liferaft.testing.sim.world import World
 from tools.sim.world import OwnWorld
 
 

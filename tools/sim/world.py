@@ -10,9 +10,9 @@ from typing_extensions import override
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import NodeId
-from liferaft.sim.environment.fault_log import FaultLog
-from liferaft.sim.report.events import TurnObserver
-from liferaft.sim.world import DATA, MakeMachine, World
+from liferaft.testing.sim.environment.fault_log import FaultLog
+from liferaft.testing.sim.report.events import TurnObserver
+from liferaft.testing.sim.world import DATA, MakeMachine, World
 from tools.sim.checks.blobs import BlobChecker
 from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases
 

@@ -19,7 +19,7 @@ from liferaft.cli import main
 from liferaft.client.client import Client
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import AddressError, ConfigurationError, Unauthenticated
-from liferaft.transport.address import parse_address
+from liferaft.rpc.transport.address import parse_address
 from liferaft_etcd.access import Revocations, listen
 from liferaft_etcd.messages import pb
 from liferaft_etcd.server import Refusals

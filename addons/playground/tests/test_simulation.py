@@ -15,7 +15,7 @@ from liferaft_playground import Playground, Run
 from liferaft_playground import actions as a
 from liferaft_playground.clients import QUEUED_MAX, Counts
 from liferaft_playground.picture import PROPERTIES, MessagePicture, NodePicture, Picture
-from tests.sim.banks import NondeterministicBank
+from tests.testing.sim.banks import NondeterministicBank
 
 
 @pytest.fixture

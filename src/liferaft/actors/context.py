@@ -24,10 +24,10 @@ from liferaft.actors.mail import (
 )
 from liferaft.client.client import Client
 from liferaft.errors import InvalidArgument, UsageError
-from liferaft.operating_system import after_fork
 from liferaft.recipes.errors import SECONDS_MAX
 from liferaft.replicated.object_api import actor_context, running
 from liferaft.rpc.wire.codec import encode, mark_as_call_error
+from liferaft.system.operating_system import after_fork
 
 
 class Owner(Protocol):

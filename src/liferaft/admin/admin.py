@@ -19,12 +19,12 @@ from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.status.report import NODE_OBJECT, Membership, VersionStatus
 from liferaft.errors import DamagedSnapshot, NoLeader
-from liferaft.operating_system import check_plain_file, create_private
 from liferaft.replicated.state_tree import STATE_OBJECT, StatePage, StateSource
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX, PROGRESS_INTERVAL
+from liferaft.system.operating_system import check_plain_file, create_private
 
 StubT = TypeVar("StubT")
 ResultT = TypeVar("ResultT")

@@ -22,7 +22,7 @@ from liferaft.errors import (
 )
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
-from liferaft.transport.address import parse_addresses
+from liferaft.rpc.transport.address import parse_addresses
 
 NODE_TIMEOUT: Final = 3.0
 """The default number of seconds to wait for one node. The first answer needs seven round trips."""

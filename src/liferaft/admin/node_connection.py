@@ -18,10 +18,10 @@ from liferaft.rpc.client.router import Router
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.deadline import deadline, time_left
 from liferaft.rpc.runtime.stub import core_of
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.names import HostName, is_ip
-from liferaft.transport.system import check_kind
-from liferaft.transport.tcp import reason_of
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.names import HostName, is_ip
+from liferaft.rpc.transport.system import check_kind
+from liferaft.rpc.transport.tcp import reason_of
 
 PROBE_TIMEOUT: Final = 1.0
 """Seconds in which a running node reacts to the end of a connection: a round trip and a pause."""

@@ -12,9 +12,9 @@ from typing import Any, Final
 from liferaft.actors.mail import VALUE_BYTES_MAX, VOLUME_IS_FULL
 from liferaft.actors.status import ActorClassStatus, ActorsStatus, quota_bytes
 from liferaft.actors.store import ActorStore
-from liferaft.catalog import RECIPES
 from liferaft.cluster.status.report import NodeStatus, Problem
 from liferaft.errors import InterfaceMismatch, LiferaftError
+from liferaft.node.catalog import RECIPES
 from liferaft.recipes.queue import JobQueue, QueueStatus
 from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.rpc.runtime.typed_calls import acall

@@ -12,10 +12,10 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.http_server import opened_privately, serving
 from liferaft.cli.output import Json, report
 from liferaft.client.client import local_client
-from liferaft.dashboard.app import Dashboard
 from liferaft.errors import ConfigurationError
-from liferaft.transport.address import parse_address
-from liferaft.transport.exposure import Exposure
+from liferaft.http.dashboard.app import Dashboard
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.exposure import Exposure
 
 LISTEN: Final = "127.0.0.1:7480"
 

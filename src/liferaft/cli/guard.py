@@ -24,7 +24,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from liferaft.operating_system import (
+from liferaft.system.operating_system import (
     adopt_orphans,
     descendants,
     die_with_parent,

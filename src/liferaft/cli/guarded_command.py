@@ -19,15 +19,15 @@ from liferaft.cli import guard
 from liferaft.cli.exits import one_line
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.operating_system import (
+from liferaft.recipes.helpers.grant import Grant
+from liferaft.recipes.helpers.worker import TERMINATED
+from liferaft.system.operating_system import (
     adopt_orphans,
     descendants,
     lease_clock,
     refuse_on_windows,
     signal_all,
 )
-from liferaft.recipes.helpers.grant import Grant
-from liferaft.recipes.helpers.worker import TERMINATED
 
 FENCING_VARIABLE: Final = "LIFERAFT_FENCING_TOKEN"
 

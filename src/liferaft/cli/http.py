@@ -10,9 +10,9 @@ from liferaft.cli.http_server import HttpServer
 from liferaft.cli.remote import ACTOR_STORE, RemoteServer
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
-from liferaft.transport.address import parse_address
-from liferaft.transport.descriptors import raise_limit
-from liferaft.transport.exposure import Exposure
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.descriptors import raise_limit
+from liferaft.rpc.transport.exposure import Exposure
 
 
 def http(

@@ -26,10 +26,10 @@ from starlette.types import ASGIApp
 from typing_extensions import override
 
 from liferaft.http.listener import Listener
-from liferaft.transport.address import parse_address
-from liferaft.transport.exposure import Exposure
-from liferaft.transport.tcp import open_listener
-from liferaft.transport.tls import Credentials, Tls
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.exposure import Exposure
+from liferaft.rpc.transport.tcp import open_listener
+from liferaft.rpc.transport.tls import Credentials, Tls
 
 LOG_INTERVAL: Final = 60.0
 """Seconds between two of uvicorn's log lines about the same kind of failure."""

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
 from liferaft.cli.streams import escaping_output
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.operating_system import check_owner, is_broken_pipe
+from liferaft.system.operating_system import check_owner, is_broken_pipe
 
 if TYPE_CHECKING:
     from cyclopts import App, ArgumentCollection, CycloptsError
@@ -68,7 +68,13 @@ COMMANDS: Final = {
 }
 """Group and summary of each subcommand. Its function has the name of the subcommand."""
 
-MODULES: Final = {"node": "run_node", "transfer": "member", "elect": "lock", "locks": "lock"}
+MODULES: Final = {
+    "demo": "demo.command",
+    "node": "run_node",
+    "transfer": "member",
+    "elect": "lock",
+    "locks": "lock",
+}
 """The subcommands whose module has another name than the subcommand."""
 
 ADDRESS_FIRST: Final = frozenset(

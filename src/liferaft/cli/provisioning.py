@@ -29,9 +29,9 @@ from liferaft.node.certificates import (
     make_authority,
     renew_certificate,
 )
-from liferaft.operating_system import create_private
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.names import is_ip
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.names import is_ip
+from liferaft.system.operating_system import create_private
 
 PORT: Final = 7400
 HTTP_PORT_OFFSET: Final = 100

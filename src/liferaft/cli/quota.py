@@ -9,11 +9,11 @@ from msgspec.structs import asdict
 
 from liferaft.actors.store import ActorStore
 from liferaft.api import close
-from liferaft.catalog import RECIPES
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
 from liferaft.errors import InvalidArgument, NoSuchObject
+from liferaft.node.catalog import RECIPES
 from liferaft.recipes.quota import Quota, QuotaKind
 
 _UNITS: Final[dict[str, int]] = {"": 1, "b": 1} | {

@@ -34,11 +34,11 @@ from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, MethodSignature, describe
 from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
-from liferaft.transport.address import NAME_PREFIX
+from liferaft.rpc.transport.address import NAME_PREFIX
 
 if TYPE_CHECKING:
     from liferaft.actors.stubs import Actors
-    from liferaft.registry import Servers
+    from liferaft.recipes.registry import Servers
 
 ACTOR_STORE: Final = "ActorStore"
 
@@ -139,7 +139,7 @@ class RemoteServer:
             ) from error
 
     def _servers(self, cluster: Client) -> "Servers":
-        from liferaft.registry import Servers  # noqa: PLC0415 - slow to import
+        from liferaft.recipes.registry import Servers  # noqa: PLC0415 - slow to import
 
         return Servers(self.address.removeprefix(NAME_PREFIX), cluster)
 

@@ -9,17 +9,17 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
 from liferaft.client.node_settings import NodeSettings
+from liferaft.node.catalog import RECIPES
 from liferaft.node.child import watch_stdin
 from liferaft.node.config import FOR_DEVELOPMENT
 from liferaft.node.loader import load_objects
 from liferaft.node.log_format import log_to_stderr
 from liferaft.node.runner import NodeThread, check_directory, serve_node
 from liferaft.node.watchdog import Watchdog
-from liferaft.operating_system import IS_WINDOWS, notify_service_manager
-from liferaft.transport.descriptors import raise_limit
+from liferaft.rpc.transport.descriptors import raise_limit
+from liferaft.system.operating_system import IS_WINDOWS, notify_service_manager
 
 node = App(name="node")
 

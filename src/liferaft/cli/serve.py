@@ -28,7 +28,6 @@ from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
-from liferaft.operating_system import IS_WINDOWS, WAIT_SLICE, export_command
 from liferaft.rpc.context.django import call_like_a_request, set_up_django
 from liferaft.rpc.context.user_code import failed_to_load
 from liferaft.rpc.runtime.bridge import Bridge
@@ -38,8 +37,9 @@ from liferaft.rpc.runtime.workers import runs_on_loop
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.callee_stub import CalleeStub, WithThreads, running_methods
-from liferaft.transport.address import NAME_PREFIX
-from liferaft.transport.descriptors import raise_limit
+from liferaft.rpc.transport.address import NAME_PREFIX
+from liferaft.rpc.transport.descriptors import raise_limit
+from liferaft.system.operating_system import IS_WINDOWS, WAIT_SLICE, export_command
 
 CANCEL_TIMEOUT: Final = 2.0
 """Seconds for the `finally` blocks of interrupted tasks. User code may block the loop for ever."""

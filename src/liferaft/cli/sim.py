@@ -16,14 +16,14 @@ from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from liferaft.operating_system import replace_process
-from liferaft.sim.isolation import run_isolated
-from liferaft.sim.options import Changes, SimulationOptions, UserOptions, check_options
-from liferaft.sim.report.recording import Recording
-from liferaft.sim.report.timeline import RunSummary
-from liferaft.sim.run import SimulationFailed, SimulationResult
-from liferaft.sim.seeds import Outcome, RunSeed, SeedFailure, Summary, run_seeds
-from liferaft.sim.seeds import shrink as shrink_run
+from liferaft.system.operating_system import replace_process
+from liferaft.testing.sim.isolation import run_isolated
+from liferaft.testing.sim.options import Changes, SimulationOptions, UserOptions, check_options
+from liferaft.testing.sim.report.recording import Recording
+from liferaft.testing.sim.report.timeline import RunSummary
+from liferaft.testing.sim.run import SimulationFailed, SimulationResult
+from liferaft.testing.sim.seeds import Outcome, RunSeed, SeedFailure, Summary, run_seeds
+from liferaft.testing.sim.seeds import shrink as shrink_run
 
 FAILURES_SHOWN_MAX: Final = 3
 """Maximum number of failures that are printed without `--verbose`. One mistake often fails every

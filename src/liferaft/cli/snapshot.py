@@ -22,11 +22,11 @@ from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.members.revocation import with_revocations
 from liferaft.errors import ConfigurationError, DamagedSnapshot
-from liferaft.operating_system import check_plain_file, is_root, limit_memory
 from liferaft.raft.types import Configuration
 from liferaft.recipes.job_json import json_text
 from liferaft.replicated.dump import Encoded, dump_backup, lost_keys
 from liferaft.replicated.snapshot import check_sections
+from liferaft.rpc.transport.address import parse_address
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, open_backup
@@ -34,7 +34,7 @@ from liferaft.storage.snapshots.file import (
     SnapshotHead,
 )
 from liferaft.storage.snapshots.restore import restore_backup
-from liferaft.transport.address import parse_address
+from liferaft.system.operating_system import check_plain_file, is_root, limit_memory
 
 RESTORE_WARNING: Final = (
     "Warning: the new cluster has forgotten the writes that it does not contain, so counters and"

@@ -22,7 +22,6 @@ from rich.console import Console
 from rich.text import Text
 
 from liferaft.admin.monitor import POLL_INTERVAL, astatus
-from liferaft.catalog import RECIPES
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, printable, report
 from liferaft.cli.reloading import changed_files
@@ -37,20 +36,21 @@ from liferaft.client.settings import (
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Problem
 from liferaft.errors import AddressError, ConfigurationError
+from liferaft.node.catalog import RECIPES
 from liferaft.node.config import FOR_DEVELOPMENT
 from liferaft.node.loader import load_objects
-from liferaft.operating_system import (
+from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.rpc.transport.address import parse_address, parse_addresses
+from liferaft.rpc.transport.exposure import Exposure, check_exposure
+from liferaft.rpc.transport.tcp import open_listener
+from liferaft.system.operating_system import (
     IS_WINDOWS,
     existing_signals,
     export_command,
     may_be_killed,
     on_signal,
 )
-from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
-from liferaft.transport.address import parse_address, parse_addresses
-from liferaft.transport.exposure import Exposure, check_exposure
-from liferaft.transport.tcp import open_listener
 
 RESTART_PAUSE: Final = 5.0
 """Seconds before a killed node is started again, so that the user can watch the failover."""

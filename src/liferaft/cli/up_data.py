@@ -12,11 +12,11 @@ from typing import Final
 
 import msgspec
 
-from liferaft.catalog import RECIPES
 from liferaft.errors import ConfigurationError
-from liferaft.operating_system import IS_WINDOWS
+from liferaft.node.catalog import RECIPES
 from liferaft.storage.directory import lock_directory, lock_path
 from liferaft.storage.disk import SystemDisk, lock_holder
+from liferaft.system.operating_system import IS_WINDOWS
 
 DATA_DEFAULT: Final = Path("liferaft-data")
 

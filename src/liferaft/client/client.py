@@ -28,7 +28,7 @@ from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
-from liferaft.transport.tls import Tls
+from liferaft.rpc.transport.tls import Tls
 
 InterfaceT = TypeVar("InterfaceT")
 

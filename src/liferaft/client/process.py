@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from liferaft.client.termination import catching_sigterm
-from liferaft.operating_system import exit_with_descendants, lease_clock
 from liferaft.rpc.context import deadline
+from liferaft.system.operating_system import exit_with_descendants, lease_clock
 
 ResultT = TypeVar("ResultT")
 

@@ -18,9 +18,9 @@ import msgspec
 
 from liferaft.client.node_settings import PATHS, NodeSettings
 from liferaft.errors import ConfigurationError
-from liferaft.operating_system import check_owner
 from liferaft.rpc.server.access import read_token
-from liferaft.transport.tls import Tls, tls_from
+from liferaft.rpc.transport.tls import Tls, tls_from
+from liferaft.system.operating_system import check_owner
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from types import FrameType
 from typing import Final
 
-from liferaft.operating_system import after_fork, block_during_fork
+from liferaft.system.operating_system import after_fork, block_during_fork
 
 
 class _Listeners:

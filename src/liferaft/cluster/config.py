@@ -10,9 +10,9 @@ from liferaft.cluster.engine.snapshots import SnapshotPolicy, checked_policy
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Configuration, NodeId
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.tls import Tls
 from liferaft.storage.wal.log import SEGMENT_BYTES
-from liferaft.transport.address import parse_address
-from liferaft.transport.tls import Tls
 
 CLUSTER_NAME_DEFAULT = "liferaft"
 

@@ -46,12 +46,12 @@ from liferaft.rpc.protocol.liveness import Timing
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface, oneway, role
+from liferaft.rpc.transport.address import parse_addresses
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.tls import PEER_ROLE
 from liferaft.rpc.wire.buffers import LARGE_BYTES, encode_without_copy, mark_large_bytes
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Notify
-from liferaft.transport.address import parse_addresses
-from liferaft.transport.base import Network
-from liferaft.transport.tls import PEER_ROLE
 
 StubT = TypeVar("StubT")
 

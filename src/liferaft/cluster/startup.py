@@ -25,6 +25,9 @@ from liferaft.raft.core import RaftCore
 from liferaft.raft.log import LogSummary
 from liferaft.raft.types import Configuration, NodeId, Snapshot
 from liferaft.rpc.server.access import read_token
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.checked import CheckedNetwork
 from liferaft.storage.directory import (
     DataDirectory,
     Founding,
@@ -36,9 +39,6 @@ from liferaft.storage.disk import Disk
 from liferaft.storage.snapshots.store import SnapshotStore, open_snapshots
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.storage.wal.recovery import Recovered
-from liferaft.transport.address import parse_address
-from liferaft.transport.base import Network
-from liferaft.transport.checked import CheckedNetwork
 
 _log = logging.getLogger("liferaft.cluster")
 

@@ -11,6 +11,7 @@ The package needs `liferaft[http]`.
     problems      exceptions as error responses (RFC 9457)
     media_types   the types of the files of the dashboard and the playground
     openapi       the OpenAPI 3.1 document
+    dashboard     Dashboard: the operator's web page, another ASGI app
 """
 
 try:

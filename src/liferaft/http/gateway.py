@@ -32,7 +32,6 @@ from liferaft.http.idempotency import KEY_HEADER
 from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
 from liferaft.http.problems import problem, problem_of, response_of, retry_after
 from liferaft.http.route import Route, SerialRoute
-from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.references import is_stub
 from liferaft.rpc.runtime.threads import ThreadPool
@@ -40,6 +39,7 @@ from liferaft.rpc.runtime.turns import queue_of
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire.arrays import contains_array_type
 from liferaft.rpc.wire.exceptions import make_printable
+from liferaft.system.interrupts import raise_if_interrupt
 
 logger = logging.getLogger("liferaft.http")
 logger.addFilter(make_printable)

@@ -26,9 +26,9 @@ import uvicorn
 from typing_extensions import override
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from liferaft.transport.descriptors import connections_max
-from liferaft.transport.tls_session import TlsSession
-from liferaft.transport.tls_stream import TlsStream
+from liferaft.rpc.transport.descriptors import connections_max
+from liferaft.rpc.transport.tls_session import TlsSession
+from liferaft.rpc.transport.tls_stream import TlsStream
 
 REQUEST_TIMEOUT: Final = 10.0
 """Seconds for the TLS handshake, for the headers, and for each `PROGRESS_BYTES` of a body."""

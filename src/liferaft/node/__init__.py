@@ -5,6 +5,7 @@
 
     config           checks the `NodeSettings`, and converts them for the engine
     loader           imports the hosted classes
+    catalog          the classes that a node hosts as the recipes
     runner           runs one node in this process, and handles signals
     embedded         `liferaft.Node`, with which an application starts its own node
     process_status   adds the measurements of the process to the node's status

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from liferaft.errors import ConfigurationError
-from liferaft.transport.tls import ROLE_PREFIX, Certificate
+from liferaft.rpc.transport.tls import ROLE_PREFIX, Certificate
 
 AUTHORITY: Final = "authority"
 """The name of the authority's files, without the suffix."""

@@ -24,7 +24,7 @@ from pathlib import Path
 from subprocess import PIPE, Popen
 from typing import IO, Any, Final, Self
 
-from liferaft.operating_system import (
+from liferaft.system.operating_system import (
     IS_WINDOWS,
     OWN_PROCESS_GROUP,
     is_broken_pipe,

@@ -11,10 +11,10 @@ from liferaft.client.settings import parse_peers
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import AddressError, ConfigurationError
-from liferaft.operating_system import IS_WINDOWS
 from liferaft.raft.config import PROFILES
-from liferaft.transport.address import parse_address
-from liferaft.transport.tls import tls_from
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.tls import tls_from
+from liferaft.system.operating_system import IS_WINDOWS
 
 FOR_DEVELOPMENT: Final = (
     "On Windows, a node is only for development: it cannot sync a directory, so a power failure can"

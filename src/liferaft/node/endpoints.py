@@ -27,11 +27,11 @@ from liferaft.cluster.status.recorder import Recorder
 from liferaft.errors import ConfigurationError, Refused
 from liferaft.node.process_status import ProcessStatus
 from liferaft.node.watchdog import STUCK_AFTER
-from liferaft.operating_system import open_files_max
-from liferaft.transport.address import parse_address
-from liferaft.transport.descriptors import close_on_fork
-from liferaft.transport.exposure import Exposure
-from liferaft.transport.tcp import open_listener
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.descriptors import close_on_fork
+from liferaft.rpc.transport.exposure import Exposure
+from liferaft.rpc.transport.tcp import open_listener
+from liferaft.system.operating_system import open_files_max
 
 ResultT = TypeVar("ResultT")
 

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from liferaft.errors import ConfigurationError
-from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context import replica
 from liferaft.rpc.context.user_code import failed_to_load
+from liferaft.system.interrupts import raise_if_interrupt
 
 _EXAMPLE: Final = "such as shop:Cart for the class Cart in shop.py"
 

@@ -9,8 +9,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.leaky import Leak, LeakyNetwork, LeakyStatistics
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork, LeakyStatistics
 
 CONTROL_OBJECT: Final = "LinkControl"
 

@@ -22,13 +22,13 @@ from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Membership, MethodFigures, NodeStatus, Problem
 from liferaft.cluster.status.tolerance import UP_TO_DATE_ENTRIES, judge_members
 from liferaft.errors import ConfigurationError
-from liferaft.operating_system import resident_bytes
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import Gauge
 from liferaft.rpc.server.access import reload_failure
+from liferaft.rpc.transport.system import SystemNetwork, loaded_credentials
 from liferaft.storage.directory import log_bytes
 from liferaft.storage.disk import Disk
-from liferaft.transport.system import SystemNetwork, loaded_credentials
+from liferaft.system.operating_system import resident_bytes
 
 CERTIFICATE_WARNING: Final = 14 * 24 * 3600.0
 """Seconds before the end of its certificate from which a node reports a problem."""

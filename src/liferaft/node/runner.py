@@ -38,7 +38,6 @@ from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, Con
 from liferaft.node.process_status import ProcessStatus
 from liferaft.node.tls_log import watch_handshakes
 from liferaft.node.watchdog import Watchdog, guarding
-from liferaft.operating_system import dump_stacks_at, existing_signals, new_event_loop
 from liferaft.replicated.hosted_object import replicated_interface
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
@@ -46,14 +45,15 @@ from liferaft.replicated.state_tree import STATE_OBJECT, StateSource, StateTree
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.base import Listener, Network, Transport
+from liferaft.rpc.transport.exposure import Exposure, check_exposure
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.system import SystemNetwork
 from liferaft.storage.disk import Disk
 from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.base import Listener, Network, Transport
-from liferaft.transport.exposure import Exposure, check_exposure
-from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.system import SystemNetwork
+from liferaft.system.operating_system import dump_stacks_at, existing_signals, new_event_loop
 
 _STDERR: Final = 2
 FULL_COLLECTION_AFTER: Final = 300

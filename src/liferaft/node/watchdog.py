@@ -24,10 +24,10 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Final
 
-from liferaft.operating_system import dump_stacks_at, set_cpu_timer
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
+from liferaft.system.operating_system import dump_stacks_at, set_cpu_timer
 
 STUCK_AFTER: Final = 5.0
 """Seconds without a turn of the event loop after which the node reports it."""

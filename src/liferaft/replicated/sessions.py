@@ -23,7 +23,7 @@ from typing import Final
 import msgspec
 
 from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN
-from liferaft.transport.base import FRAME_BYTES_MAX
+from liferaft.rpc.transport.base import FRAME_BYTES_MAX
 
 SESSION_IDLE_MAX: Final = 3600.0
 """Idle seconds until a session expires. This is long, because a new session costs a log entry."""

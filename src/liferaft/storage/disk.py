@@ -1,6 +1,6 @@
 """The file system as the log needs it: the protocols `Disk` and `File`, and the real disk.
 
-`SystemDisk` uses the operating system's files. `liferaft.sim.environment.faulty_disk.FaultyDisk`
+`SystemDisk` uses the operating system's files. `testing.sim.environment.faulty_disk.FaultyDisk`
 keeps the same contract in memory, with faults and power failures, for tests and for the simulator.
 
 File operations block. They are called from a function that is given to `Disk.run`, which calls it
@@ -25,7 +25,14 @@ from typing import Final, Protocol, TypeVar
 from typing_extensions import override
 
 from liferaft.errors import DataDirectoryError, DiskFailed
-from liferaft.operating_system import (
+from liferaft.storage.fork import (
+    STALL_TIMEOUT,
+    STALL_TIMEOUT_MAX,
+    Progress,
+    collapse_memory,
+    run_forked,
+)
+from liferaft.system.operating_system import (
     CAN_FORK,
     allocate,
     has_ended,
@@ -37,13 +44,6 @@ from liferaft.operating_system import (
     sync_names,
     unlock_file,
     write_at,
-)
-from liferaft.storage.fork import (
-    STALL_TIMEOUT,
-    STALL_TIMEOUT_MAX,
-    Progress,
-    collapse_memory,
-    run_forked,
 )
 
 ResultT = TypeVar("ResultT")

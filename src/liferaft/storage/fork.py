@@ -40,7 +40,7 @@ from weakref import WeakSet
 import msgspec
 
 from liferaft.errors import DiskFailed
-from liferaft.operating_system import close_descriptors_from, without_fork_warning
+from liferaft.system.operating_system import close_descriptors_from, without_fork_warning
 
 _log = logging.getLogger("liferaft.storage")
 

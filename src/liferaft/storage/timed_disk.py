@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from typing_extensions import override
 
-from liferaft.operating_system import open_file
 from liferaft.storage.directory import NEW_SUFFIX, segment_numbers
 from liferaft.storage.disk import File, SystemDisk, SystemFile
+from liferaft.system.operating_system import open_file
 
 
 class TimedDisk(SystemDisk):

@@ -8,6 +8,7 @@
 
 `SimulatedCluster` checks Raft's safety properties while the test runs. See
 docs/guides/testing/cluster-tests-with-pytest.md.
+`sim` is the simulator below it, which `liferaft sim` runs too.
 `processes` starts and stops the nodes of a real cluster, and `fixtures` has the fixtures.
 `direct_stub`, `handlers` and `django` are parts of `LocalActors`.
 
@@ -24,8 +25,6 @@ pytest_plugins: Final = ("liferaft.testing.fixtures",)
 # Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
 # table takes their place. A test compares the two.
 if TYPE_CHECKING:
-    from liferaft.sim.client import SimulatedClient as SimulatedClient
-    from liferaft.sim.worker import SimulatedWorker as SimulatedWorker
     from liferaft.testing.actors import LocalActors as LocalActors
     from liferaft.testing.actors import LocalActorsFactory as LocalActorsFactory
     from liferaft.testing.clock import ManualClock as ManualClock
@@ -35,12 +34,14 @@ if TYPE_CHECKING:
     from liferaft.testing.local import LocalClusterFactory as LocalClusterFactory
     from liferaft.testing.local import RunningCluster as RunningCluster
     from liferaft.testing.processes import LocalCluster as LocalCluster
+    from liferaft.testing.sim.client import SimulatedClient as SimulatedClient
+    from liferaft.testing.sim.worker import SimulatedWorker as SimulatedWorker
     from liferaft.testing.simulated import SimulatedCluster as SimulatedCluster
     from liferaft.testing.simulated import SimulatedClusterFactory as SimulatedClusterFactory
 else:
     _NAMES: Final = {
-        "liferaft.sim.client": "SimulatedClient",
-        "liferaft.sim.worker": "SimulatedWorker",
+        "liferaft.testing.sim.client": "SimulatedClient",
+        "liferaft.testing.sim.worker": "SimulatedWorker",
         "liferaft.testing.actors": "LocalActors LocalActorsFactory",
         "liferaft.testing.clock": "ManualClock",
         "liferaft.testing.fixtures": "local_actors local_cluster simulated_cluster",

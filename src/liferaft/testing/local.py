@@ -15,11 +15,11 @@ from typing_extensions import TypeForm
 from liferaft import api
 from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import ConfigurationError, UsageError
-from liferaft.interrupts import InterruptibleRunner
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.reads import Reads
+from liferaft.rpc.transport.leaky import Leak
+from liferaft.system.interrupts import InterruptibleRunner
 from liferaft.testing.processes import LocalCluster
-from liferaft.transport.leaky import Leak
 
 InterfaceT = TypeVar("InterfaceT")
 ResultT = TypeVar("ResultT")

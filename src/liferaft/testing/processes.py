@@ -34,11 +34,11 @@ from liferaft.errors import (
 )
 from liferaft.node.child import TERMINATE_TIMEOUT, ChildProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
-from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.transport.leaky import Leak
 from liferaft.storage.wal.log import SEGMENT_BYTES
-from liferaft.transport.leaky import Leak
+from liferaft.system.operating_system import HAS_UNIX_SOCKETS
 
 START_TIMEOUT: Final = 30.0
 """Seconds that a node may take to start listening. Reading a long log is the slowest part."""

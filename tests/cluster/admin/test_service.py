@@ -16,7 +16,7 @@ from liferaft.cluster.status.tolerance import listed_members
 from liferaft.errors import ChangeRefused, OutcomeUnknown, Unreachable
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, Promotion
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 from tests.raft.harness import Cluster
 

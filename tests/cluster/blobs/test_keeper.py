@@ -14,8 +14,8 @@ from liferaft.cluster.blobs.memory import BlobLimits
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ChangeRefused, DiskFailed, InvalidArgument, Refused
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.blobs.values import Manifest, id_of, pack, verify
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -11,9 +11,9 @@ from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.cluster.blobs.writer import BlobWriter
 from liferaft.errors import DiskFailed
 from liferaft.raft.types import Configuration
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.blobs.values import Manifest, id_of, pack
 from liferaft.storage.snapshots.store import SnapshotStore
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 
 pytestmark = pytest.mark.looptime
 

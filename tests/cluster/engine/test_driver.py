@@ -35,10 +35,10 @@ from liferaft.raft.messages import (
     RequestVoteReply,
 )
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState, NodeId
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import DiskSpeed, ResultT
 from liferaft.storage.snapshots.store import SnapshotStore
 from liferaft.storage.wal.log import WriteAheadLog
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster, lone_keeper
 from tools.memory_network import MemoryNetwork
 

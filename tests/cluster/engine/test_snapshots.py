@@ -26,9 +26,9 @@ from liferaft.errors import ConfigurationError, DamagedLog
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, Snapshot
 from liferaft.rpc.client.download import PIECE_BYTES
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
 from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snapshot_directory
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster, lone_keeper
 from tools.memory_network import MemoryNetwork
 

@@ -39,12 +39,12 @@ from liferaft.replicated.node_factory import replicated_node
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.checks.safety import SafetyChecker
-from liferaft.sim.environment.disk import Mount
-from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.workloads import WorkloadClient
-from liferaft.sim.world import DATA, Settings, World
+from liferaft.testing.sim.checks.safety import SafetyChecker
+from liferaft.testing.sim.environment.disk import Mount
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.loop import running_loop
+from liferaft.testing.sim.workloads import WorkloadClient
+from liferaft.testing.sim.world import DATA, Settings, World
 from tests.replicated.schedules.harness import settings_of, until
 from tools.sim.builtin import BuiltinWorkload
 

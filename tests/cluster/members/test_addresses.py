@@ -16,7 +16,7 @@ from liferaft.cluster.members.addresses import (
 )
 from liferaft.cluster.members.envelope import Delivery, NodeInfo
 from liferaft.raft.messages import RequestVote
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

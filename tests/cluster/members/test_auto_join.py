@@ -20,12 +20,12 @@ from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import ChangeRefused, DataDirectoryError, DiskFailed, Refused, Removed
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration
-from liferaft.sim.environment.faulty_disk import FaultyDisk, Operation
-from liferaft.sim.environment.loop import run_simulated
-from liferaft.sim.environment.network import Undo
-from liferaft.sim.world import DATA
 from liferaft.storage.directory import Identity, open_directory
 from liferaft.storage.snapshots.restore import restore_backup
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
+from liferaft.testing.sim.environment.loop import run_simulated
+from liferaft.testing.sim.environment.network import Undo
+from liferaft.testing.sim.world import DATA
 from tests.cluster.members.stateful_set import FIRST_PODS, StatefulSet, stateful_set
 
 pytestmark = pytest.mark.slow

@@ -15,10 +15,10 @@ from random import Random
 import pytest
 
 from liferaft.raft.configuration import members
-from liferaft.sim.environment.loop import run_simulated
-from liferaft.sim.faults import network, process
-from liferaft.sim.triggers import CHANGE_MOMENTS, Trigger, turns_after
-from liferaft.sim.workloads import WorkloadClient
+from liferaft.testing.sim.environment.loop import run_simulated
+from liferaft.testing.sim.faults import network, process
+from liferaft.testing.sim.triggers import CHANGE_MOMENTS, Trigger, turns_after
+from liferaft.testing.sim.workloads import WorkloadClient
 from tests.cluster.members.stateful_set import FIRST_PODS, StatefulSet, stateful_set
 from tests.replicated.schedules.harness import FIRST_SEED, SEEDS
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from liferaft.cluster.members.force_new import recover_alone, survey
 from liferaft.errors import LiferaftError, OutdatedDirectory, Removed
 from liferaft.raft.types import NodeId
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 from tests.cluster.members.test_stale_disk import make_leaders_disk_stale
 from tests.cluster.test_disk_watch import disk_of

@@ -28,11 +28,11 @@ from liferaft.errors import (
 )
 from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.environment.loop import run_simulated
-from liferaft.sim.world import Settings, World
 from liferaft.storage.directory import DataDirectory, Founding, Identity, open_directory
 from liferaft.storage.snapshots.restore import restore_backup
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.loop import run_simulated
+from liferaft.testing.sim.world import Settings, World
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -12,7 +12,7 @@ from liferaft.cluster.members.member_table import COMPLETE_WITHIN, MemberTable
 from liferaft.errors import ConfigurationError, DataDirectoryError, Removed
 from liferaft.raft.messages import RequestVote
 from liferaft.raft.types import Configuration
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -28,11 +28,11 @@ from liferaft.errors import CannotApply, ChangeRefused, Removed, Unauthenticated
 from liferaft.raft.configuration import after_joint, first_step
 from liferaft.raft.types import Configuration
 from liferaft.rpc.server.access import add_token
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.rpc.transport.tls import Certificate
 from liferaft.storage.directory import Identity
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
 from liferaft.storage.snapshots.restore import restore_backup
-from liferaft.transport.tls import Certificate
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of

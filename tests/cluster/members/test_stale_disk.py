@@ -14,9 +14,9 @@ from liferaft.cluster.members.stale_disk import StaleDiskCheck
 from liferaft.errors import ProtocolError
 from liferaft.raft.messages import RequestVote, RequestVoteReply
 from liferaft.raft.types import Configuration, EntryId, NodeId
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.rpc.transport.base import NothingListens
 from liferaft.storage.directory import Founding
-from liferaft.transport.base import NothingListens
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 from tests.cluster.test_disk_watch import disk_of
 

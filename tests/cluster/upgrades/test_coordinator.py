@@ -12,7 +12,7 @@ from liferaft.cluster.status.report import VersionStatus
 from liferaft.errors import ConfigurationError
 from liferaft.raft.core import RaftCore
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.sim.world import Settings
+from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import Edited, Second, Till, deploy

@@ -11,8 +11,8 @@ from liferaft.errors import BadInput
 from liferaft.recipes import AsyncCron, Firing
 from liferaft.recipes.helpers.cron import Missed
 from liferaft.recipes.schedule import Schedule
-from liferaft.sim.client import SimulatedClient
-from liferaft.sim.environment.loop import WALL_START
+from liferaft.testing.sim.client import SimulatedClient
+from liferaft.testing.sim.environment.loop import WALL_START
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import simulated
 

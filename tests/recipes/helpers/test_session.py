@@ -7,7 +7,7 @@ import pytest
 import liferaft
 from liferaft.errors import BadInput
 from liferaft.recipes import AsyncSession, Grant, LockLost, NotGranted
-from liferaft.sim.environment.loop import running_loop
+from liferaft.testing.sim.environment.loop import running_loop
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import commands, cut_off, simulated
 

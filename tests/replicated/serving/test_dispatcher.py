@@ -13,11 +13,11 @@ from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.address import Address
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.sim.environment.loop import run_simulated
-from liferaft.sim.world import World
-from liferaft.transport.address import Address
+from liferaft.testing.sim.environment.loop import run_simulated
+from liferaft.testing.sim.world import World
 
 
 def simulated(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:

@@ -13,7 +13,7 @@ from liferaft.rpc.client.addresses import (
     REDIRECTS_AT_ONCE_MAX,
     AddressBook,
 )
-from liferaft.transport.address import Address, parse_address, parse_addresses
+from liferaft.rpc.transport.address import Address, parse_address, parse_addresses
 
 A, B, C = (parse_address(f"memory:{name}") for name in "abc")
 

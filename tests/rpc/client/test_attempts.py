@@ -14,9 +14,9 @@ from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import Server
-from liferaft.sim.environment.loop import run_simulated, running_loop
-from liferaft.sim.environment.network import Conditions, SimulatedNetwork
-from liferaft.transport.address import Address
+from liferaft.rpc.transport.address import Address
+from liferaft.testing.sim.environment.loop import run_simulated, running_loop
+from liferaft.testing.sim.environment.network import Conditions, SimulatedNetwork
 
 A = Address("memory", "a")
 B = Address("memory", "b")

@@ -27,9 +27,9 @@ from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, MemoryLimits
 from liferaft.rpc.runtime import driver as driving_module
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.server.server import Limits
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.base import Listener, Transport
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.base import Listener, Transport
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tests.rpc.objects import (
     Counter,

@@ -6,7 +6,7 @@ import pytest
 
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.client.download import pipelined
-from liferaft.sim.environment.loop import run_simulated
+from liferaft.testing.sim.environment.loop import run_simulated
 
 
 async def pieces_over_a_link(seconds_per_piece: float) -> list[int]:

@@ -14,9 +14,9 @@ from liferaft.rpc.protocol.outgoing import GONE_AFTER
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
+from liferaft.rpc.transport.leaky import LeakyNetwork
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
-from liferaft.transport.leaky import LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of, connection_to
 from tools.memory_network import MemoryNetwork, MemoryTransport

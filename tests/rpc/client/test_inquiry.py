@@ -18,9 +18,9 @@ from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import Server
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.objects import Counter, CounterObject, connection_to, serving
 from tools.memory_network import MemoryNetwork
 

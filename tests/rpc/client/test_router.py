@@ -20,8 +20,8 @@ from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
-from liferaft.transport.address import parse_address
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 

@@ -11,9 +11,9 @@ import pytest
 
 from liferaft.rpc.client.thread_calls import DirectCalls, ThreadCall
 from liferaft.rpc.runtime.connection import CallRequest
+from liferaft.rpc.transport.loan import SocketLoan
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Reply
-from liferaft.transport.loan import SocketLoan
 from tests.frames import encode_frame
 from tests.rpc.manual_client import VALUE, ManualClient
 
@@ -29,7 +29,7 @@ class Lent:
 
 @pytest.fixture
 async def lent(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Lent]:
-    monkeypatch.setattr("liferaft.transport.loan.IDLE_MAX", 1000.0)
+    monkeypatch.setattr("liferaft.rpc.transport.loan.IDLE_MAX", 1000.0)
     here, there = socket.socketpair()
     with here, there:
         made = Lent(here, there)

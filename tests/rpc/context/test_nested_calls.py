@@ -19,7 +19,7 @@ from liferaft.errors import (
 )
 from liferaft.interceptors.retries import retry
 from liferaft.rpc.runtime.interception import Invocation, Proceed
-from liferaft.transport.base import FRAME_BYTES_MAX
+from liferaft.rpc.transport.base import FRAME_BYTES_MAX
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

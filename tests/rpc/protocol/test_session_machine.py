@@ -26,6 +26,7 @@ from liferaft.errors import (
 from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, Action, IncomingSession
 from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, State
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import (
     decode_failure,
@@ -34,7 +35,6 @@ from liferaft.rpc.wire.codec import (
     encode_expired,
     encode_failure,
 )
-from liferaft.transport.frames import joined
 from tests.profiles import machine_settings
 from tests.rpc.manual_client import RecordedCalls, deliver
 from tests.rpc.objects import Counter

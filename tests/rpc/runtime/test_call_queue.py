@@ -13,11 +13,11 @@ from liferaft.raft.config import RaftConfig
 from liferaft.replicated.sessions import REPLIES_MAX
 from liferaft.rpc.runtime import call_queue, driver
 from liferaft.rpc.runtime.connection import CallRequest
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.sim.world import Settings
+from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from liferaft.transport.frames import joined
 from tests.rpc.manual_client import INCREMENT, INTERFACE, ManualClient
 from tools.sim.dictionary import Dictionary
 

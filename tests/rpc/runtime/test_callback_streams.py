@@ -15,9 +15,9 @@ from liferaft.errors import DeadlineExceeded, RemoteError, StubClosed, Unreachab
 from liferaft.rpc.runtime.callbacks import SessionReferences
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
+from liferaft.rpc.transport.base import Network
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Cancel, Chunk
-from liferaft.transport.base import Network
 from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of
 from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults

@@ -12,8 +12,8 @@ import pytest
 import liferaft
 from liferaft.errors import ConfigurationError, DeadlineExceeded, Overloaded, StubClosed
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
-from liferaft.transport.base import Network
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -23,11 +23,11 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.turns import TurnQueue
 from liferaft.rpc.schema.interface import Interface, raises
+from liferaft.rpc.transport.base import FRAME_BYTES_MAX
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode
 from liferaft.rpc.wire.frames import Call, Failure, Reply
-from liferaft.transport.base import FRAME_BYTES_MAX
-from liferaft.transport.frames import joined
 from tests.rpc.objects import Counter, CounterObject
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -11,8 +11,8 @@ import pytest
 import liferaft
 from liferaft.errors import Overloaded, PermissionDenied, Refused, RemoteError, StubClosed
 from liferaft.rpc.runtime.interception import Invocation, Proceed
-from liferaft.transport.base import Network
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.objects import connection_of
 from tools.memory_network import MemoryNetwork
 

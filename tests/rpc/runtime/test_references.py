@@ -31,11 +31,11 @@ from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.references import ReferenceTable
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.frames import joined
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.transport.base import Network
-from liferaft.transport.frames import joined
-from liferaft.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tests.profiles import PROFILE
 from tests.rpc.objects import connection_of

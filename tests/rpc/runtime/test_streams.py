@@ -21,8 +21,8 @@ from liferaft.errors import (
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.protocol.stream_delivery import WINDOW
-from liferaft.transport.address import parse_address
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connected, serving
 from tools.memory_network import MemoryNetwork

@@ -11,8 +11,8 @@ import liferaft
 from liferaft.errors import InterfaceMismatch, InvalidArgument, ProtocolError
 from liferaft.rpc.schema.compatibility import Adapters, encoded_description
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.wire.frames import Bound, Welcome
-from liferaft.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.manual_client import ONE, ManualClient, RecordedCalls
 from tests.rpc.modules import module_of
 from tests.rpc.objects import connection_of

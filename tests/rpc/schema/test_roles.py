@@ -23,7 +23,7 @@ from liferaft.node.runner import serve_node
 from liferaft.recipes.counter import Counter
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.roles import roles_on
-from liferaft.transport.system import SystemNetwork
+from liferaft.rpc.transport.system import SystemNetwork
 from tests.rpc.modules import module_of
 from tools.memory_network import MemoryNetwork
 

@@ -8,8 +8,8 @@ import pytest
 
 import liferaft
 from liferaft.errors import ConfigurationError, NoSuchObject
-from liferaft.transport.address import parse_address
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of
 from tools.memory_network import MemoryNetwork

@@ -22,10 +22,10 @@ from liferaft.rpc.server.access import (
     new_token,
     read_token,
 )
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.tls import Certificate
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import PROTOCOL_NAME, PROTOCOL_VERSION, Hello
-from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.tls import Certificate
 from tests.rpc.objects import connection_of
 from tools.memory_network import MemoryNetwork, MemoryTransport
 

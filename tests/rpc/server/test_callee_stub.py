@@ -17,8 +17,8 @@ from liferaft.rpc.client.addresses import BACKOFF_FIRST
 from liferaft.rpc.client.router import Balance
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.server.server import LEAVING_INTERVAL, RETURN_WITHIN
-from liferaft.transport.base import Network
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
 from tests.rpc.objects import Counter, CounterObject
 from tools.memory_network import MemoryNetwork

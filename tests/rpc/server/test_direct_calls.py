@@ -25,10 +25,10 @@ from liferaft.errors import (
 )
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.server.callee_stub import CalleeStub
+from liferaft.rpc.transport.frames import FrameSplitter
+from liferaft.rpc.transport.tls import Credentials, Tls
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.transport.frames import FrameSplitter
-from liferaft.transport.tls import Credentials, Tls
 from tests.certificates import Files
 from tests.frames import encode_frame
 from tests.rpc.objects import connection_of
@@ -113,8 +113,8 @@ def scene(tls: Tls | None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     # On a slow machine, no call would count as quick.
     for module in ("client.thread_calls", "server.server"):
         monkeypatch.setattr(f"liferaft.rpc.{module}.WAIT", 1.0)
-    monkeypatch.setattr("liferaft.transport.loan.SocketLoan.wait.__defaults__", (0.05,))
-    monkeypatch.setattr("liferaft.transport.loan.IDLE_MAX", 0.1)
+    monkeypatch.setattr("liferaft.rpc.transport.loan.SocketLoan.wait.__defaults__", (0.05,))
+    monkeypatch.setattr("liferaft.rpc.transport.loan.IDLE_MAX", 0.1)
     limits, tokens = liferaft.Limits(frame_bytes_max=100_000), liferaft.Tokens({TOKEN: ["user"]})
     with liferaft.serve(
         tally, "127.0.0.1:0", threads=1, limits=limits, tokens=tokens, tls=tls

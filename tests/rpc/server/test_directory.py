@@ -7,7 +7,7 @@ import pytest
 import liferaft
 from liferaft.errors import InterfaceMismatch, NoSuchObject, ProtocolError
 from liferaft.rpc.server.directory import read_description
-from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.objects import Counter, CounterObject
 from tools.memory_network import MemoryNetwork
 

@@ -18,10 +18,10 @@ from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.server import SWEEP_INTERVAL, Limits
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.base import Transport
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.base import Transport
 from tests.rpc.objects import Counter, CounterObject, RestartableServer, serving
 from tools.memory_network import MemoryListener, MemoryNetwork, MemoryTransport
 

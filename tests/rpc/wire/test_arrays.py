@@ -15,9 +15,9 @@ import liferaft
 from liferaft.errors import InvalidArgument
 from liferaft.http.gateway import Gateway
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.wire.arrays import ALIGNMENT
 from liferaft.rpc.wire.codec import encode
-from liferaft.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.wire.large_array import ARRAY_BYTES
 from tools.memory_network import MemoryNetwork
 

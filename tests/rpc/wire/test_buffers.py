@@ -14,6 +14,10 @@ import liferaft
 from liferaft.errors import InvalidArgument
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.frames import Gathered, Sendable, joined
+from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
+from liferaft.rpc.transport.system import SystemNetwork
+from liferaft.rpc.transport.tls import Tls
 from liferaft.rpc.wire import buffers
 from liferaft.rpc.wire.arrays import ALIGNMENT
 from liferaft.rpc.wire.buffers import (
@@ -28,10 +32,6 @@ from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.converters import make_decoder
 from liferaft.rpc.wire.frames import Call, Notify, Reply
 from liferaft.rpc.wire.generics import without_aliases
-from liferaft.transport.frames import Gathered, Sendable, joined
-from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.system import SystemNetwork
-from liferaft.transport.tls import Tls
 from tests.clock import stopped_clock
 from tests.rpc.manual_client import RecordedCalls
 from tools.memory_network import MemoryNetwork

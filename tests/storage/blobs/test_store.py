@@ -12,11 +12,11 @@ from random import Random
 import pytest
 
 from liferaft.errors import DiskFailed
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.blobs import sqlite
 from liferaft.storage.blobs.store import BlobStore, open_blobs
 from liferaft.storage.blobs.values import id_of, pack
 from liferaft.storage.disk import SystemDisk
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 
 
 def make_values(count: int, size_bytes: int) -> dict[bytes, bytes]:

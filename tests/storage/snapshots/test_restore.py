@@ -9,12 +9,12 @@ import pytest
 
 from liferaft.errors import DamagedSnapshot, DataDirectoryError, DiskFailed
 from liferaft.raft.types import Configuration
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.blobs.values import batches
 from liferaft.storage.directory import Identity, lock_directory, open_directory
 from liferaft.storage.snapshots import backup_file
 from liferaft.storage.snapshots.backup_file import count_missing_values
 from liferaft.storage.snapshots.restore import Restored, restore_backup
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.backups import VALUES, backup_of, start_with_values
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

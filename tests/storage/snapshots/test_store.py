@@ -10,7 +10,6 @@ import pytest
 from liferaft.errors import DamagedLog, DamagedSnapshot, DataDirectoryError, DiskFailed
 from liferaft.raft.log import LogSummary, RaftLog
 from liferaft.raft.types import Configuration, EntryId, Snapshot, TermRun
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.snapshots.file import SYNC_BYTES
 from liferaft.storage.snapshots.store import (
     KEPT_AFTER_READ,
@@ -20,6 +19,7 @@ from liferaft.storage.snapshots.store import (
     snapshot_directory,
 )
 from liferaft.storage.wal.index import EMPTY
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import DIRECTORY
 
 pytestmark = pytest.mark.looptime

@@ -10,7 +10,6 @@ import pytest
 
 from liferaft.errors import DamagedLog, DiskFailed, DiskFull, InvariantViolated
 from liferaft.raft.types import Entry, EntryId, HardState, TermRun
-from liferaft.sim.environment.faulty_disk import FAST_LATENCY, FaultyDisk, Operation
 from liferaft.storage.directory import segment_path
 from liferaft.storage.disk import File
 from liferaft.storage.wal.log import (
@@ -21,6 +20,7 @@ from liferaft.storage.wal.log import (
     WriteAheadLog,
 )
 from liferaft.storage.wal.recovery import Recovered
+from liferaft.testing.sim.environment.faulty_disk import FAST_LATENCY, FaultyDisk, Operation
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries, open_log, read_log
 
 pytestmark = pytest.mark.looptime

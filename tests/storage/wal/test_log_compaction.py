@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from liferaft.errors import DamagedLog, InvariantViolated
 from liferaft.raft.types import Entry, EntryId, HardState
-from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers, segment_path
 from liferaft.storage.wal.index import EMPTY
 from liferaft.storage.wal.log import SEAL_AFTER, WriteAheadLog
 from liferaft.storage.wal.recovery import Recovered
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries
 
 FIRST = HardState(1, "n1")

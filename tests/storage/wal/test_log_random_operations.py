@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from liferaft.raft.types import Entry, HardState
-from liferaft.sim.environment.faulty_disk import FaultyDisk, Operation
-from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.storage.wal.log import RETRY_INTERVAL, SEAL_AFTER
 from liferaft.storage.wal.recovery import hard_state_follows
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
+from liferaft.testing.sim.environment.loop import VirtualLoop
 from tests.profiles import machine_settings
 from tests.storage.logs import OpenLog, make_entries, open_log, read_log
 

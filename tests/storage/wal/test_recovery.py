@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed
 from liferaft.raft.types import Entry, EntryId, EntryKind, HardState
-from liferaft.sim.environment.faulty_disk import FaultyDisk, Operation
 from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import segment_path
 from liferaft.storage.wal.log import SEAL_AFTER, WriteAheadLog
@@ -24,6 +23,7 @@ from liferaft.storage.wal.records import (
     encode_segment_header,
 )
 from liferaft.storage.wal.recovery import TornTail
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
 from tests.storage.logs import (
     DIRECTORY,
     OpenLog,

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from liferaft.demo.verification import NodeView
+from liferaft.cli.demo.verification import NodeView
 from liferaft.recipes.todo import Item
 from tools.chaos.checks import CheckResult, check_round, client_results_of, tally, write_times
 from tools.chaos.history import Call, write_history

@@ -19,10 +19,10 @@ from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import RESERVED_MAX, Limits, Server
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.system import SystemNetwork
+from liferaft.rpc.transport.tls import Tls
 from liferaft.rpc.wire.codec import encode
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.system import SystemNetwork
-from liferaft.transport.tls import Tls
 from tests.certificates import Files
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 from tools.sim.dictionary import Dictionary

@@ -17,8 +17,8 @@ from typing import Final, Self, TypeVar
 import msgspec
 
 from liferaft.errors import LiferaftError, NoLeader
+from liferaft.rpc.transport.tls import Tls
 from liferaft.testing.processes import free_addresses
-from liferaft.transport.tls import Tls
 from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.relay import relaying

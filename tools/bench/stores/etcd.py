@@ -18,7 +18,7 @@ from typing import Any, Final
 from typing_extensions import override
 
 from liferaft.errors import LiferaftError
-from liferaft.transport.tls import Credentials
+from liferaft.rpc.transport.tls import Credentials
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores import etcd_client
 from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Put, Store, until_success

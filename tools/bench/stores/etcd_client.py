@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
-from liferaft.transport.tls import Tls
+from liferaft.rpc.transport.tls import Tls
 from liferaft_etcd.messages import pb
 from tools.bench.load import Calls
 from tools.bench.stores.base import Load, run_on_connections

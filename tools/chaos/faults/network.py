@@ -7,7 +7,7 @@ from typing import Final
 from liferaft.errors import OutcomeUnknown
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
-from liferaft.transport.leaky import Leak
+from liferaft.rpc.transport.leaky import Leak
 from tools.chaos.faults.context import Fault, FaultContext, Lane
 
 CONTROL_TIMEOUT: Final = 2.0

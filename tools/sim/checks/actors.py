@@ -12,7 +12,7 @@ from liferaft.actors.store.failed import Retry
 from liferaft.actors.store.ledger import Space, mail_bytes
 from liferaft.actors.store.mailboxes import MailboxKey
 from liferaft.replicated.state.parts import parts_of, state_attributes
-from liferaft.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.checks.violation import PropertyViolated
 
 _COUNTERS = ("workers", "actors", "mails", "retrying", "dead_letters", "query_bytes")
 _SIZES = ("size_bytes", "disk_bytes")

@@ -17,12 +17,12 @@ from liferaft.cluster.status.observer import DriverTurn
 from liferaft.errors import StorageError
 from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.world import DiskDamage
 from liferaft.storage.blobs.store import BLOBS_DIRECTORY
 from liferaft.storage.blobs.values import BlobId, verify
 from liferaft.storage.snapshots.file import read_state, verify_snapshot
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.world import DiskDamage
 
 BLOB_MARKS: Final = (
     "a query waits for a blob",

@@ -9,7 +9,7 @@ from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.counter import Counter
 from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.queue import JobQueue
-from liferaft.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.checks.violation import PropertyViolated
 
 
 def check_quotas(node_id: str, objects: Mapping[str, object]) -> None:

@@ -9,7 +9,7 @@ from typing_extensions import override
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.checks.violation import PropertyViolated
 from tools.sim.tally import Tally
 
 TALLY: Final = "Tally"

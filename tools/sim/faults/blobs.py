@@ -12,9 +12,9 @@ from random import Random
 from typing import Final
 
 from liferaft.raft.types import NodeId
-from liferaft.sim.environment.fault_log import note
-from liferaft.sim.options import FaultStep
 from liferaft.storage.blobs.values import BlobId
+from liferaft.testing.sim.environment.fault_log import note
+from liferaft.testing.sim.options import FaultStep
 from tools.sim.options import OwnOptions
 from tools.sim.world import OwnWorld
 

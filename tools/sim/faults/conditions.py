@@ -19,14 +19,14 @@ from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
 from liferaft.raft.config import PROFILES
 from liferaft.rpc.context.deadline import deadline
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.environment.fault_log import note
-from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.environment.network import Conditions
-from liferaft.sim.faults.process import restart
-from liferaft.sim.options import FaultStep
-from liferaft.sim.run import draw_timing
-from liferaft.sim.world import DISK_LATENCY_MIN, World
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.environment.fault_log import note
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from liferaft.testing.sim.environment.network import Conditions
+from liferaft.testing.sim.faults.process import restart
+from liferaft.testing.sim.options import FaultStep
+from liferaft.testing.sim.run import draw_timing
+from liferaft.testing.sim.world import DISK_LATENCY_MIN, World
 from tools.sim.faults.queries import costly_stub, elections_when_steady
 from tools.sim.options import OwnOptions
 

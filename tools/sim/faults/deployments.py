@@ -15,9 +15,9 @@ from random import Random
 from typing import Any, Final
 
 from liferaft.raft.types import NodeId
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.faults.process import restart
-from liferaft.sim.options import FaultStep
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.faults.process import restart
+from liferaft.testing.sim.options import FaultStep
 from tools.sim.checks.releases import TALLY, Release
 from tools.sim.options import OwnOptions
 from tools.sim.tally import EditedTally, NewTally, Tally

@@ -22,11 +22,11 @@ from liferaft.rpc.client.watch import watch
 from liferaft.rpc.context.reads import Reads, read_mode_suffix
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.checks.violation import PropertyViolated
-from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.faults.process import restart
-from liferaft.sim.options import FaultStep
-from liferaft.sim.world import World
+from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.environment.loop import running_loop
+from liferaft.testing.sim.faults.process import restart
+from liferaft.testing.sim.options import FaultStep
+from liferaft.testing.sim.world import World
 from tools.sim.costly import COSTLY, Costly
 from tools.sim.options import OwnOptions
 

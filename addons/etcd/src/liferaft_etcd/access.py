@@ -16,10 +16,10 @@ from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client, credentials_of
 from liferaft.errors import ConfigurationError, LiferaftError, Unreachable
 from liferaft.node.tls_log import watch_handshakes
-from liferaft.transport.address import Address
-from liferaft.transport.exposure import Exposure
-from liferaft.transport.tcp import open_listener
-from liferaft.transport.tls import certificate_of
+from liferaft.rpc.transport.address import Address
+from liferaft.rpc.transport.exposure import Exposure
+from liferaft.rpc.transport.tcp import open_listener
+from liferaft.rpc.transport.tls import certificate_of
 from liferaft_etcd.errors import log
 from liferaft_etcd.server import Refusals
 

@@ -18,10 +18,10 @@ from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.log_format import log_to_stderr
-from liferaft.operating_system import new_event_loop, on_signal
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.descriptors import raise_limit
-from liferaft.transport.tls import Credentials
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.descriptors import raise_limit
+from liferaft.rpc.transport.tls import Credentials
+from liferaft.system.operating_system import new_event_loop, on_signal
 from liferaft_etcd.access import Revocations, listen, log_failed_handshakes
 from liferaft_etcd.server import Refusals, aserve
 

@@ -11,7 +11,7 @@ from liferaft.cli.exits import ExitStatus, message_of, status_of
 from liferaft.cli.http_server import open_page, serving
 from liferaft.errors import LiferaftError
 from liferaft.node.loader import load_objects
-from liferaft.transport.exposure import Exposure
+from liferaft.rpc.transport.exposure import Exposure
 from liferaft_playground.app import playground_app
 from liferaft_playground.control import Playground
 

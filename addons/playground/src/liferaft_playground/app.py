@@ -14,10 +14,10 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 from starlette.routing import Route
 
-from liferaft.dashboard import app as dashboard_app
+from liferaft.http.dashboard import app as dashboard_app
 from liferaft.http.guard import OriginGuard
 from liferaft.http.media_types import register_media_types
-from liferaft.sim.report import timeline
+from liferaft.testing.sim.report import timeline
 from liferaft_playground.actions import RUN_BYTES_MAX
 from liferaft_playground.requests import Tab
 

@@ -26,7 +26,7 @@ from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.sim.world import World
+from liferaft.testing.sim.world import World
 from liferaft_playground.actions import Call, ClientName
 from liferaft_playground.story import Story
 from liferaft_playground.traffic import Traffic

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.report.timeline import PageData, RunSummary, page_data
+from liferaft.testing.sim.report.timeline import PageData, RunSummary, page_data
 from liferaft_playground.actions import SECONDS_MAX, Action, Run, StopTimers
 from liferaft_playground.lessons import Guide, lesson_of
 from liferaft_playground.picture import Picture, picture_of

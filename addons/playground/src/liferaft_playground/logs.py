@@ -15,7 +15,7 @@ from liferaft.raft.log import RaftLog
 from liferaft.raft.types import CONFIGURATION, NOOP, Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
 from liferaft.rpc.wire.frames import Call
-from liferaft.sim.world import World
+from liferaft.testing.sim.world import World
 
 Status = Literal["memory", "synced", "committed", "applied"]
 

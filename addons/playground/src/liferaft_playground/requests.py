@@ -6,7 +6,7 @@ import msgspec
 
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.report.timeline import PageData
+from liferaft.testing.sim.report.timeline import PageData
 from liferaft_playground.actions import SECONDS_MAX, Action, Run, Time
 from liferaft_playground.control import Playground
 from liferaft_playground.lessons import LESSONS, LessonView

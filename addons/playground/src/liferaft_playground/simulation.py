@@ -13,10 +13,10 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.events import TimePassed
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.sessions import SessionTable
-from liferaft.sim.checks.violation import violated_property
-from liferaft.sim.world import Settings
+from liferaft.rpc.transport.leaky import Leak
+from liferaft.testing.sim.checks.violation import violated_property
+from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from liferaft.transport.leaky import Leak
 from liferaft_playground import actions
 from liferaft_playground.actions import CLIENTS, Action, Rule, Run
 from liferaft_playground.clients import PlaygroundClient, Writes

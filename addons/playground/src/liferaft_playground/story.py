@@ -14,8 +14,8 @@ from liferaft.raft.events import Event, Received, SnapshotStored
 from liferaft.raft.messages import RequestVote, RequestVoteReply
 from liferaft.raft.state import Candidate
 from liferaft.raft.types import EntryId, NodeId
-from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.report.events import Transition
+from liferaft.testing.sim.environment.loop import running_loop
+from liferaft.testing.sim.report.events import Transition
 from liferaft_playground.logs import Logs
 
 LINES_MAX: Final = 40

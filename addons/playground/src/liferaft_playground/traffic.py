@@ -18,12 +18,12 @@ from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT
 from liferaft.cluster.members.envelope import decode_envelope
 from liferaft.cluster.peers import PEER_OBJECT
 from liferaft.raft import messages
+from liferaft.rpc.transport.leaky import Leak, LeakyDirection
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.report.events import type_of
-from liferaft.sim.world import World
-from liferaft.transport.leaky import Leak, LeakyDirection
+from liferaft.testing.sim.environment.loop import running_loop
+from liferaft.testing.sim.report.events import type_of
+from liferaft.testing.sim.world import World
 from liferaft_playground.actions import CLIENTS, Block
 from liferaft_playground.logs import label_of_call, label_of_entry
 

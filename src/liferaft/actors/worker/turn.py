@@ -76,7 +76,6 @@ from liferaft.errors import (
     NotYet,
     UsageError,
 )
-from liferaft.interrupts import is_interrupt, raise_on_loop_if_interrupt
 from liferaft.recipes.helpers.base import describe
 from liferaft.recipes.helpers.outcome import as_failure, is_interruption
 from liferaft.recipes.queue import TRACEBACK_CHARACTERS_MAX
@@ -89,6 +88,7 @@ from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import encode, encode_failure, encode_raised
 from liferaft.rpc.wire.exceptions import declared_codec, failure_of, make_printable, text_of
 from liferaft.rpc.wire.values import ENCODING_ERRORS
+from liferaft.system.interrupts import is_interrupt, raise_on_loop_if_interrupt
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span

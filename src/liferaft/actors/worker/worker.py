@@ -19,13 +19,13 @@ from liferaft.errors import (
     ConfigurationError,
     UsageError,
 )
-from liferaft.interrupts import raising_unhandled_interrupts
-from liferaft.operating_system import WAIT_SLICE, new_event_loop
 from liferaft.recipes.errors import check_range, check_seconds
 from liferaft.replicated.object_api import actor_context
 from liferaft.rpc.context import deadline
 from liferaft.rpc.context.user_code import failed_to_load
 from liferaft.rpc.runtime.threads import complete
+from liferaft.system.interrupts import raising_unhandled_interrupts
+from liferaft.system.operating_system import WAIT_SLICE, new_event_loop
 
 CONCURRENCY: Final = 64
 

@@ -31,7 +31,7 @@ from liferaft.raft.events import Started
 from liferaft.raft.messages import Message, RequestVote, RequestVoteReply
 from liferaft.raft.types import EntryId, NodeId
 from liferaft.rpc.client.attempts import ATTEMPT_SECONDS_MAX
-from liferaft.transport.base import NothingListens
+from liferaft.rpc.transport.base import NothingListens
 
 MEMBERS_WAIT_MAX: Final = 5.0
 """Seconds that a restarted node waits for silent members. With TLS, an answer needs five round

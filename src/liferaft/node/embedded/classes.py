@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from liferaft.errors import ConfigurationError
-from liferaft.interrupts import raise_if_interrupt
+from liferaft.system.interrupts import raise_if_interrupt
 
 _SCRIPT_NAMES: Final = ("__main__", "__mp_main__")
 """The `__name__` of a script when it is run directly, and when `multiprocessing` imports it."""

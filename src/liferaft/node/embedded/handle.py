@@ -16,13 +16,13 @@ from liferaft.node.config import node_config
 from liferaft.node.embedded.classes import source_of
 from liferaft.node.embedded.messages import Start
 from liferaft.node.embedded.process import NodeProcess, new_socket_path
-from liferaft.operating_system import refuse_on_windows
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.access import read_token
-from liferaft.transport.address import parse_address
+from liferaft.rpc.transport.address import parse_address
+from liferaft.system.operating_system import refuse_on_windows
 
 InterfaceT = TypeVar("InterfaceT")
 

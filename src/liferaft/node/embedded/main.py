@@ -40,12 +40,12 @@ from liferaft.node.loader import make_objects
 from liferaft.node.log_format import log_to
 from liferaft.node.runner import NodeThread, check_directory, serve_node
 from liferaft.node.watchdog import Watchdog
-from liferaft.operating_system import end_descriptor
 from liferaft.raft.effects import RoleChanged
+from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.wire.exceptions import make_printable
 from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
-from liferaft.transport.descriptors import raise_limit
+from liferaft.system.operating_system import end_descriptor
 
 POLL_INTERVAL: Final = 0.1
 """Seconds between checks of whether the application still runs, and between attempts to lock the

@@ -10,7 +10,7 @@ import threading
 from typing import Final
 
 from liferaft.errors import LiferaftError
-from liferaft.interrupts import signal_of
+from liferaft.system.interrupts import signal_of
 
 _STOP_SIGNALS: Final = [
     each for each in signal.Signals if each.name in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")

@@ -16,9 +16,9 @@ from liferaft.cluster.engine.apply_queue import SLICE
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.retransmission import ESTIMATE_MIN
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode_failure
-from liferaft.transport.frames import joined
 
 SLOW_AFTER: Final = ESTIMATE_MIN
 """A query that takes this many seconds is slow: its client may have sent it again meanwhile."""

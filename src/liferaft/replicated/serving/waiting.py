@@ -35,10 +35,10 @@ from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.wakeups import Keys, named_keys
 from liferaft.rpc.context.reads import READ_MODE_MARK, SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.protocol.dispatch import Request
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.buffers import CallFrame, renumbered
 from liferaft.rpc.wire.codec import encode, encode_failure
 from liferaft.rpc.wire.frames import Call, Failure, Reply, Working, is_poll
-from liferaft.transport.frames import joined
 
 QUERIES_MAX: Final = 100_000
 """The maximum number of waiting queries on one node."""

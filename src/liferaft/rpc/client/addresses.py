@@ -7,7 +7,7 @@ from random import Random
 from typing import Final
 
 from liferaft.errors import AddressError, ConnectionLost, LiferaftError, NoLeader, Unreachable
-from liferaft.transport.address import Address
+from liferaft.rpc.transport.address import Address
 
 BACKOFF_FIRST: Final = 0.02
 BACKOFF_MAX: Final = 1.0

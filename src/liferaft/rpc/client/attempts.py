@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from liferaft.errors import LiferaftError, Unreachable
-from liferaft.transport.address import Address
-from liferaft.transport.base import Network, Transport
-from liferaft.transport.names import abandon
+from liferaft.rpc.transport.address import Address
+from liferaft.rpc.transport.base import Network, Transport
+from liferaft.rpc.transport.names import abandon
 
 NEXT_ADDRESS_AFTER: Final = 1.0
 """Seconds until the next address is tried too. TCP and TLS need two round trips."""

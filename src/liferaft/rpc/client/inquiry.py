@@ -8,10 +8,10 @@ from liferaft.errors import AddressError, LiferaftError, ProtocolError
 from liferaft.rpc.client.addresses import AddressBook
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.retransmission import POLL_RESEND, RESEND_FIRST
+from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.base import Network, Transport
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.transport.address import Address, parse_address
-from liferaft.transport.base import Network, Transport
 
 SILENCE_MIN: Final = 0.15
 """Seconds without a frame from the server before the client pings it."""

@@ -36,8 +36,8 @@ from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection
 from liferaft.rpc.runtime.streams import Follow, StartedStream, StreamedCall, Tasks, start_deferred
 from liferaft.rpc.runtime.stub import IN_USE_INTERVAL
+from liferaft.rpc.transport.address import Address
 from liferaft.rpc.wire import frames as wire
-from liferaft.transport.address import Address
 
 logger = logging.getLogger("liferaft.rpc")
 

@@ -13,11 +13,11 @@ from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN, SLOW_FRAM
 from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of, with_outline
 from liferaft.rpc.wire.call_limits import too_large
 from liferaft.rpc.wire.codec import TIME_LEFT_MAX, decode_frame, encode
-from liferaft.transport.frames import joined
 
 WaiterT = TypeVar("WaiterT")
 

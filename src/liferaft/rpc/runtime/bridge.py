@@ -18,10 +18,10 @@ from typing import Any, ClassVar, Final, TypeVar
 from typing_extensions import override
 
 from liferaft.errors import ConfigurationError, StubClosed, UsageError
-from liferaft.interrupts import raise_if_interrupt
-from liferaft.operating_system import WAIT_SLICE, after_fork, new_background_loop
 from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.threads import ThreadPool, complete
+from liferaft.system.interrupts import raise_if_interrupt
+from liferaft.system.operating_system import WAIT_SLICE, after_fork, new_background_loop
 
 logger = logging.getLogger("liferaft.rpc")
 

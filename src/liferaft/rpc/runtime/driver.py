@@ -34,12 +34,12 @@ from liferaft.rpc.runtime.reference_calls import ConnectionReferences
 from liferaft.rpc.runtime.references import ReferenceTable
 from liferaft.rpc.runtime.streams import StreamedCall
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.loan import SocketLoan
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.call_limits import check_metadata
 from liferaft.rpc.wire.codec import decode_failure, mark_as_call_error
 from liferaft.rpc.wire.values import ENCODING_ERRORS
-from liferaft.transport.loan import SocketLoan
 
 Waiter = Any
 """A future, or another object with `done` and `set_result`."""

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 from typing_extensions import override
 
-from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.runtime.bridge import Raised
 from liferaft.rpc.runtime.connection import CallRequest, Connection
@@ -27,6 +26,7 @@ from liferaft.rpc.runtime.streams import (
     start_deferred,
 )
 from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.system.interrupts import raise_if_interrupt
 
 
 class Invocation(msgspec.Struct, frozen=True):

@@ -28,7 +28,6 @@ from liferaft.errors import (
     StubClosed,
     UsageError,
 )
-from liferaft.interrupts import is_interrupt, raise_if_interrupt
 from liferaft.rpc.context import cancellation
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.effects import Outcome
@@ -47,6 +46,7 @@ from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure
 from liferaft.rpc.wire.frames import Chunk, Credit
+from liferaft.system.interrupts import is_interrupt, raise_if_interrupt
 
 logger = logging.getLogger("liferaft.rpc")
 

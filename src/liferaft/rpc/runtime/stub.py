@@ -18,7 +18,6 @@ from typing import Any, ClassVar, Final, NoReturn
 import msgspec
 
 from liferaft.errors import InvalidArgument, StubClosed, UsageError
-from liferaft.operating_system import after_fork
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.bridge import (
@@ -35,6 +34,7 @@ from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.members import SETTER_MARK
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 from liferaft.rpc.wire.buffers import may_have_large
+from liferaft.system.operating_system import after_fork
 
 _CORE: Final = "_liferaft"
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
-from liferaft.interrupts import note_thread
+from liferaft.system.interrupts import note_thread
 
 logger = logging.getLogger("liferaft.rpc")
 

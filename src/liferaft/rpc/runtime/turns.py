@@ -20,11 +20,11 @@ from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import InterfaceError
-from liferaft.operating_system import after_fork
 from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
 from liferaft.rpc.runtime.threads import Start, call_on_loop, close_iterator, complete, do_nothing
 from liferaft.rpc.runtime.transactions import has_open_transaction, variables_of_caller
 from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.system.operating_system import after_fork
 
 logger = logging.getLogger("liferaft.rpc")
 

@@ -13,14 +13,14 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from liferaft.errors import DeadlineExceeded, OutcomeUnknown, UsageError
-from liferaft.interrupts import raise_on_loop_if_interrupt
-from liferaft.operating_system import after_fork
 from liferaft.rpc.context import call_chain, cancellation
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.django import call_like_a_request
 from liferaft.rpc.runtime.threads import CallThread, ThreadPool, call_on_loop, complete
 from liferaft.rpc.runtime.turns import ADVICE, QUEUED_TOO_LONG, Turn, TurnQueue
 from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.system.interrupts import raise_on_loop_if_interrupt
+from liferaft.system.operating_system import after_fork
 
 ResultT = TypeVar("ResultT")
 

@@ -12,10 +12,10 @@ from typing import Annotated, Final
 import msgspec
 
 from liferaft.errors import ConfigurationError, Unauthenticated
-from liferaft.operating_system import check_plain_file, create_private
 from liferaft.rpc.protocol.dispatch import EVERYTHING, Roles
-from liferaft.transport.reloading import WatchedFiles
-from liferaft.transport.tls import Certificate
+from liferaft.rpc.transport.reloading import WatchedFiles
+from liferaft.rpc.transport.tls import Certificate
+from liferaft.system.operating_system import check_plain_file, create_private
 
 logger = logging.getLogger("liferaft.rpc")
 

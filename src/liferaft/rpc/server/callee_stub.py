@@ -16,7 +16,6 @@ from typing import Final, NamedTuple, Self
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError
-from liferaft.operating_system import WAIT_SLICE
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.bridge import Bridge, LoopRunner, check_process
 from liferaft.rpc.runtime.interception import Interceptor
@@ -28,10 +27,11 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Limits, Server
-from liferaft.transport.address import parse_address
-from liferaft.transport.base import Network
-from liferaft.transport.system import SystemNetwork, choose_network
-from liferaft.transport.tls import Tls
+from liferaft.rpc.transport.address import parse_address
+from liferaft.rpc.transport.base import Network
+from liferaft.rpc.transport.system import SystemNetwork, choose_network
+from liferaft.rpc.transport.tls import Tls
+from liferaft.system.operating_system import WAIT_SLICE
 
 OWN_CALL_DRAIN: Final = 5.0
 """If a method stops its own server, the server waits up to this many seconds for clients to receive

@@ -18,9 +18,9 @@ from typing import Any
 from liferaft.errors import ProtocolError
 from liferaft.rpc.protocol.core import RpcProtocol
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.transport.loan import SocketLoan
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.transport.loan import SocketLoan
 
 
 def call_in(frame: bytes | None) -> wire.Call | None:

@@ -54,20 +54,20 @@ from liferaft.rpc.server.access import (
     token_digest,
 )
 from liferaft.rpc.server.direct_calls import DirectServing, call_in
-from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import abridge_greeting, encode
-from liferaft.transport import descriptors
-from liferaft.transport.address import Address
-from liferaft.transport.base import (
+from liferaft.rpc.transport import descriptors
+from liferaft.rpc.transport.address import Address
+from liferaft.rpc.transport.base import (
     FRAME_BYTES_CEILING,
     FRAME_BYTES_MAX,
     Listener,
     Network,
     Transport,
 )
-from liferaft.transport.loan import STREAK, WAIT, SocketLoan
-from liferaft.transport.stream import StreamTransport
+from liferaft.rpc.transport.loan import STREAK, WAIT, SocketLoan
+from liferaft.rpc.transport.stream import StreamTransport
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.codec import abridge_greeting, encode
 
 logger = logging.getLogger("liferaft.rpc")
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from liferaft.rpc.transport.frames import Gathered
 from liferaft.rpc.wire.arrays import (
     array_head,
     contains_array_type,
@@ -27,7 +28,6 @@ from liferaft.rpc.wire.arrays import (
 )
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Reply
-from liferaft.transport.frames import Gathered
 
 LARGE_BYTES: Final = 256 * 1024
 """Minimum size of a buffer that is sent without a copy. For smaller buffers, a copy is cheaper than

@@ -19,10 +19,10 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.errors import RemoteError, escape_controls
-from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.wire.converters import encode
 from liferaft.rpc.wire.frames import NOTHING, Failure
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
+from liferaft.system.interrupts import raise_if_interrupt
 
 TRACEBACK_CHARACTERS_MAX: Final = 16 * 1024
 """Maximum length of a traceback. The traceback of a recursion error is long and repetitive."""

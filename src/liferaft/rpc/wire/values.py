@@ -14,7 +14,6 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
-from liferaft.interrupts import raise_if_interrupt
 from liferaft.rpc.wire import arrays
 from liferaft.rpc.wire.converters import (
     Compiler,
@@ -28,6 +27,7 @@ from liferaft.rpc.wire.converters import (
 from liferaft.rpc.wire.custom import codec_of
 from liferaft.rpc.wire.nesting import is_deeper_than
 from liferaft.rpc.wire.records import attributes_of, field_names, is_model
+from liferaft.system.interrupts import raise_if_interrupt
 
 ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError)
 """The exceptions for a value that cannot be packed or encoded."""

@@ -13,7 +13,7 @@ import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
-from liferaft.operating_system import end_descriptor
+from liferaft.system.operating_system import end_descriptor
 from liferaft.testing.processes import LocalCluster
 from tools.chaos.loop_disk import ToolFailed
 from tools.chaos.options import ChaosOptions

@@ -6,7 +6,7 @@ import pytest
 
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.gate import VersionGate
-from liferaft.sim.run import SimulationFailed
+from liferaft.testing.sim.run import SimulationFailed
 from tools.sim.faults.deployments import KINDS, draw_deployments
 from tools.sim.options import OwnOptions
 from tools.sim.run import simulate

@@ -1,0 +1,303 @@
+"""The objects that a cluster hosts: their methods with figures, and the contents of the recipes."""
+
+import asyncio
+from collections.abc import Collection, Iterator
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from liferaft.actors.history_end import HistoryEnd, indexed_items, summary_of
+from liferaft.actors.status import ActorClassStatus, ActorsStatus, FailingMail
+from liferaft.actors.store import ActorStore
+from liferaft.actors.stubs import Actors, DeadLetter, PendingTimer
+from liferaft.admin.recipe_warnings import backup_warnings, read_warnings
+from liferaft.api import aclose
+from liferaft.client.client import Client
+from liferaft.cluster.status.report import NodeStatus, Problem
+from liferaft.errors import NoSuchObject
+from liferaft.http.dashboard.history import History, NodeView
+from liferaft.http.gateway import Gateway
+from liferaft.recipes.coordination import Claim, Coordination
+from liferaft.recipes.kv import KeyValue, end_of
+from liferaft.recipes.queue import JobQueue, QueueStatus, State
+from liferaft.recipes.quota import Quota, QuotaKind
+from liferaft.recipes.schedule import Schedule
+from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.rpc.schema.description import Description
+from liferaft.rpc.schema.generation import interface_class
+
+StubT = TypeVar("StubT")
+
+ROWS_MAX: Final = 50
+TEXT_CHARACTERS_MAX: Final = 200
+ATTRIBUTE_CHARACTERS_MAX: Final = 2000
+
+
+class Objects:
+    """Reads the objects of one cluster. All methods raise the errors of their calls.
+
+    Without `shows_data`, the results have names, owners and counts, but no values and no errors of
+    jobs and actors.
+    """
+
+    def __init__(self, client: Client, history: History, *, shows_data: bool) -> None:
+        # The dashboard checks the host before a request reaches this gateway.
+        self.gateway: Final = Gateway(allow_host=["*"], timeout=client.timeout)
+        self._client = client
+        self._history = history
+        self._shows_data = shows_data
+        self._descriptions: dict[tuple[str, int], Description] = {}
+        self._readers: dict[type, Any] = {}
+        self._readers_leader: str | None = None
+        self._hosted: dict[str, object] = {}
+        self._connecting = asyncio.Lock()
+        self._hosting = asyncio.Lock()
+
+    async def close(self) -> None:
+        """Close all stubs."""
+        for stub in (*self._readers.values(), *self._hosted.values()):
+            await aclose(stub)
+        await Actors(object, cluster=self._client).aclose()
+        self.gateway.close()
+
+    async def methods(self, nodes: Collection[NodeView]) -> list[dict[str, Any]]:
+        """Return each object with its version and methods, and their calls, errors and time."""
+        answering = [each.status for each in nodes if each.status and not each.problem]
+        versions = answering[0].versions.active if answering else {}
+        objects = []
+        for name, version in sorted(versions.items()):
+            if (name, version) not in self._descriptions:
+                self._descriptions[name, version] = await self._client.adescribe(name)
+            described = self._descriptions[name, version]
+            methods = [_method_row(name, each, answering) for each in described.methods]
+            summary = described.doc.partition("\n")[0]
+            objects.append({"name": name, "version": version, "doc": summary, "methods": methods})
+        return objects
+
+    async def warnings(self, nodes: Collection[NodeView]) -> list[Problem]:
+        """Return the warnings about actors, queues, quotas and backups."""
+        statuses = [each.status for each in nodes if each.status]
+        hosted = {name for each in statuses for name in each.versions.active}
+        return [*await read_warnings(hosted, self._reader), *backup_warnings(statuses)]
+
+    async def host(self, name: str) -> None:
+        """Add an object to `gateway`, unless it has that object."""
+        async with self._hosting:
+            if name not in self._hosted:
+                if name.startswith("_") or not name:
+                    raise NoSuchObject(f"there is no object {name!r}")
+                interface = interface_class(await self._client.adescribe(name))
+                stub: object = await self._client.aconnect(interface, name)
+                self._hosted[name] = stub
+                self.gateway.host(stub, interface, name=name)
+
+    async def locks(self, after: str) -> dict[str, Any]:
+        """Return a page of the names that have claims."""
+        reader = await self._reader(Coordination)
+        names = await acall(reader.names, after)
+        rows = [
+            {
+                "name": each.name,
+                "size": each.size,
+                "holders": [self._claim_row(claim) for claim in each.holders[:ROWS_MAX]],
+                "holder_count": len(each.holders),
+                "waiters": [self._claim_row(claim) for claim in each.waiters[:ROWS_MAX]],
+                "waiter_count": len(each.waiters),
+            }
+            for each in names[:ROWS_MAX]
+        ]
+        return {"rows": rows, "next": rows[-1]["name"] if len(names) > ROWS_MAX else None}
+
+    async def queues(self, name: str, after: str) -> dict[str, Any]:
+        """Return one queue or a page of all, with their numbers of jobs."""
+        reader = await self._reader(JobQueue)
+        counts = [await acall(reader.counts, name)] if name else await acall(reader.queues, after)
+        rows = counts[:ROWS_MAX]
+        return {"rows": rows, "next": rows[-1].queue if len(counts) > ROWS_MAX else None}
+
+    async def queue_status(self) -> list[QueueStatus]:
+        """Return the figures of the queues that are in use."""
+        return await acall((await self._reader(JobQueue)).status)
+
+    async def failed_jobs(self, queue: str, state: State) -> dict[str, Any]:
+        """Return those that have failed among the first jobs of a queue in one state."""
+        reader = await self._reader(JobQueue)
+        jobs = [each for each in await acall(reader.jobs, queue, state) if each.attempt]
+        rows = [
+            {
+                "id": each.id,
+                "attempts": each.attempt,
+                "added_wall": each.added_wall,
+                "body": self._data(each.body),
+                "error": self._data(each.error),
+                "traceback": each.traceback if self._shows_data else None,
+            }
+            for each in jobs[:ROWS_MAX]
+        ]
+        return {"rows": rows, "next": None}
+
+    async def schedules(self, after: str) -> dict[str, Any]:
+        """Return a page of the schedules, each with its next and its last run."""
+        reader = await self._reader(Schedule)
+        page = await acall(reader.schedules, after)
+        rows = []
+        for each in page[:ROWS_MAX]:
+            row: dict[str, Any] = {
+                "name": each.name,
+                "expression": each.definition.expression,
+                "time_zone": each.definition.time_zone,
+                "next_wall": each.next_wall or None,
+                "is_overdue": each.is_overdue,
+            }
+            if (run := each.last_run) is not None:
+                # Only the error of a function can contain the user's data.
+                is_error = run.token and run.result not in ("", "ok")
+                row |= {
+                    "time_wall": run.time_wall,
+                    "worker": run.worker,
+                    "is_skipped": not run.token,
+                    "result": self._data(run.result) if is_error else run.result,
+                }
+            rows.append(row)
+        return {"rows": rows, "next": rows[-1]["name"] if len(page) > ROWS_MAX else None}
+
+    async def keys(self, prefix: bytes, start: bytes) -> dict[str, Any]:
+        """Return a page of the keys with a prefix. `next` is a `start` in hexadecimal."""
+        store, end = await self._reader(KeyValue), end_of(prefix)
+        page = await acall(store.range, max(prefix, start), end, limit=ROWS_MAX)
+        rows = [
+            {
+                "key": _text(each.key),
+                "value": self._data(_text(each.value[: 4 * TEXT_CHARACTERS_MAX])),
+                "size_bytes": len(each.value),
+                "revision": each.mod_revision,
+                "version": each.version,
+                "has_lease": bool(each.lease),
+            }
+            for each in page.entries
+        ]
+        return {"rows": rows, "count": page.count, "next": page.next and page.next.hex()}
+
+    def actors(self, name: str) -> Actors[Any]:
+        """Return the actors of a class. All classes share one connection."""
+        return Actors(object, cluster=self._client, name=name)
+
+    async def actors_status(self, name: str) -> ActorsStatus:
+        """Return one class of actors or all, with their workers and the running methods."""
+        status = await acall((await self._reader(ActorStore)).status, name)
+        classes = list(map(self._shown_class, status.classes))
+        return replace(status, classes=classes, failing=self._shown(status.failing))
+
+    async def actor_quotas(self) -> dict[QuotaKind, Quota]:
+        """Return the quotas that all actors share."""
+        reader = await self._reader(ActorStore)
+        return {"memory": await acall(reader.quota), "disk": await acall(reader.disk_quota)}
+
+    def _shown(self, failing: list[FailingMail]) -> list[FailingMail]:
+        # The text of an error can contain data.
+        return [replace(each, error=self._data(each.error) or "") for each in failing]
+
+    def _shown_class(self, figures: ActorClassStatus) -> ActorClassStatus:
+        if self._shows_data or figures.last_failure is None:
+            return figures
+        return replace(figures, last_failure=replace(figures.last_failure, error="", traceback=""))
+
+    async def actor_keys(self, name: str, prefix: str, after: str) -> dict[str, Any]:
+        """Return a page of the keys of a class."""
+        reader = await self._reader(ActorStore)
+        keys = await acall(reader.keys, name, prefix, after)
+        rows = keys[:ROWS_MAX]
+        return {"rows": rows, "next": rows[-1] if len(keys) > ROWS_MAX else None}
+
+    async def actor(self, name: str, key: str) -> dict[str, Any] | None:
+        """Return the attributes and the next timers of an actor, or None if it does not exist."""
+        state = await self.actors(name).astate(key)
+        if state is None:
+            return None
+        attributes = list(self._attribute_rows(state.attributes))
+        timers = [
+            self._mail_row(each) | {"due_wall": each.due_wall} for each in state.timers[:ROWS_MAX]
+        ]
+        counts = {"version": state.version, "mails": state.mails, "timer_count": len(state.timers)}
+        failing = self._shown(state.failing)
+        return counts | {"attributes": attributes, "timers": timers, "failing": failing}
+
+    async def actor_letters(self, name: str) -> dict[str, Any]:
+        """Return the first dead letters of a class."""
+        rows = []
+        async for each in self.actors(name).adead_letters():
+            facts = {"id": each.id, "key": each.key, "failed_wall": each.failed_wall}
+            traceback = each.traceback if self._shows_data else None
+            rows.append(facts | self._mail_row(each) | {"traceback": traceback})
+            if len(rows) == ROWS_MAX:
+                break
+        return {"rows": rows, "next": None}
+
+    async def _reader(self, recipe: type[StubT]) -> StubT:
+        async with self._connecting:
+            # The leader comes first, as in `liferaft status`, so that both report the same.
+            if (leader := self._history.leader_address) != self._readers_leader:
+                while self._readers:
+                    await aclose(self._readers.popitem()[1])
+                self._readers_leader = leader
+            if recipe not in self._readers:
+                addresses = dict.fromkeys(filter(None, [leader, *self._client.address.split(",")]))
+                # Follower reads are current, but open no session: looking adds nothing to the log.
+                creator = self._client.stub_creator(recipe, recipe.__name__, reads="follower")
+                self._readers[recipe] = await creator.aconnect_in_background(",".join(addresses))
+            stub: StubT = self._readers[recipe]
+        return stub
+
+    def _attribute_rows(self, attributes: dict[str, Any]) -> Iterator[tuple[str, str | None]]:
+        # The values are texts, because JSON lacks bytes, and JavaScript rounds large integers.
+        for name, value in attributes.items():
+            if not isinstance(value, HistoryEnd):
+                yield name, self._data(repr(value), ATTRIBUTE_CHARACTERS_MAX)
+                continue
+            yield name, summary_of(value)
+            if self._shows_data:
+                for index, item in indexed_items(value):
+                    yield f"{name}[{index}]", self._data(repr(item))
+
+    def _claim_row(self, claim: Claim) -> dict[str, Any]:
+        facts = {"kind": claim.kind, "owner": claim.owner, "token": claim.token}
+        return facts | {"value": self._data(claim.value)}
+
+    def _mail_row(self, mail: DeadLetter | PendingTimer) -> dict[str, Any]:
+        arguments = ", ".join(f"{name}={value!r}" for name, value in mail.arguments.items())
+        return {
+            "method": mail.method,
+            "arguments": arguments and self._data(arguments),
+            "error": mail.error and self._data(mail.error),
+        }
+
+    def _data(self, text: str, characters_max: int = TEXT_CHARACTERS_MAX) -> str | None:
+        if not self._shows_data:
+            return None
+        return text[:characters_max] + "…" * (len(text) > characters_max)
+
+
+def _method_row(name: str, method: Any, nodes: Collection[NodeStatus]) -> dict[str, Any]:
+    counts = [
+        each
+        for node in nodes
+        for each in node.methods
+        if (each.object, each.method) == (name, method.name)
+    ]
+    if counts and not method.is_query:
+        # Every node executes each command. The one that has run for longest has seen the most.
+        counts = [max(counts, key=lambda each: each.calls)]
+    return {
+        "name": method.name,
+        "signature": method.signature,
+        "doc": method.doc.partition("\n")[0],
+        "parameters": [each.name for each in method.parameters],
+        "is_query": method.is_query,
+        "calls": sum(each.calls for each in counts),
+        "errors": sum(each.errors for each in counts),
+        "seconds": sum(each.seconds for each in counts),
+    }
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="backslashreplace")

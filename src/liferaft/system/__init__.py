@@ -1,0 +1,5 @@
+"""What the operating system does to a process, below all other packages.
+
+- `operating_system`: the system calls that differ between Linux, macOS and Windows
+- `interrupts`: recognizes the exceptions of signal handlers, and passes them to the caller
+"""

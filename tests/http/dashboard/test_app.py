@@ -1,0 +1,93 @@
+"""The dashboard's API: who may read and change what."""
+
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from starlette.applications import Starlette
+from starlette.routing import Mount
+
+from liferaft.cli import main
+from liferaft.http.dashboard import Dashboard
+from liferaft.recipes import AsyncJobs, AsyncSession, AsyncStore
+from tests.cli.provisioned import Provisioned
+from tests.http.test_gateway import client_of
+
+READS = ("stream", "status", "history", "objects", "state", "recipes/keys", "recipes/actor")
+CHANGES = ("changes/transfer", "changes/release", "changes/delete-actor", "call/KeyValue/put")
+
+
+@pytest.fixture
+async def dashboard() -> AsyncIterator[Dashboard]:
+    app = Dashboard("127.0.0.1:1")
+    yield app
+    await app.aclose()
+
+
+async def test_each_path_with_data_needs_the_token_and_the_own_site(dashboard: Dashboard) -> None:
+    own = {"Authorization": f"Bearer {dashboard.token}"}
+    async with client_of(Starlette(routes=[Mount("/x", dashboard)]), "/x") as client:
+        for path in (*READS, *CHANGES):
+            method = "GET" if path in READS else "POST"
+            for headers, status in (
+                ({}, 401),
+                ({"Authorization": "Bearer wrong"}, 401),
+                (own | {"Host": "evil.example"}, 403),
+                (own | {"Origin": "http://evil.example"}, 403),
+            ):
+                answer = await client.request(method, f"/api/{path}", headers=headers)
+                assert status == answer.status_code, (path, headers)
+        for path, option in (("state", "data"), *((each, "changes") for each in CHANGES)):
+            answer = await client.request(
+                "GET" if path in READS else "POST", f"/api/{path}", headers=own
+            )
+            assert (403, True) == (answer.status_code, f"-{option} to allow" in answer.text)
+        page, guide = await client.get("/"), await client.get("/guide")
+        assert 200 == (await client.get("/api/history", headers=own)).status_code
+
+    assert dashboard.token not in page.text
+    assert "default-src 'self'" in page.headers["content-security-policy"]
+    assert '<h2 id="a-node-is-down">' in guide.text
+
+
+def test_an_address_for_other_machines_needs_tls(capsys: pytest.CaptureFixture[str]) -> None:
+    assert 2 == main.run(["dashboard", "--listen", "0.0.0.0:7480"])
+    assert "--certificate" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_without_show_data_no_value_leaves_and_a_token_without_the_role_changes_nothing(
+    tmp_path: Path,
+) -> None:
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path, stack, ("n1",))
+        cluster.start_all()
+        user = cluster.client()
+        app = Dashboard(user, allow_changes=True)
+        async with (
+            AsyncStore(user) as store,
+            AsyncJobs("mail", cluster=user) as jobs,
+            AsyncSession(user, ttl=600) as session,
+            session.lock("deploy", value="secret"),
+            client_of(app) as client,
+        ):
+            for number in range(60):
+                await store.put(f"key/{number:02}", "secret")
+            await jobs.put("secret", attempts=1)
+            with pytest.raises(OSError, match="secret"):
+                async with jobs.take():
+                    raise OSError("secret")
+            client.headers["Authorization"] = f"Bearer {app.token}"
+            paths = ("keys", "locks", "queues", "dead-letters?name=mail")
+            pages = [await client.get(f"/api/recipes/{each}", timeout=60) for each in paths]
+            second = await client.get(f"/api/recipes/keys?after={pages[0].json()['next']}")
+            invalid = await client.get("/api/recipes/keys?after=x")
+            change = await client.post("/api/changes/snapshot")
+            internal = await client.post("/api/call/_node/state", json={"name": "KeyValue"})
+        await app.aclose()
+
+    assert [50, 1, 1, 1, 10] == [len(each.json()["rows"]) for each in (*pages, second)]
+    assert not any("secret" in each.text for each in pages)
+    assert [400, 403, 404] == [each.status_code for each in (invalid, change, internal)]

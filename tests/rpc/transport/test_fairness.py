@@ -1,0 +1,252 @@
+"""How the clients of one server share its time and memory."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from liferaft.rpc.transport.fairness import (
+    ALONE_AFTER,
+    FRAMES_AT_ONCE_MAX,
+    FRAMES_OF_ALL_MAX,
+    FRAMES_PER_TURN_MAX,
+    FRAMES_TOGETHER,
+    Budget,
+    Turns,
+)
+
+
+class Flood:
+    """A connection with more frames than it gets turns for."""
+
+    def __init__(self, count: int = 1_000_000) -> None:
+        self.left = count
+        self.shares: list[int] = []
+
+    def deliver_next(self, count: int) -> bool:
+        self.shares.append(min(count, self.left))
+        self.left -= self.shares[-1]
+        return self.left > 0
+
+    @property
+    def delivered(self) -> int:
+        return sum(self.shares)
+
+
+class Clock:
+    """The running loop with a time that the test sets."""
+
+    def __init__(self) -> None:
+        self.now = 1.0
+        self.call_soon = asyncio.get_running_loop().call_soon
+
+    def time(self) -> float:
+        return self.now
+
+
+def turns_by(clock: Clock) -> Turns:
+    turns = Turns()
+    turns._loop = clock  # type: ignore[assignment] # it has the methods that Turns uses
+    turns._clock = clock.time
+    return turns
+
+
+async def test_few_frames_are_served_at_once_and_many_are_not() -> None:
+    turns = Turns()
+
+    assert turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+    assert not turns.is_served_at_once(FRAMES_AT_ONCE_MAX + 1)
+
+
+async def test_while_no_other_client_is_active_each_turn_is_full() -> None:
+    turns, flood = Turns(), Flood(10 * FRAMES_PER_TURN_MAX)
+    turns.wait(flood)
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+    assert [FRAMES_PER_TURN_MAX] * 10 == flood.shares
+
+
+@pytest.mark.parametrize("floods", [1, 4])
+@pytest.mark.parametrize("served_each_turn", [16, 40])
+async def test_waiting_connections_get_half_as_many_frames_as_were_served_at_once(
+    floods: int, served_each_turn: int
+) -> None:
+    turns, waiting = turns_by(Clock()), [Flood() for _ in range(floods)]
+    for flood in waiting:
+        turns.wait(flood)
+    served = 0
+    for _ in range(200):
+        for _ in range(served_each_turn // FRAMES_AT_ONCE_MAX):
+            assert turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+            served += FRAMES_AT_ONCE_MAX
+        await asyncio.sleep(0)
+    delivered = sum(flood.delivered for flood in waiting)
+    first_turns = floods * FRAMES_PER_TURN_MAX * 2
+
+    assert delivered <= served / 2 + first_turns
+    assert all(flood.delivered > 0 for flood in waiting)
+
+
+async def test_while_another_client_sends_little_a_turn_has_the_smallest_useful_size() -> None:
+    turns, flood = turns_by(Clock()), Flood()
+    turns.is_served_at_once(2)
+    turns.wait(flood)
+    for _ in range(100):
+        turns.is_served_at_once(2)
+        await asyncio.sleep(0)
+
+    assert FRAMES_TOGETHER == flood.shares[-1]
+
+
+async def test_waiting_connections_get_twice_the_time_of_other_work() -> None:
+    """In each turn, commands ran for ten milliseconds and one frame of a peer arrived."""
+    clock = Clock()
+    turns, flood = turns_by(clock), Flood()
+    turns.is_served_at_once(1)
+    turns.wait(flood)
+    for _ in range(10):
+        turns.is_served_at_once(1)
+        clock.now += 0.01
+        await asyncio.sleep(0)
+
+    assert [FRAMES_PER_TURN_MAX] * 9 == flood.shares[-9:]
+
+
+async def test_a_turn_is_limited_for_all_connections_together_and_the_rest_follow_next() -> None:
+    turns, floods = Turns(), [Flood() for _ in range(12)]
+    for flood in floods:
+        turns.wait(flood)
+    per_turn = FRAMES_OF_ALL_MAX // FRAMES_PER_TURN_MAX
+    await asyncio.sleep(0)
+    first = [len(flood.shares) for flood in floods]
+    await asyncio.sleep(0)
+
+    assert [1] * per_turn + [0] * (12 - per_turn) == first
+    assert [1] * 12 == [len(flood.shares) for flood in floods]
+
+
+async def test_turns_are_full_again_when_the_other_clients_have_stopped() -> None:
+    clock = Clock()
+    turns, flood = turns_by(clock), Flood()
+    turns.wait(flood)
+    for _ in range(50):
+        turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+        await asyncio.sleep(0)
+    assert flood.shares[-1] < FRAMES_PER_TURN_MAX
+    clock.now += 2 * ALONE_AFTER
+    for _ in range(2):
+        await asyncio.sleep(0)
+
+    assert FRAMES_PER_TURN_MAX == flood.shares[-1]
+
+
+async def test_an_exception_in_one_connection_does_not_cost_the_others_their_turns() -> None:
+    class Broken:
+        def deliver_next(self, count: int) -> bool:
+            raise ZeroDivisionError
+
+    turns, broken, flood = Turns(), Broken(), Flood(100)
+    failures: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
+    turns.wait(broken)
+    turns.wait(flood)
+    for _ in range(5):
+        await asyncio.sleep(0)
+    turns.forget(broken)
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+    assert failures
+    assert 100 == flood.delivered
+
+
+@dataclass(eq=False)
+class Thing:
+    """Holds memory until it is closed."""
+
+    held_bytes: int
+    priority: float = 0.0
+    is_ended: bool = False
+
+    def end_over_budget(self) -> None:
+        self.is_ended = True
+
+
+def budget_of(bytes_max: int, *things: Thing) -> Budget[Thing]:
+    budget: Budget[Thing] = Budget(
+        bytes_max, measure=lambda thing: thing.held_bytes, priority=lambda thing: thing.priority
+    )
+    for thing in things:
+        budget.note(thing)
+    return budget
+
+
+def test_no_holder_is_closed_within_the_limit() -> None:
+    things = [Thing(50), Thing(50)]
+    budget = budget_of(100, *things)
+
+    assert (100, [False, False]) == (budget.total_bytes, [thing.is_ended for thing in things])
+
+
+def test_above_the_limit_holders_of_low_priority_are_closed_until_the_rest_fits() -> None:
+    things = [Thing(40, 2), Thing(40, 1), Thing(40, 3), Thing(60, 4)]
+    budget = budget_of(100, *things)
+
+    assert [True, True, False, False] == [thing.is_ended for thing in things]
+    assert 100 == budget.total_bytes
+
+
+def test_the_holder_that_has_grown_may_be_the_one_that_is_closed() -> None:
+    things = [Thing(60, 2), Thing(60, 1)]
+    budget_of(100, *things)
+
+    assert [False, True] == [thing.is_ended for thing in things]
+
+
+def test_holders_are_measured_again_before_one_is_closed() -> None:
+    things = [Thing(60), Thing(40)]
+    budget = budget_of(100, *things)
+    things[0].held_bytes = 10
+    late = Thing(40)
+    budget.note(late)
+
+    assert not any(thing.is_ended for thing in (*things, late))
+    assert 90 == budget.total_bytes
+
+
+def test_a_holder_that_has_ended_does_not_count() -> None:
+
+    thing = Thing(60)
+    budget = budget_of(100, thing)
+    budget.forget(thing)
+    budget.forget(thing)
+
+    assert 0 == budget.total_bytes
+
+
+async def test_batches_do_not_wait_for_credit_but_share_the_limit_of_a_turn() -> None:
+    size = FRAMES_OF_ALL_MAX // 2
+    turns, clients = turns_by(Clock()), [Flood(size) for _ in range(3)]
+    for client in clients:
+        turns.wait(client, batch=size)
+    turns.is_served_at_once(1)
+    await asyncio.sleep(0)
+
+    assert [[size], [size], []] == [client.shares for client in clients]
+    await asyncio.sleep(0)
+    assert [size] == clients[2].shares
+
+
+@pytest.mark.parametrize("count", [100, 500])
+async def test_many_waiting_connections_all_get_turns_while_another_is_active(count: int) -> None:
+    turns, floods = turns_by(Clock()), [Flood() for _ in range(count)]
+    for flood in floods:
+        turns.wait(flood)
+    rounds = 10 * count
+    for _ in range(rounds):
+        turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+        await asyncio.sleep(0)
+
+    assert all(flood.delivered for flood in floods)
+    assert sum(flood.delivered for flood in floods) <= rounds * FRAMES_AT_ONCE_MAX / 2
