@@ -124,10 +124,10 @@ def write(node: liferaft.Node, name: str) -> None:
     coordination.claim(coordination.open("holder", 3600), 1, name)
     coordination.claim(coordination.open("waiter", 3600), 1, name)
     queue = recipe(node, "JobQueue")
-    queue.put(name, "taken", key="once")
+    queue.put(name, b"taken", key="once")
     queue.take(name, 3600)
-    queue.put(name, "ready")
-    queue.put(name, "delayed", delay=DAY)
+    queue.put(name, b"ready")
+    queue.put(name, b"delayed", delay=DAY)
     schedule = recipe(node, "Schedule")
     definition = get_type_hints(liferaft.RECIPES["Schedule"].join)["definition"]  # type: ignore[attr-defined] # the class is private
     schedule.join(name, definition("@daily", "UTC", "key"), "worker", 1_000)
@@ -165,7 +165,7 @@ def check(node: liferaft.Node, names: list[str]) -> None:
 
         counts, (taken,) = queue.counts(name), queue.jobs(name, "running")
         assert (1, 1, 1) == (counts.ready, counts.delayed, counts.running)
-        assert (taken.id, False) == queue.put(name, "again", key="once")
+        assert (taken.id, False) == queue.put(name, b"again", key="once")
         queue.complete(taken.id, taken.token)
 
         (run,) = recipe(node, "Schedule").runs(name)
