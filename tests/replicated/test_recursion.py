@@ -45,7 +45,9 @@ def test_only_methods_that_may_recurse_are_slowed_down() -> None:
 
 
 def test_of_all_recipes_only_nested_transactions_are_slowed_down() -> None:
-    found = {name for cls in (*RECIPES.values(), TodoList) for name in recursive_methods(cls)}
+    classes = (*RECIPES.values(), TodoList)
+    # `Job.body` recurses too, but only clients read it.
+    found = {name for cls in classes for name in recursive_methods(cls) if hasattr(cls, name)}
 
     assert {"transact", "transact_each", "_transact", "_plan", "_execute"} == found
     assert RECURSIVE_IN_RECIPES == found

@@ -25,7 +25,7 @@ BUILTINS_USE_DEPTH: Final = sys.version_info < (3, 12)
 RECURSIVE_IN_RECIPES: Final = frozenset(
     {"transact", "transact_each", "_transact", "_plan", "_execute"}
 )
-"""The result of `recursive_methods` for all recipes. A test compares the two."""
+"""The methods of recipes that `recursive_methods` finds. A test compares the two."""
 
 _NOT_CALLING: Final = frozenset(
     {"len", "after", "cancel_timer", "liferaft.after", "liferaft.cancel_timer"}
