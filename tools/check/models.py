@@ -1,6 +1,6 @@
 """The models of the option `--model`: registers, key-value store, queue, lock and others.
 
-docs/guides/testing/linearizability-checker.md lists the operations of each. `model.Model` describes
+docs/development/linearizability-checker.md lists the operations of each. `model.Model` describes
 the methods.
 """
 

@@ -2,7 +2,7 @@
 
 `check_state` checks the state at one moment, `check_transition` compares it with an earlier one.
 The properties that concern several nodes (Election Safety, Log Matching, Leader Completeness, State
-Machine Safety) are in sim/checks/safety.py.
+Machine Safety) are in liferaft/testing/sim/checks/safety.py.
 """
 
 from itertools import pairwise

@@ -25,6 +25,10 @@ How a call `todo.add("milk")` flows:
 4. `protocol.core`: on the server, `RpcProtocol.receive` decodes the frame and passes the call to
    the object's dispatcher.
 5. `runtime.object_dispatcher`: `ObjectDispatcher` looks the number up in the session
-   (`protocol.incoming`). A call that was already answered gets the stored reply. A new call is
-   executed by `runtime.workers`, and its reply is stored and sent.
+   (`protocol.incoming`). A call that was already answered gets the stored reply. A new call waits
+   for the object (`runtime.turns`), and `runtime.workers` executes it. Its reply is stored and
+   sent.
+
+After a few blocking calls in a row, threads use the socket themselves: `client.thread_calls` in
+place of steps 2 and 3, and `server.direct_calls` in place of step 4.
 """

@@ -7,7 +7,7 @@ data types of `liferaft.raft`, but not the algorithm.
 Modules and packages, from the bottom up:
 
 - `disk`: the `Disk` protocol, which all file access uses, and `SystemDisk`, the real disk. Tests
-  and the simulator use `sim.environment.faulty_disk` instead.
+  and the simulator use `testing.sim.environment.faulty_disk` instead.
 - `timed_disk`: a `SystemDisk` that measures the syncs of the log, for the node's metrics
 - `memory`: a disk in memory, for a `liferaft.Node` without a data directory
 - `fork`: runs a write in a forked process, so that the node continues while it saves a snapshot

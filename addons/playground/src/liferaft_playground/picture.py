@@ -28,7 +28,7 @@ PROPERTIES: Final = (
     "leader completeness",
     "state machine safety",
 )
-"""The properties of Figure 3 of the paper, by their names in `sim.checks.safety`."""
+"""The properties of Figure 3 of the paper, by their names in `testing.sim.checks.safety`."""
 
 
 class Row(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
 """A simulated network: connections in memory, with delays, losses and partitions from the seed.
 
-`SimulatedNetwork.host(name)` returns the network of one host, which implements `transport.Network`.
+`SimulatedNetwork.host(name)` returns the network of one host: a `Network` of `rpc.transport`.
 The address of a host is `memory:name`.
 
 By default, connections behave like TCP: they lose nothing and keep the order. With other
