@@ -78,6 +78,10 @@ def connection_of(name: str) -> Any:
     return Mock(get_extra_info=Mock(return_value=certificate))
 
 
+def report(revoked: tuple[str, ...] = (), presumed: tuple[str, ...] = ()) -> Mock:
+    return Mock(revoked=revoked, presumed_revoked=presumed)
+
+
 @pytest.mark.looptime
 async def test_all_clients_are_refused_until_a_node_answers_and_revoked_ones_for_good(
     caplog: pytest.LogCaptureFixture,
@@ -85,8 +89,8 @@ async def test_all_clients_are_refused_until_a_node_answers_and_revoked_ones_for
     answers = [
         Mock(nodes={}),
         Unauthenticated("the token is unknown"),
-        Mock(nodes={"n1": Mock(revoked=()), "n2": Mock(revoked=("web",))}),
-        Mock(nodes={"n1": Mock(revoked=())}),
+        Mock(nodes={"n1": report(presumed=("shop",)), "n2": report(("web",), ("eve",))}),
+        Mock(nodes={"n1": report()}),
     ]
 
     async def status() -> object:
@@ -104,7 +108,10 @@ async def test_all_clients_are_refused_until_a_node_answers_and_revoked_ones_for
     assert [] == answers
     assert refusals.admit(connection_of("shop"))
     assert not refusals.admit(connection_of("web"))
-    assert 1 == len(caplog.messages)
+    assert not refusals.admit(connection_of("eve"))
+    assert not refusals.admit(connection_of("eve"))
+    assert 1 == caplog.text.count("cannot learn which clients are revoked")
+    assert 1 == caplog.text.count("refuses the client eve")
 
 
 class Cluster(Provisioned):
@@ -171,6 +178,21 @@ async def test_both_protocols_need_a_client_certificate(cluster: Cluster) -> Non
     assert not cluster.is_served("")
     assert not cluster.is_served("", "http")
     assert wait_until(lambda: "the etcd API refused" in cluster.log("front"))
+
+
+@pytest.mark.processes
+def test_a_revoked_client_stays_locked_out_while_a_restarted_cluster_has_no_leader(
+    cluster: Cluster,
+) -> None:
+    cluster.administer("revoke", "web")
+    for name in ("front", "n1", "n2"):
+        cluster.kill(name)
+
+    cluster.start("n1")
+    cluster.start_front()
+
+    assert wait_until(lambda: cluster.is_served("admin"))
+    assert not cluster.is_served("web")
 
 
 @pytest.mark.processes

@@ -74,6 +74,7 @@ def test_options_override_the_file(file: Path) -> None:
         ("--listen unix:/tmp/etcd", "give host:port"),
         ("--listen 127.0.0.1:0", "give host:port"),
         ("--listen 0.0.0.0:2379", "add n1 to --urls"),
+        ("--address nonsense:x", "nonsense:x"),
         ("--log-level loud", "log_level is 'loud'"),
         ("--config missing.toml", "cannot be read"),
     ],

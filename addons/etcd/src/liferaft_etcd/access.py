@@ -84,6 +84,9 @@ class Revocations:
         self._refusals = refusals
         # A revocation is final, so a node that is behind cannot take a name off this list.
         self._names: set[str] = set()
+        # After a restart of all nodes, they report recent revocations only as presumed.
+        self._presumed_by_node: dict[str, tuple[str, ...]] = {}
+        self._logged: set[str] = set()
         refusals.refuse(lambda _: True)
 
     async def follow(self, monitor: AsyncMonitor) -> NoReturn:
@@ -101,13 +104,19 @@ class Revocations:
             await asyncio.sleep(REVOKED_INTERVAL)
 
     async def _learn(self, monitor: AsyncMonitor) -> None:
-        nodes = (await monitor.status()).nodes.values()
+        nodes = (await monitor.status()).nodes
         if not nodes:
             raise Unreachable("no node answers. `liferaft status` shows the reasons")
-        for node in nodes:
+        for node_id, node in nodes.items():
             self._names.update(node.revoked)
+            self._presumed_by_node[node_id] = node.presumed_revoked
         self._refusals.refuse(self._is_revoked)
 
     def _is_revoked(self, connection: asyncio.BaseTransport) -> bool:
         found = certificate_of(connection)
-        return found is not None and not self._names.isdisjoint(found.names)
+        refused = self._names.union(*self._presumed_by_node.values())
+        names = refused.intersection(found.names if found else ())
+        for name in names - self._logged:  # etcd's clients show only a timeout.
+            log.warning("the etcd API refuses the client %s, whose access was revoked", name)
+        self._logged |= names
+        return bool(names)

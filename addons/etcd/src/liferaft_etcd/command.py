@@ -18,7 +18,7 @@ from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.node.log_format import log_to_stderr
-from liferaft.rpc.transport.address import Address, parse_address
+from liferaft.rpc.transport.address import Address, parse_address, parse_addresses
 from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.transport.tls import Credentials
 from liferaft.system.operating_system import new_event_loop, on_signal
@@ -79,6 +79,7 @@ class Front:
         self.log_format: Final[str] = settings.get("log_format", "text")
 
         self._client = Client(options.address, config=options.config, timeout=CALL_TIMEOUT)
+        parse_addresses(self._client.address)  # A later error would have another exit status.
         tls, _, _ = credentials_of(self._client)
         self._credentials = None if tls is None else Credentials(tls, is_server=True)
 
