@@ -287,6 +287,8 @@ def test_a_job_keeps_its_digits_and_put_tells_whether_it_added_one(
     assert taken.endswith('"value":[1e999,0.10]}')
     with pytest.raises(BadInput, match="not UTF-8"):
         queue.put("raw", "\udcff", connection=connection)
+    with pytest.raises(BadInput, match="nested too deeply"):
+        queue.put("raw", "[" * 1_000_000 + "]" * 1_000_000, connection=connection)
 
 
 class Size(enum.IntEnum):

@@ -70,6 +70,8 @@ def put(
     try:
         # `Raw` checks the JSON, and keeps its text. Decoding it could round a number.
         job = bytes(msgspec.json.decode(text, type=msgspec.Raw))
+    except RecursionError:
+        raise BadInput("the job's JSON is nested too deeply. Nothing was added") from None
     except ValueError:
         job = msgspec.json.encode(text)
     stub = connection.client().connect(JobQueue, JobQueue.__name__)

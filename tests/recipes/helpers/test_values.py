@@ -219,3 +219,9 @@ def test_the_private_attributes_of_a_model_are_not_dropped() -> None:
 
     with pytest.raises(BadInput, match="Nothing was added"):
         Values(Secret).encode(secret)
+
+
+def test_a_typed_time_with_a_zone_reaches_a_worker_without_a_type() -> None:
+    time = datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Paris"))
+
+    assert time == Values[Any](Any).decode(Values[datetime](datetime).encode(time), 1)

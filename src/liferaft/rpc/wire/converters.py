@@ -1092,6 +1092,8 @@ class Untyped(Converter):
         cls = type(value)
         if cls is Ext and value.code == arrays.EXTENSION:
             return _call(arrays.read_array, value)
+        if cls is Ext and value.code == ZONED_TIME_EXTENSION:  # The sender has annotated it.
+            return _call(_unpack_time, value)
         if cls is Ext and value.code == TYPE_EXTENSION:
             # An annotation such as `list[Any]` has taken the pair of a name and a value for a list.
             name = str(value.data[:80], "utf-8", "replace")
