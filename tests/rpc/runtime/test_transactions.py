@@ -272,6 +272,42 @@ def test_an_installed_application_is_searched(monkeypatch: pytest.MonkeyPatch) -
     assert has_open_transaction(Service(), [])
 
 
+def test_a_large_module_does_not_hide_the_connection_of_the_object() -> None:
+    service: Any = Service()
+    service.package = types.ModuleType("shop")
+    vars(service.package).update({f"name{number}": number for number in range(REFERENCES_MAX)})
+    service.repository = [[[Service()]]]
+
+    assert has_open_transaction(service, [])
+
+
+@pytest.mark.parametrize(
+    ("name", "contents"),
+    [
+        ("driver", {"apilevel": "2.0"}),
+        ("driver", {"__spec__": types.SimpleNamespace(_initializing=True)}),
+        ("asyncpg", {}),
+    ],
+)
+def test_the_search_begins_when_a_driver_is_imported(
+    name: str, contents: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    system = types.SimpleNamespace(modules={}, stdlib_module_names=sys.stdlib_module_names)
+    monkeypatch.setattr("liferaft.rpc.runtime.transactions.sys", system)
+    assert not has_open_transaction(Service(), [Service()])
+
+    system.modules[name] = types.ModuleType(name)
+    vars(system.modules[name]).update(contents)
+
+    assert has_open_transaction(Service(), [Service()])
+
+
+def test_an_adapter_of_sqlalchemy_is_no_connection() -> None:
+    adapter = type("Adapter", (Service,), {"__module__": "sqlalchemy.dialects"})()
+
+    assert not has_open_transaction(Service(), [adapter])
+
+
 def test_the_search_runs_no_code_of_the_application() -> None:
     def fail(*_: object) -> None:
         raise KeyError

@@ -54,14 +54,19 @@ def has_open_transaction(implementation: object, variables: Iterable[object]) ->
     if not _is_driver_loaded(len(sys.modules)):
         return False
     cls = type(implementation)
-    # Each search has its own limit, so that the object's data cannot hide a global connection.
-    near = _connections(implementation, [*variables, *gc.get_referents(implementation)])
-    far = _connections(implementation, [*cls.__mro__, sys.modules.get(cls.__module__)])
+    attributes = gc.get_referents(implementation)
+    # Each search has its own limit, so that the object's data cannot hide a global connection, and
+    # large modules cannot hide the object's own.
+    near = _connections(implementation, [*variables, *attributes], enters_namespaces=False)
+    namespaces = [*cls.__mro__, sys.modules.get(cls.__module__)]
+    far = _connections(implementation, [*namespaces, *attributes], enters_namespaces=True)
     return is_in_transaction() or any(map(_reports_transaction, itertools.chain(near, far)))
 
 
-def _connections(implementation: object, found: list[Any]) -> Iterator[Any]:
-    """Yield the connections that can be reached from `found`. This runs none of the user's code."""
+def _connections(
+    implementation: object, found: list[Any], *, enters_namespaces: bool
+) -> Iterator[Any]:
+    """Yield the connections that can be reached from `found`."""
     own_package = type(implementation).__module__.partition(".")[0]
     seen = {id(implementation)}  # It may offer `commit` and `cursor` to its own clients.
     for each in itertools.islice(found, REFERENCES_MAX):  # The list grows meanwhile.
@@ -75,7 +80,7 @@ def _connections(implementation: object, found: list[Any]) -> Iterator[Any]:
         if len(found) >= REFERENCES_MAX:
             continue
         if kind is _Kind.NAMESPACE:
-            if _is_of_application(each, own_package):
+            if enters_namespaces and _is_of_application(each, own_package):
                 found += _names_in(each).values()
         elif kind is not _Kind.COLLECTION or _length_of(each) <= ENTRIES_MAX:
             found += gc.get_referents(each)
@@ -102,8 +107,11 @@ def _is_driver_loaded(module_count: int) -> bool:
     """Return whether the program can have a connection at all. Most need no search."""
     del module_count  # It only ends the cache after an import.
     modules = sys.modules.copy()
-    is_of_pep_249 = any("apilevel" in _names_in(each) for each in modules.values())
-    return is_of_pep_249 or not modules.keys().isdisjoint(_OTHER_DRIVERS)
+    for names in map(_names_in, modules.values()):
+        # A module that another thread is importing may yet define `apilevel`, as PEP 249 requires.
+        if "apilevel" in names or getattr(names.get("__spec__"), "_initializing", False):
+            return True
+    return not modules.keys().isdisjoint(_OTHER_DRIVERS)
 
 
 def _names_in(namespace: object) -> Mapping[str, Any]:
@@ -111,6 +119,10 @@ def _names_in(namespace: object) -> Mapping[str, Any]:
     if issubclass(type(namespace), ModuleType):
         return cast("dict[str, Any]", object.__getattribute__(namespace, "__dict__"))
     return vars(namespace) if issubclass(type(namespace), type) else {}
+
+
+def _module_of(cls: type) -> str:
+    return str(getattr(cls, "__module__", ""))  # A class from `eval` may have none.
 
 
 def _length_of(collection: Any) -> int:
@@ -121,7 +133,7 @@ def _length_of(collection: Any) -> int:
 def _is_of_application(namespace: Any, own_package: str) -> bool:
     """Return whether a class or a module is neither Python's nor that of another library."""
     is_class = issubclass(type(namespace), type)
-    names = _names_in(sys.modules.get(namespace.__module__) if is_class else namespace)
+    names = _names_in(sys.modules.get(_module_of(namespace)) if is_class else namespace)
     package = str(names.get("__name__")).partition(".")[0]
     if package in sys.stdlib_module_names or package == "liferaft":
         return False
@@ -132,7 +144,7 @@ def _is_of_application(namespace: Any, own_package: str) -> bool:
 def _kind_of(cls: type) -> _Kind | None:
     if issubclass(cls, type | ModuleType):
         return _Kind.NAMESPACE
-    if issubclass(cls, _PLAIN) or str(cls.__module__).partition(".")[0] in _PACKAGES_NOT_SEARCHED:
+    if issubclass(cls, _PLAIN) or _module_of(cls).partition(".")[0] in _PACKAGES_NOT_SEARCHED:
         return None
     if issubclass(cls, _COLLECTIONS):
         return _Kind.COLLECTION
@@ -141,7 +153,7 @@ def _kind_of(cls: type) -> _Kind | None:
         return _Kind.CONNECTION
     # SQLAlchemy's adapters cannot report their state, but its connections and sessions do.
     is_of_pep_249 = {"cursor", "commit", "rollback"} <= names
-    is_adapter = str(cls.__module__).startswith("sqlalchemy.")
+    is_adapter = _module_of(cls).startswith("sqlalchemy.")
     return _Kind.CONNECTION if is_of_pep_249 and not is_adapter else _Kind.OTHER
 
 
