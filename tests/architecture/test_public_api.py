@@ -37,6 +37,8 @@ def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> No
     root = Path(__file__).parents[2]
     pages = set(root.glob("docs/**/*.md")) - set(root.glob("docs/development/*.md"))
     allowed = {*surface.MODULES, "liferaft.recipes.todo"}  # The to-do list is an example itself.
+    # This example shows the Raft core, and tells its readers that the core is private.
+    exempt = root / "examples" / "raft_core"
     statement = re.compile(r"^ *(?:from|import) (liferaft\.[\w.]+)", re.MULTILINE)
 
     assert [] == [
@@ -44,6 +46,7 @@ def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> No
         for file in sorted([root / "README.md", *pages, *root.glob("examples/**/*.py")])
         for module in statement.findall(file.read_text(encoding="utf-8"))
         if module not in allowed
+        if not (file.parent == exempt and module.startswith("liferaft.raft."))
     ]
 
 

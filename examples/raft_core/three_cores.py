@@ -1,0 +1,87 @@
+"""Drives three Raft cores by hand: an election, a write, and a crash of the leader.
+
+`liferaft.raft` is private: any release may change the names and signatures that are used here.
+"""
+
+import argparse
+from collections import deque
+from random import Random
+
+from liferaft.raft.config import RaftConfig
+from liferaft.raft.core import RaftCore
+from liferaft.raft.effects import Apply, Persist, RoleChanged, Send
+from liferaft.raft.events import Event, Proposed, Received, Stored, TimePassed
+from liferaft.raft.log import LogSummary
+from liferaft.raft.types import Configuration, EntryKind, HardState
+
+
+class Driver:
+    """The clock, the network and the disks of three cores."""
+
+    def __init__(self, random: Random) -> None:
+        self.now = 0.0
+        members = Configuration(voters=("n1", "n2", "n3"))
+        self.cores = {
+            name: RaftCore(
+                name, RaftConfig(), members, HardState(), LogSummary(), now=self.now, random=random
+            )
+            for name in members.voters
+        }
+
+    def deliver(self, name: str, event: Event) -> None:
+        """Pass an event to a core, and then all events that result from it."""
+        events = deque([(name, event)])
+        while events:
+            name, event = events.popleft()
+            if name not in self.cores:
+                continue  # A message to a crashed node is lost.
+            self.cores[name].step(event, self.now)
+            for effect in self.cores[name].take_effects():
+                match effect:
+                    case Persist(mark, hard_state):
+                        # A real driver writes and syncs here. These nodes never start again.
+                        events.append((name, Stored(mark)))
+                        if hard_state and hard_state.voted_for:
+                            self.report(name, f"votes for {hard_state.voted_for}")
+                    case Send(message):
+                        # `Send.after` needs no check, because each write above ends at once.
+                        events.append((message.target, Received(message)))
+                    case Apply(entries):
+                        for entry in entries:
+                            what = "a no-op" if entry.kind == EntryKind.NOOP else repr(entry.data)
+                            self.report(name, f"applies entry {entry.index}: {what}")
+                    case RoleChanged(role) if role != "follower":
+                        self.report(name, f"becomes {role}")
+
+    def run_until(self, end: float) -> None:
+        """Move the clock from one deadline to the next: a heartbeat or an election timeout."""
+        while True:
+            name = min(self.cores, key=lambda each: self.cores[each].deadline)
+            self.now = min(self.cores[name].deadline, end)
+            if self.now == end:
+                return
+            self.deliver(name, TimePassed())
+
+    def report(self, name: str, text: str) -> None:
+        """Print what a node does, with the time and its term."""
+        print(f"{self.now:.2f} s  term {self.cores[name].current_term}  {name} {text}")
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seed", type=int, default=1, help="seed of the election timeouts")
+    driver = Driver(Random(parser.parse_args().seed))
+
+    print("An election")
+    driver.run_until(3.0)
+    (leader,) = (name for name, core in driver.cores.items() if core.role == "leader")
+
+    print("\nA write")
+    driver.deliver(leader, Proposed((b"tea",)))
+    driver.run_until(4.0)
+
+    print("\nA write, and a crash of the leader before its next heartbeat")
+    driver.deliver(leader, Proposed((b"milk",)))
+    driver.report(leader, "crashes")
+    del driver.cores[leader]
+    driver.run_until(7.0)
