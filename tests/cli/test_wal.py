@@ -1,6 +1,7 @@
 """`liferaft wal`: its output and its exit status."""
 
 import asyncio
+import json
 import os
 import shutil
 from collections.abc import Callable
@@ -10,7 +11,6 @@ import pytest
 
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.wal import DATA_SHOWN_MAX
 from liferaft.raft.types import HardState
 from liferaft.storage.directory import (
     Founding,
@@ -166,9 +166,9 @@ def test_inspect_prints_requested_entries(data: Path, run: Run) -> None:
     _, range_, _ = run("inspect", data, "--entries", "4:5")
     _, one, _ = run("inspect", data, "--entries", "6")
     _, more, _ = run("inspect", data, "--entries", "6:9")
-    line_4 = f"4: term 1, command, 20 bytes {b'1/4'.ljust(20)!r}"
-    line_5 = f"5: term 3, command, 20 bytes {b'3/5'.ljust(20)!r}"
-    line_6 = f"6: term 3, command, 20 bytes {b'3/6'.ljust(20)!r}"
+    line_4 = f"4: term 1, unknown format (kind 0, 20 bytes): {b'1/4'.ljust(20)!r}"
+    line_5 = f"5: term 3, unknown format (kind 0, 20 bytes): {b'3/5'.ljust(20)!r}"
+    line_6 = f"6: term 3, unknown format (kind 0, 20 bytes): {b'3/6'.ljust(20)!r}"
 
     assert [line_4, line_5] == range_.splitlines()[-3:-1]
     assert [line_6] == one.splitlines()[-2:-1]
@@ -192,10 +192,24 @@ def test_inspect_names_each_command_of_an_entry(tmp_path: Path, run: Run) -> Non
 
     asyncio.run(make())
     _, out, _ = run("inspect", tmp_path, "--entries", "1:2")
+    _, as_json, _ = run("inspect", tmp_path, "--entries", "1:9", "--json")
+    _, *lines = map(json.loads, as_json.splitlines())
 
-    assert f"\n  1.1: 'Book.write', call 4 of session {'61' * 16}, b'\\x91\\xa1x'\n" in out
-    assert "\n  1.2: 'Book.erase', call 9 " in out
-    assert "\n  2: 'Book.erase', call 10 " in out
+    assert [
+        '1.1: term 1, Book.write("x")  [session 61616161, call 4]',
+        "1.2: term 1, Book.erase()  [session 62626262, call 9]",
+        "2: term 1, Book.erase()  [session 62626262, call 10]",
+    ] == out.splitlines()[-4:-1]
+    assert ["1.1", "1.2", "2"] == [line["name"] for line in lines]
+    assert {
+        "name": "1.1",
+        "index": 1,
+        "term": 1,
+        "kind": "command",
+        "text": 'Book.write("x")',
+        "session": "61" * 16,
+        "call": 4,
+    } == lines[0]
 
 
 @pytest.mark.parametrize("entries", ["5:2", "0:3", "0", "first", "1:2:3", "-1", ":"])
@@ -216,30 +230,12 @@ def test_inspect_prints_the_golden_files(tmp_path: Path, run: Run) -> None:
     assert (0, "") == (status, err)
     assert "first configuration: voters n1, n2, n3\n" in out
     assert "hard state: term 4, vote for n2\n" in out
-    assert "1: term 1, noop, 0 bytes\n2: term 1, command, 12 bytes b'add buy milk'\n" in out
-    assert "3: term 3, configuration, 2 bytes b'\\x00\\xff'\n" in out
-    assert "4: term 3, command, 8 bytes b'gr\\xc3\\xb6\\xc3\\x9fer'\n" in out
+    assert "1: term 1, the empty entry of a new leader\n" in out
+    assert "2: term 1, unknown format (kind 0, 12 bytes): b'add buy milk'\n" in out
+    assert "3: term 3, unknown format (kind 2, 2 bytes): b'\\x00\\xff'\n" in out
+    assert "4: term 3, unknown format (kind 0, 8 bytes): b'gr\\xc3\\xb6\\xc3\\x9fer'\n" in out
     assert (0, "") == (run("verify", data)[0], err)
     assert before == contents(data)
-
-
-def test_inspect_shortens_long_data(tmp_path: Path, run: Run) -> None:
-    async def make() -> None:
-        disk = SystemDisk()
-        path = str(tmp_path)
-        directory = await open_directory(disk, path, Identity("blue", "n1"), disk_id="d1")
-        directory.close()
-        opened = await open_log(disk, path)
-        await opened.store(make_entries(1, 1, data_bytes=DATA_SHOWN_MAX + 1), HardState(1))
-        await opened.store(make_entries(2, 2, data_bytes=DATA_SHOWN_MAX))
-        await opened.log.close()
-        await disk.close()
-
-    asyncio.run(make())
-    _, out, _ = run("inspect", tmp_path, "--entries", "1:2")
-
-    assert f"{DATA_SHOWN_MAX + 1} bytes {b'1/1'.ljust(DATA_SHOWN_MAX)!r}...\n" in out
-    assert f"{DATA_SHOWN_MAX} bytes {b'1/2'.ljust(DATA_SHOWN_MAX)!r}\n" in out
 
 
 def test_verify_prints_one_sentence_for_an_intact_log(data: Path, run: Run) -> None:
@@ -272,7 +268,7 @@ def test_damage_is_reported_with_its_place_and_status_6(data: Path, run: Run) ->
     assert "intact up to index 2, and acknowledged entries from 3 on" in err
     assert (ExitStatus.DAMAGED, err) == (inspected[0], inspected[2])
     assert "log: entries 1 to 2\n" in inspected[1]
-    assert f"2: term 1, command, 20 bytes {b'1/2'.ljust(20)!r}\n" in inspected[1]
+    assert f"2: term 1, unknown format (kind 0, 20 bytes): {b'1/2'.ljust(20)!r}\n" in inspected[1]
     assert "\n3: " not in inspected[1]
     assert "damaged at offset" in next(x for x in inspected[1].splitlines() if path.name in x)
     behind = [other.name for other in data.glob("*.log") if other.name > path.name]

@@ -21,6 +21,7 @@ Several commands share `connection` (the options for address, TLS and token), `o
 `streams` escapes the control characters in all output.
 `guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
 `dead_letters` has the arguments and output that `queue` and `actors` share.
+`wal_entries` describes log entries for `wal`.
 `http_server` serves all commands that speak HTTP. `reloading` watches the source files for
 --reload, and `supervisor` runs the processes of `worker` and `serve`.
 

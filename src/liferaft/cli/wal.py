@@ -2,24 +2,16 @@
 
 import re
 import sys
-from collections.abc import Iterable
 from itertools import zip_longest
 from pathlib import Path
-from typing import Final
 
-import msgspec
 from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
-from liferaft.errors import (
-    ConfigurationError,
-    DamagedSnapshot,
-    DataDirectoryError,
-    InvariantViolated,
-)
-from liferaft.raft.types import Configuration, Entry, EntryKind, HardState
-from liferaft.replicated.command import command_name, unpack
+from liferaft.cli.wal_entries import describe_entry, describe_members
+from liferaft.errors import ConfigurationError, DamagedSnapshot, DataDirectoryError
+from liferaft.raft.types import HardState
 from liferaft.storage.directory import (
     lock_directory,
     lock_path,
@@ -41,9 +33,6 @@ from liferaft.storage.repair import next_backup_directory
 from liferaft.storage.repair import repair as repair_directory
 from liferaft.storage.snapshots.backup_file import count_missing_values
 
-DATA_SHOWN_MAX: Final = 80
-"""Number of bytes printed of an entry's data, and of the arguments of each command."""
-
 wal = App(name="wal", help="Inspect, verify and repair the log of a node.")
 
 
@@ -59,17 +48,14 @@ def inspect(directory: Path, /, *, entries: str = "", json: Json = False) -> int
     directory
         The directory that was given to `liferaft node --data`.
     entries
-        Also print these entries: FIRST:LAST, or one index.
+        Also print these entries, one line for each command: FIRST:LAST, or one index.
     """
     wanted = _range(entries) if entries else None
     disk = SystemDisk(is_read_only=True)
     inspection = _inspect(disk, directory)
     report(json, _facts(inspection), joined(_description(inspection)))
-    if wanted is not None and json:
-        for entry in read_entries(disk, inspection, *wanted):
-            report(json, msgspec.structs.asdict(entry), "")
-    elif wanted is not None:
-        _print_entries(read_entries(disk, inspection, *wanted), inspection, *wanted)
+    if wanted is not None:
+        _print_entries(disk, inspection, *wanted, is_json=json)
     if inspection.error is not None:
         raise inspection.error
     if not json:
@@ -200,7 +186,7 @@ def _owner(inspection: Inspection) -> list[str]:
     identity = owner.identity
     return [
         f"owner: node {identity.node_id} of cluster {identity.cluster_name}",
-        f"first configuration: {_members(owner.configuration)}",
+        f"first configuration: {describe_members(owner.configuration)}",
     ]
 
 
@@ -215,16 +201,6 @@ def _log(inspection: Inspection) -> list[str]:
         last = inspection.last if following is None else following.first - 1
         lines.append(f"  term {run.term}: {_entries(run.first, last)}")
     return lines
-
-
-def _members(configuration: Configuration) -> str:
-    groups = (
-        ("voters", configuration.voters),
-        ("outgoing voters", configuration.voters_outgoing),
-        ("learners", configuration.learners),
-    )
-    listed = "; ".join(f"{name} {', '.join(members)}" for name, members in groups if members)
-    return listed or "none (the cluster was not founded yet, or the node was added to it later)"
 
 
 def _hard_state(hard_state: HardState) -> str:
@@ -253,41 +229,17 @@ def _segment(segment: SegmentSummary, inspection: Inspection) -> str:
     return "; ".join(parts)
 
 
-def _print_entries(entries: Iterable[Entry], inspection: Inspection, first: int, last: int) -> None:
+def _print_entries(
+    disk: SystemDisk, inspection: Inspection, first: int, last: int, *, is_json: bool
+) -> None:
     count = 0
-    for entry in entries:
-        data = f" {_shortened(entry.data)}" if entry.data else ""
-        size = f"{len(entry.data)} bytes"
-        print(f"{entry.index}: term {entry.term}, {_kind(entry.kind)}, {size}{data}")
-        for line in _commands(entry):
-            print(f"  {line}")
+    for entry in read_entries(disk, inspection, first, last):
+        for line in describe_entry(entry):
+            report(is_json, line, str(line))
         count += 1
-    if count < last - first + 1:
+    if count < last - first + 1 and not is_json:
         held = _entries(inspection.first, inspection.last)
         print(f"The log has {held}: {count} of the {last - first + 1} requested.")
-
-
-def _commands(entry: Entry) -> list[str]:
-    """Describe the clients' commands in an entry, under the names that `--skip-entry` takes."""
-    try:
-        calls = unpack(entry.data).calls if entry.kind == EntryKind.COMMAND else []
-    except InvariantViolated:
-        return []  # Another version of liferaft has written the entry, so only its data is shown.
-    return [
-        f"{command_name(entry.index, position, len(calls))}: {f'{call.object}.{call.method}'!a},"
-        f" call {call.number} of session {session.hex()}, {_shortened(bytes(call.arguments))}"
-        for position, (session, call) in enumerate(calls)
-    ]
-
-
-def _kind(kind: int) -> str:
-    known = {each.value: each.name.lower() for each in EntryKind}
-    return known.get(kind, f"kind {kind}")
-
-
-def _shortened(data: bytes) -> str:
-    """Return the first bytes of the data in characters that every terminal can show."""
-    return repr(data[:DATA_SHOWN_MAX]) + ("..." if len(data) > DATA_SHOWN_MAX else "")
 
 
 def _intact_message(inspection: Inspection) -> str:
