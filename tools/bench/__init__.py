@@ -14,6 +14,8 @@
 - `simulation` measures the speed of the simulator.
 - `samples` defines the options and the results of a section, and `builds` finds the builds of
   liferaft that are compared: the working tree and an earlier commit.
+- `steal` measures the CPU time that the host of a virtual machine takes. `samples.Recorder` stores
+  it with each sample, and repeats the rounds that had too much.
 - `sections` lists the sections with their texts, and `summary` chooses the figures for users.
   `page` and `plots` present the results.
 - `load` has the load generators, and `worker` runs them in other processes.

@@ -22,8 +22,9 @@ from tools.bench.concurrency import IN_FLIGHT, compare_cpu_times
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
 from tools.bench.leader_change import Change, measure
 from tools.bench.page import MEASUREMENTS, SUMMARY, describe_origin, format_tables, write_pages
-from tools.bench.samples import Options, Results
+from tools.bench.samples import Options, Recorder, Results
 from tools.bench.sections import SECTIONS
+from tools.bench.steal import PROC_STAT
 from tools.command_line import run_app
 
 APP: Final = App(
@@ -60,7 +61,9 @@ def compare(
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
     All sections together take about 50 minutes, and less with `--rounds 3 --seconds 0.7`. The
-    clusters store their data below TMPDIR, which must be on a real disk.
+    clusters store their data below TMPDIR, which must be on a real disk. A round in which the
+    host of a virtual machine takes over 10% of the CPU time is repeated up to twice, so a run on a
+    busy host takes up to three times as long.
 
     Parameters
     ----------
@@ -113,6 +116,7 @@ def compare(
             profile,
             state_mb * 10**6,
             nodes,
+            Recorder(PROC_STAT),
         )
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(_measure_sections(names or list(SECTIONS), options))
@@ -132,7 +136,7 @@ async def _measure_sections(names: Sequence[str], options: Options) -> None:
     RESULTS.mkdir(parents=True, exist_ok=True)
     for name in names:
         section, began = SECTIONS[name], time.monotonic()
-        results = Results(origin, [sample async for sample in section.measure(options)])
+        results = Results(origin, await options.recorder.collect(section.measure(options)))
         (RESULTS / f"{name}.json").write_bytes(msgspec.json.encode(results))
         print(f"\n## {section.title} (measured in {time.monotonic() - began:.0f} s)\n")
         print(format_tables(section, results), flush=True)

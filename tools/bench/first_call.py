@@ -17,7 +17,7 @@ from liferaft.node.certificates import issue_certificate, make_authority
 from tools.bench.rpc import missing_packages, server_process
 from tools.bench.rpc_servers import PYRO_OBJECT, tls_in
 from tools.bench.rpc_service import HOST, Counter
-from tools.bench.samples import Options, Sample, in_turns
+from tools.bench.samples import Options, Sample
 
 SERVER_KINDS: Final = {"liferaft": "counter", "RPyC": "rpyc", "Pyro5": "pyro"}
 WARM_UP_CALLS: Final = 50
@@ -75,7 +75,7 @@ async def first_call(options: Options) -> AsyncIterator[Sample]:
         servers = [server_process(SERVER_KINDS[system], certificates=c) for system, c in turns]
         ports = dict(zip(turns, (stack.enter_context(each)[0] for each in servers), strict=True))
         for threads, case in ((1, "1 thread"), (8, "8 threads")):
-            for system, certificates in in_turns(turns, options.rounds):
+            for system, certificates in options.turns(turns):
                 port = ports[system, certificates]
                 rate = await asyncio.to_thread(
                     _rate, system, port, certificates, threads, options.seconds

@@ -16,7 +16,7 @@ from liferaft.testing.processes import LocalCluster, free_addresses
 from liferaft_etcd.messages import pb
 from tools.bench.builds import WORKING_TREE
 from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
-from tools.bench.samples import Options, Sample, in_turns
+from tools.bench.samples import Options, Sample
 from tools.bench.stores import etcd
 from tools.bench.stores.base import IDLE_INTERVAL, NODES, WAIT_MAX
 from tools.bench.stores.etcd_client import method_of, on_plain_loop, open_channel
@@ -48,7 +48,7 @@ async def handovers(options: Options) -> AsyncIterator[Sample]:
             address = await stack.enter_async_context(_zookeeper())
             await worker.run(_kazoo_clients, address, JVM_WARM_UP_ROUNDS * options.seconds)
             turns.append(("ZooKeeper", _kazoo_clients, address))
-        for system, clients, address in in_turns(turns, options.rounds):
+        for system, clients, address in options.turns(turns):
             calls = await worker.run(clients, address, seconds)
             measured = measurement_of(system, [calls], CLIENTS, 0, options.seconds)
             yield Sample.of_load(f"{CLIENTS} clients", system, measured)

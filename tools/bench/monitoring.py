@@ -13,7 +13,7 @@ from liferaft.client.client import local_client
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.http.dashboard.history import History
 from tools.bench.load import CLOSED_WARM_UP, measurement_of
-from tools.bench.samples import Options, Sample, in_turns
+from tools.bench.samples import Options, Sample
 from tools.bench.stores.base import Load
 from tools.bench.stores.liferaft import Liferaft
 
@@ -49,14 +49,14 @@ async def monitoring(options: Options) -> AsyncIterator[Sample]:
     load = Load(64, options.size_bytes, seconds=CLOSED_WARM_UP + options.seconds, connections=64)
     async with _Watched(options.builds[0]) as store:
         observers = {"alone": store.leave_alone, "scraped": store.scrape, "dashboard": store.show}
-        for name in in_turns(list(observers), options.rounds):
+        for name in options.turns(list(observers)):
             async with _observed(observers[name], options.seconds):
                 began, before = time.monotonic(), store.cpu_seconds() + time.process_time()
                 await asyncio.sleep(IDLE_FACTOR * options.seconds)
                 used = store.cpu_seconds() + time.process_time() - before
                 yield Sample("idle", name, {"idle": 100 * used / (time.monotonic() - began)})
         await store.run(replace(load, seconds=CLOSED_WARM_UP), await store.leader())
-        for name in in_turns(list(observers), options.rounds):
+        for name in options.turns(list(observers)):
             async with _observed(observers[name], options.seconds):
                 calls = await store.run(load, await store.leader())
             measured = measurement_of(name, calls, load.in_flight, load.size_bytes, options.seconds)

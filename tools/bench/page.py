@@ -7,9 +7,11 @@ import platform
 import re
 import shutil
 import subprocess
+import textwrap
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
+from operator import attrgetter
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -21,6 +23,7 @@ from tools.bench.locks import ZOOKEEPER_JAR
 from tools.bench.plots import write_plot
 from tools.bench.samples import COUNT, Results, Sample
 from tools.bench.sections import SECTIONS, Section, Table
+from tools.bench.steal import STEAL_MAX, exceeds_limit
 from tools.bench.summary import TOPICS, Row, Topic
 
 PACKAGES: Final = ("liferaft", "msgspec", "uvloop", "pysyncobj", "Pyro5", "rpyc", "grpcio", "kazoo")
@@ -30,6 +33,12 @@ MEASUREMENTS: Final = "development/measurements.md"
 
 SIMILAR_MAX: Final = 1.1
 """Up to this ratio the summary calls two figures similar, because runs differ by that much."""
+
+_MARK: Final = "†"
+_STEAL_LABEL: Final = "Highest share of the CPU time that the host took: "
+
+_DISTURBED_RUN: Final = "`python -m tools.bench compare --rounds 3` on 2026-12-29:"
+"""The origin of published figures that have no steal. explanation/reliability.md reports it."""
 
 _SUMMARY_INTRODUCTION: Final = f"""\
 # Benchmarks
@@ -92,9 +101,11 @@ def write_pages(docs: Path, measured: Mapping[str, Results], only: Collection[st
     results = {name: Results("", []) for name in SECTIONS}
     results |= {name: each for name, each in measured.items() if each.samples}
     results |= {name: Results(origins.get(name, ""), []) for name in kept}
+    steals = _steals_in(docs / MEASUREMENTS) if kept else {}
+    steals |= {name: _highest_steal(results[name]) for name in SECTIONS.keys() - kept}
     for page, parts, kept_titles in (
-        (SUMMARY, _summary(results), _kept_topics(kept)),
-        (MEASUREMENTS, _measurements(results), {SECTIONS[name].title for name in kept}),
+        (SUMMARY, _summary(results, steals), _kept_topics(kept)),
+        (MEASUREMENTS, _measurements(results, steals), {SECTIONS[name].title for name in kept}),
     ):
         chapters = _chapters("\n\n".join(parts) + "\n")
         if kept:
@@ -116,6 +127,51 @@ def _origins_in(page: Path) -> dict[str, str]:
     return {name: origin for origin, names in lines for name in names.split(", ")}
 
 
+def _steals_in(page: Path) -> dict[str, float | None]:
+    chapters = _chapters(page.read_text(encoding="utf-8"))
+    steals: dict[str, float | None] = {}
+    for name, section in SECTIONS.items():
+        found = re.search(rf"{_STEAL_LABEL}([\d.]+)%", chapters.get(section.title, ""))
+        steals[name] = float(found[1]) / 100 if found else None
+    return steals
+
+
+def _highest_steal(results: Results) -> float | None:
+    return max((each.steal for each in results.samples if each.steal is not None), default=None)
+
+
+def _steal_statement(
+    shown: Iterable[str], results: Mapping[str, Results], steals: Mapping[str, float | None]
+) -> Iterator[str]:
+    """Yield the paragraph about the steal in the sections that a page shows, if it has figures."""
+    names = [name for name in shown if results[name].origin]
+    known = [steal for name in names if (steal := steals[name]) is not None]
+    unknown = [results[name].origin for name in names if steals[name] is None]
+    sentences = []
+    if known:
+        sentences.append(
+            f"The host of the machine took up to {max(known):.1%} of the CPU time (`steal` in"
+            f" /proc/stat) in the rounds below. {_MARK} marks each row with a round above"
+            f" {STEAL_MAX:.0%}."
+        )
+    if unknown:
+        sentences.append(
+            "The CPU time that the host of the machine took was not measured for"
+            + (" some sections, so their rows have no mark." if known else " the rounds below.")
+        )
+    if any(origin.startswith(_DISTURBED_RUN) for origin in unknown):
+        sentences.append(
+            "**The run of 2026-12-29 lost up to 38% of its CPU time to the host**, so its rates are"
+            " low, and its comparisons are uncertain. The end of the page names the runs."
+        )
+    if sentences:
+        yield textwrap.fill(" ".join(sentences), width=100, break_on_hyphens=False)
+
+
+def _marked(label: str, samples: Iterable[Sample]) -> str:
+    return f"{label} {_MARK}" if any(exceeds_limit(each.steal) for each in samples) else label
+
+
 def _kept_topics(kept: set[str]) -> set[str]:
     titles = set()
     for topic in TOPICS:
@@ -133,8 +189,10 @@ def _plot_of(section: str) -> str:
     return f"explanation/benchmarks-{section}.svg"
 
 
-def _summary(results: Mapping[str, Results]) -> Iterator[str]:
+def _summary(results: Mapping[str, Results], steals: Mapping[str, float | None]) -> Iterator[str]:
     yield _SUMMARY_INTRODUCTION
+    shown = (row.section for topic in TOPICS for row in topic.rows)
+    yield from _steal_statement(shown, results, steals)
     for topic in TOPICS:
         yield from (f"## {topic.title}", inspect.cleandoc(topic.text))
         head = [
@@ -163,7 +221,10 @@ def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list
         best((medians[each] for each in systems if each in medians), default=None)
         for systems in topic.others.values()
     ]
-    cells = [row.label, "not measured" if ours is None else f"{ours:{_style(row.figure, ours)}}"]
+    label = _marked(
+        row.label, (each for each in results[row.section].samples if each.case == row.case)
+    )
+    cells = [label, "not measured" if ours is None else f"{ours:{_style(row.figure, ours)}}"]
     cells += ["" if each is None else f"{each:{_style(row.figure, each)}}" for each in others]
     if topic.has_verdict:
         rival = best(filter(None, others[: topic.rivals]), default=None)
@@ -178,8 +239,11 @@ def _verdict(ours: float, rival: float, best: float) -> str:
     return f"{ratio:.1f} times better" if ours == best else f"**{ratio:.1f} times worse**"
 
 
-def _measurements(results: Mapping[str, Results]) -> Iterator[str]:
+def _measurements(
+    results: Mapping[str, Results], steals: Mapping[str, float | None]
+) -> Iterator[str]:
     yield _MEASUREMENTS_INTRODUCTION
+    yield from _steal_statement(SECTIONS, results, steals)
     origins: dict[str, list[str]] = {}
     for name, section in SECTIONS.items():
         yield from (f"## {section.title}", inspect.cleandoc(section.text))
@@ -193,11 +257,14 @@ def _measurements(results: Mapping[str, Results]) -> Iterator[str]:
 
 
 def format_tables(section: Section, results: Results) -> str:
-    """Return the tables of a section, and the numbers of failed calls."""
+    """Return the tables of a section, the numbers of failed calls, and the highest steal."""
     if not results.samples:
         return "This section was not measured."
     tables = [_format_table(table, results) for table in section.tables]
-    return "\n\n".join([*tables, *_failed_calls(results.samples)])
+    notes = _failed_calls(results.samples)
+    if (steal := _highest_steal(results)) is not None:
+        notes.append(f"{_STEAL_LABEL}{steal:.1%}.")
+    return "\n\n".join([*tables, *notes])
 
 
 def _failed_calls(samples: Iterable[Sample]) -> list[str]:
@@ -218,6 +285,10 @@ def _format_table(table: Table, results: Results) -> str:
         rows.append([system, *cells])
     if not table.has_system_rows:
         rows = [list(column) for column in zip(*rows, strict=True)]
+    shown = [each for each in results.samples if table.figure in each.figures]
+    name_of = attrgetter("system" if table.has_system_rows else "case")
+    for row in rows[1:]:
+        row[0] = _marked(row[0], (each for each in shown if name_of(each) == row[0]))
     title = table.title + (f" (bold: ratio to {table.reference})" if reference else "")
     return f"{title}:\n\n{_markdown(rows)}"
 

@@ -18,7 +18,7 @@ from tools.bench import rpc_clients
 from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.rpc_clients import Client, Load
 from tools.bench.rpc_service import HOST, Orders
-from tools.bench.samples import Options, Sample, in_turns, size_text
+from tools.bench.samples import Options, Sample, size_text
 from tools.bench.worker import Worker, running, worker_command
 from tools.processes import resident_bytes
 
@@ -111,7 +111,7 @@ async def remote_calls(options: Options) -> AsyncIterator[Sample]:
             }
             for size_bytes in SIZES:
                 case = f"{size_text(size_bytes)}, {in_flight} in flight"
-                for library, build in in_turns(turns, options.rounds):
+                for library, build in options.turns(turns):
                     # Short rounds are enough, because no disk is involved. But with many threads,
                     # one call by reference can take longer than a short round.
                     is_slow = library.client is rpc_clients.rpyc and in_flight > 16

@@ -1,41 +1,36 @@
 """The options and the results of a section of the benchmark."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from pathlib import Path
 from typing import Final, Self, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.load import Measurement
+from tools.bench.steal import exceeds_limit, watch_steal
 
 Item = TypeVar("Item")
 
 COUNT: Final = "count"
 """The name of a figure that is shown as a whole number."""
 
-
-class Options(msgspec.Struct, frozen=True):
-    """The options of `python -m tools.bench compare`, whose help describes them."""
-
-    builds: tuple[Build, ...] = (WORKING_TREE,)
-    without: tuple[str, ...] = ()
-    rounds: int = 5
-    seconds: float = 1.0
-    in_flight: tuple[int, ...] = ()
-    size_bytes: int = 256
-    writes: int = 1_000_000
-    profile: str = "default"
-    state_bytes: int = 2 * 10**9
-    nodes: int = 3
+REPEATS_MAX: Final = 2
+"""How often a round is repeated because of steal. A host can stay busy for hours."""
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """The figures of one system in one round. A table has one row for each `case`."""
+    """The figures of one system in one round. A table has one row for each `case`.
+
+    `steal` is the share of the CPU time that the host took meanwhile, or None if it is unknown.
+    """
 
     case: str
     system: str
     figures: dict[str, float]
     errors: int = 0
+    steal: float | None = None
 
     @classmethod
     def of_load(cls, case: str, system: str, load: Measurement, **figures: float) -> Self:
@@ -60,6 +55,73 @@ class Results(msgspec.Struct, frozen=True):
                 cases = found.setdefault(sample.system, {})
                 cases.setdefault(sample.case, []).append(sample.figures[figure])
         return found
+
+
+class Recorder:
+    """Collects the samples of a section with their steal, and repeats rounds with too much of it.
+
+    `stat` is the path of /proc/stat. Without it, the steal is unknown and nothing is repeated.
+    """
+
+    def __init__(self, stat: Path | None = None) -> None:
+        self._stat = stat
+        self._samples: list[Sample] = []
+
+    async def collect(self, section: AsyncIterator[Sample]) -> list[Sample]:
+        """Run a section. A sample outside of `repeat` gets the steal of the whole section."""
+        self._samples = []
+        steal_so_far = watch_steal(self._stat)
+        async for sample in section:
+            self._samples.append(sample)
+        steal = steal_so_far()
+        return [
+            replace(each, steal=steal) if each.steal is None else each for each in self._samples
+        ]
+
+    def repeat(self, item: Item) -> Iterator[Item]:
+        """Yield `item` until the body of the section's loop has run without too much steal.
+
+        Of the samples that the body yields, `collect` returns those with the least steal.
+        """
+        first = len(self._samples)
+        attempts: list[tuple[float | None, list[Sample]]] = []
+        for _ in range(1 + REPEATS_MAX):
+            steal_so_far = watch_steal(self._stat)
+            yield item
+            steal = steal_so_far()
+            attempts.append((steal, self._samples[first:]))
+            del self._samples[first:]
+            if not exceeds_limit(steal):
+                break
+        steal, kept = min(attempts, key=lambda attempt: attempt[0] or 0)
+        self._samples += [replace(each, steal=steal) for each in kept]
+        for _, samples in attempts:
+            if samples is not kept:
+                # Only the figures are dropped, because a repetition must not hide failed calls.
+                self._samples += [
+                    replace(each, figures={}, steal=steal) for each in samples if each.errors
+                ]
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The options of `python -m tools.bench compare`, whose help describes them."""
+
+    builds: tuple[Build, ...] = (WORKING_TREE,)
+    without: tuple[str, ...] = ()
+    rounds: int = 5
+    seconds: float = 1.0
+    in_flight: tuple[int, ...] = ()
+    size_bytes: int = 256
+    writes: int = 1_000_000
+    profile: str = "default"
+    state_bytes: int = 2 * 10**9
+    nodes: int = 3
+    recorder: Recorder = msgspec.field(default_factory=Recorder)
+
+    def turns(self, items: Sequence[Item]) -> Iterator[Item]:
+        """Yield each item once per round as `in_turns` does, and again after too much steal."""
+        for item in in_turns(items, self.rounds):
+            yield from self.recorder.repeat(item)
 
 
 def in_turns(items: Sequence[Item], rounds: int) -> Iterator[Item]:

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 import liferaft
 from liferaft.node.child import ChildProcess
 from tools.bench.builds import Build
-from tools.bench.samples import Options, Sample, in_turns
+from tools.bench.samples import Options, Sample
 
 RECORD_COUNTS: Final = (10_000, 100_000, 1_000_000)
 NODES: Final = ("n1", "n2", "n3")
@@ -50,7 +50,7 @@ class Shop(Protocol):
 async def upgrade(options: Options) -> AsyncIterator[Sample]:
     """Measure the longest time between two writes during a rolling restart."""
     for count in RECORD_COUNTS:
-        for build in in_turns(options.builds, options.rounds):
+        for build in options.turns(options.builds):
             with tempfile.TemporaryDirectory(prefix="liferaft-upgrade-") as directory:
                 pause = await _longest_pause(build, Path(directory), count)
             yield Sample(f"{count:,} records", build.name, {"pause": pause})

@@ -77,3 +77,55 @@ def test_counts_are_whole_numbers_without_a_ratio(tmp_path: Path) -> None:
 
     for page in (SUMMARY, MEASUREMENTS):
         assert f"| {case} | 5 | 0 |\n" in (tmp_path / page).read_text(encoding="utf-8")
+
+
+def introduction(page: Path) -> str:
+    return " ".join(page.read_text(encoding="utf-8").partition("\n## ")[0].split())
+
+
+def reads_with(steal: float | None, origin: str = "A.") -> Results:
+    return Results(origin, [Sample("64 in flight", "liferaft", {"rate": 500}, steal=steal)])
+
+
+def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: Path) -> None:
+    samples = [
+        Sample("1 thread", "liferaft", {"rate": 500}, steal=0.0),
+        Sample("1 thread", "RPyC", {"rate": 400}, steal=0.25),
+        Sample("8 threads", "liferaft", {"rate": 300}, steal=0.1),
+    ]
+    calls = [Sample("200 B, 1 in flight", "Pyro5", {"rate": 200}, steal=0.11)]
+
+    write_pages(tmp_path, {"first-call": Results("A.", samples), "rpc": Results("A.", calls)})
+
+    for page in (SUMMARY, MEASUREMENTS):
+        assert "took up to 25.0% of the CPU time" in introduction(tmp_path / page)
+        assert "not measured" not in introduction(tmp_path / page)
+    summary = (tmp_path / SUMMARY).read_text(encoding="utf-8")
+    assert "| `Counter`, one thread † | 500 |" in summary
+    assert "| `Counter`, 8 threads | 300 |" in summary
+    measurements = (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
+    assert "| 1 thread † | 500 " in measurements
+    assert "| 8 threads | 300 |" in measurements
+    assert "| Pyro5 † | 200 |" in measurements
+
+
+@pytest.mark.parametrize(("date", "is_disturbed"), [("2026-12-29", True), ("2026-12-30", False)])
+def test_the_pages_say_that_steal_was_not_measured(
+    tmp_path: Path, date: str, is_disturbed: bool
+) -> None:
+    origin = f"`python -m tools.bench compare --rounds 3` on {date}: 2 cores."
+
+    write_pages(tmp_path, {"reads": reads_with(None, origin)})
+
+    for page in (SUMMARY, MEASUREMENTS):
+        assert "was not measured" in introduction(tmp_path / page)
+        assert ("up to 38%" in introduction(tmp_path / page)) is is_disturbed
+
+
+def test_renewing_one_section_keeps_the_steal_of_the_others(tmp_path: Path) -> None:
+    write_pages(tmp_path, {"reads": reads_with(0.25), "clients": reads_with(None)})
+
+    write_pages(tmp_path, {"consistency": reads_with(0.01)}, only=["consistency"])
+
+    assert "up to 25.0%" in introduction(tmp_path / MEASUREMENTS)
+    assert "not measured for some sections" in introduction(tmp_path / MEASUREMENTS)

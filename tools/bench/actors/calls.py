@@ -20,7 +20,7 @@ from tools.bench.actors.systems import (
     postgres_programs,
 )
 from tools.bench.load import closed_loop, summary
-from tools.bench.samples import Options, Sample, in_turns
+from tools.bench.samples import Options, Sample
 from tools.bench.stores.base import WAIT_MAX
 from tools.processes import cpu_seconds, highest_memory_bytes
 
@@ -49,7 +49,7 @@ async def counters(options: Options) -> AsyncIterator[Sample]:
         for case, load in LOADS.items():
             for system in systems:
                 await system.run(load, options.seconds)  # a warm-up
-            for system in in_turns(systems, options.rounds):
+            for system in options.turns(systems):
                 yield await _measure(case, system, load, options.seconds)
 
 
@@ -60,7 +60,7 @@ async def queries(options: Options) -> AsyncIterator[Sample]:
         for case, calls in LOADS.items():
             load = calls._replace(is_query=True)
             await system.run(load, options.seconds)  # a warm-up
-            for _ in range(options.rounds):
+            for _ in options.turns([system]):
                 yield await _measure(case, system, load, options.seconds)
 
 
@@ -81,7 +81,7 @@ async def messages(options: Options) -> AsyncIterator[Sample]:
     """Measure how many messages are stored and executed."""
     async with Liferaft() as system:
         await system.run(Load(), options.seconds)
-        for _ in range(options.rounds):
+        for _ in options.turns([system]):
             rate = await system.send(Load(), options.seconds)
             yield Sample("64 in flight, 10,000 keys", system.name, {"rate": rate})
         await system.read_totals()
@@ -91,10 +91,10 @@ async def messages(options: Options) -> AsyncIterator[Sample]:
 async def workers(options: Options) -> AsyncIterator[Sample]:
     """Measure methods that compute, before and after a second worker process starts."""
     async with Liferaft("compute") as system:
-        for _ in range(options.rounds):
+        for _ in options.turns([system]):
             yield await _measure("1 worker process", system, Load(), options.seconds)
         await system.add_worker()
-        for _ in range(options.rounds):
+        for _ in options.turns([system]):
             yield await _measure("2 worker processes", system, Load(), options.seconds)
 
 
@@ -112,7 +112,7 @@ async def ceiling(options: Options) -> AsyncIterator[Sample]:
                 for clients in range(CONNECTING_MAX, load.clients, CONNECTING_MAX):
                     await system.run(Load(clients, clients=clients), options.seconds / 10)
                 await system.run(load, options.seconds)
-                for _ in range(options.rounds):
+                for _ in options.turns([system]):
                     yield Sample(case, name, await leader_work(system, load, 4 * options.seconds))
 
 
