@@ -37,7 +37,7 @@ SOCKET_PATH_BYTES_MAX = 103
 UNIX_BUFFER_BYTES = 8192
 F_FULLFSYNC = 51
 REAL_PLATFORM = sys.platform
-SEE_DARWIN = ("liferaft", "tests", "tools", "__main__", "multiprocessing.context")
+SEE_DARWIN = ("liferaft", "tests", "conftest", "tools", "__main__", "multiprocessing.context")
 """Other modules would load the extensions of macOS."""
 
 

@@ -405,7 +405,8 @@ def limit_memory(more_bytes: int) -> Iterator[None]:
     Only Linux enforces such a limit. It applies to all threads, so it is only for commands.
     """
     statm = Path("/proc/self/statm")
-    if sys.platform != "linux" or not statm.exists():
+    is_linux = sys.platform == "linux"
+    if not is_linux or not statm.exists():
         yield
         return
     soft, hard = resource.getrlimit(resource.RLIMIT_AS)
