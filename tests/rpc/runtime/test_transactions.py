@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import contextvars
+import gc
 import sqlite3
 import sys
 import threading
@@ -14,7 +16,7 @@ from starlette.types import Message
 
 import liferaft
 from liferaft.http import Gateway
-from liferaft.rpc.runtime.transactions import ENTRIES_MAX, REFERENCES_MAX, has_open_transaction
+from liferaft.rpc.runtime.transactions import ENTRIES_MAX, PausedCode, TransactionSearch
 from liferaft.rpc.runtime.turns import BlockingItems, Turn, TurnQueue
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.runtime import test_turns
@@ -28,6 +30,10 @@ def new_database() -> sqlite3.Connection:
     database = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
     database.execute("CREATE TABLE orders (id)")
     return database
+
+
+def has_open_transaction(implementation: object, variables: list[Any]) -> bool:
+    return TransactionSearch(implementation).has_open_transaction(PausedCode(variables))
 
 
 class Shop:
@@ -175,14 +181,26 @@ async def test_the_gateway_keeps_the_object_until_the_client_leaves(
     assert 1 == shop.count()
 
 
-def test_a_blocking_iterator_asks_for_a_transaction_on_its_own_thread(shop: Shop) -> None:
+def test_a_call_waits_for_a_transaction_until_its_iterator_is_closed(shop: Shop) -> None:
     queue = TurnQueue(shop)
-    items = BlockingItems(shop.export(), Turn(queue, Interface.of(Shop).methods["export"]))
+    methods = Interface.of(Shop).methods
+    items = BlockingItems(shop.export(), Turn(queue, methods["export"]))
+    other = Turn(queue, methods["count"])
 
     next(items)
-    assert queue.holder is not None
+    assert not other.hold("call")
+    assert methods["export"] is queue.running
     items.close()
-    assert queue.holder is None
+    assert other is queue.holder
+
+
+@pytest.mark.parametrize("method", ["export", "aexport"])
+async def test_a_stream_that_no_other_call_meets_needs_no_search(
+    shop: Shop, method: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(TransactionSearch, "has_open_transaction")
+    async with served(shop) as stub:
+        assert 100 == len([block async for block in getattr(stub, method)()])
 
 
 class Service:
@@ -272,13 +290,44 @@ def test_an_installed_application_is_searched(monkeypatch: pytest.MonkeyPatch) -
     assert has_open_transaction(Service(), [])
 
 
-def test_a_large_module_does_not_hide_the_connection_of_the_object() -> None:
+def test_no_amount_of_data_hides_a_connection() -> None:
     service: Any = Service()
-    service.package = types.ModuleType("shop")
-    vars(service.package).update({f"name{number}": number for number in range(REFERENCES_MAX)})
-    service.repository = [[[Service()]]]
+    service.rows = [[0] * 60 for _ in range(1_000)]
+    service.tenants = {number: types.SimpleNamespace() for number in range(1_000)}
+    service.tenants[999].repository = [[[Service()]]]
 
     assert has_open_transaction(service, [])
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def connect(): return held",
+        "def connect(connection=held): return connection\ndel held",
+        "def connect(*, connection=held): return connection\ndel held",
+        "connect = (lambda connection: lambda: connection)(held)\ndel held",
+        "class Base: connection = held\nclass connect(Base): pass\ndel held, Base",
+    ],
+)
+def test_a_connection_is_found_behind_an_imported_name(source: str) -> None:
+    names: dict[str, Any] = {"__name__": "database", "held": Service()}
+    exec(source, names)  # noqa: S102
+
+    assert has_open_transaction(Service(), [names["connect"]])
+
+
+def test_the_globals_of_a_library_are_not_searched() -> None:
+    names: dict[str, Any] = {"__name__": "library", "__file__": "/site-packages/library.py"}
+    names["held"] = Service()
+
+    assert not has_open_transaction(Service(), [eval("lambda: held", names)])  # noqa: S307
+
+
+def test_a_connection_in_a_context_variable_is_found() -> None:
+    context = contextvars.Context()
+    context.run(contextvars.ContextVar[Service]("connection").set, Service())
+
+    assert context.run(has_open_transaction, Service(), [])
 
 
 @pytest.mark.parametrize(
@@ -319,24 +368,63 @@ def test_the_search_runs_no_code_of_the_application() -> None:
     assert not has_open_transaction(Service(), [rows, record, lazy])
 
 
-def test_the_search_leaves_out_large_data() -> None:
-    assert not has_open_transaction(Service(), [[Service()] * (ENTRIES_MAX + 1)])
-    assert not has_open_transaction(Service(), [*range(REFERENCES_MAX), Service()])
+def test_a_call_searches_a_large_collection_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    def get_referents(each: object) -> list[Any]:
+        visits.append(each is service.rows)
+        return gc.get_referents(each)
+
+    visits: list[bool] = []
+    service: Any = Service()
+    service.rows = [0] * (ENTRIES_MAX + 1)
+    collector = types.SimpleNamespace(get_referents=get_referents)
+    monkeypatch.setattr("liferaft.rpc.runtime.transactions.gc", collector)
+    search = TransactionSearch(service)
+
+    for _ in range(3):
+        assert not search.has_open_transaction(PausedCode([]))
+
+    assert 1 == sum(visits)
 
 
-async def test_a_method_that_waits_for_an_item_keeps_a_connection_of_another_module() -> None:
-    hidden = [new_database()] * (ENTRIES_MAX + 1)
+def test_a_later_search_asks_the_connections_of_a_large_collection() -> None:
+    service: Any = Service()
+    search = TransactionSearch(service)
+    with contextlib.closing(new_database()) as database:
+        service.pool = [database] * (ENTRIES_MAX + 1)
+        assert not search.has_open_transaction(PausedCode([]))
+        assert not search.has_open_transaction(PausedCode([]))
+
+        database.execute("BEGIN")
+
+        assert search.has_open_transaction(PausedCode([]))
+
+
+def test_a_later_search_finds_a_new_global_connection_of_a_large_module() -> None:
+    service: Any = Service()
+    service.package = types.ModuleType("shop")
+    vars(service.package).update({f"name{number}": number for number in range(ENTRIES_MAX)})
+    search = TransactionSearch(service)
+    assert not search.has_open_transaction(PausedCode([]))
+
+    service.package.connection = Service()
+
+    assert search.has_open_transaction(PausedCode([]))
+
+
+async def test_a_method_that_waits_for_an_item_keeps_the_connection_in_its_variable() -> None:
+    hidden = asyncio.Future[sqlite3.Connection]()  # The search does not look into it.
+    hidden.set_result(new_database())
 
     class Importer:
         async def load(self, rows: AsyncIterator[int]) -> None:
-            database = hidden[0]
+            database = hidden.result()
             database.execute("BEGIN")
             has_begun.set()
             await anext(rows)
             database.execute("ROLLBACK")
 
         async def order(self) -> AsyncIterator[None]:
-            hidden[0].execute("INSERT INTO orders VALUES (1)")
+            hidden.result().execute("INSERT INTO orders VALUES (1)")
             yield
 
     async def rows() -> AsyncIterator[int]:
@@ -347,12 +435,12 @@ async def test_a_method_that_waits_for_an_item_keeps_a_connection_of_another_mod
 
     has_begun = asyncio.Event()
     orders: list[asyncio.Future[None]] = []
-    with contextlib.closing(hidden[0]):
+    with contextlib.closing(hidden.result()):
         async with served(Importer()) as stub:
             await stub.load(rows())
             await orders[0]
 
-        assert [(1,)] == hidden[0].execute("SELECT * FROM orders").fetchall()
+        assert [(1,)] == hidden.result().execute("SELECT * FROM orders").fetchall()
 
 
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ from liferaft.rpc.runtime.threads import (
     as_failure,
     call_on_loop,
 )
+from liferaft.rpc.runtime.transactions import PausedCode
 from liferaft.rpc.runtime.turns import BlockingItems, ItemsInTurns, Turn
 from liferaft.rpc.runtime.workers import CALL, Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
@@ -93,8 +94,8 @@ class StreamReader(AsyncIterator[Any]):
         turn: Turn | None = None,
     ) -> None:
         self.turn: Final = turn
-        self.is_read_by_method = False
-        """Whether a blocking method waits for the next item; see `Turn.may_pause`."""
+        self.blocked_method: PausedCode | None = None
+        """The blocking method that waits for the next item; see `Turn.waiting_code`."""
         self._receiver = receiver
         self._decode = decode
         self._progress = progress
@@ -108,8 +109,8 @@ class StreamReader(AsyncIterator[Any]):
             if self._receiver.is_closed or self._receiver.is_at_end or self._is_over():
                 raise StopAsyncIteration
             turn = self.turn
-            if turn is not None and (self.is_read_by_method or turn.may_pause(is_blocking=False)):
-                await turn.pause_during(self._progress.wait)
+            if turn and (code := self.blocked_method or turn.waiting_code(is_blocking=False)):
+                await turn.pause_during(self._progress.wait, code)
             else:
                 await self._progress.wait()
         return self._take()
@@ -581,9 +582,13 @@ class BlockingReader(_BlockingItems):
 
     def __next__(self) -> Any:
         """See the base class."""
-        if not self._items and (turn := self._stream.turn) is not None:
-            self._stream.is_read_by_method = turn.may_pause(is_blocking=True)
-        return super().__next__()
+        if self._items or (turn := self._stream.turn) is None:
+            return super().__next__()
+        self._stream.blocked_method = turn.waiting_code(is_blocking=True)
+        try:
+            return super().__next__()
+        finally:
+            self._stream.blocked_method = None  # It would keep the method's variables alive.
 
     def __aiter__(self) -> StreamReader:
         """Support `async for`, in case the method is an `async def` inside a plain decorator."""
@@ -684,7 +689,7 @@ class _ReadAhead(AsyncIterator[Any]):
                 count += 1
                 if clock() >= until:
                     break
-            self._items.check()
+            self._items.pause()
         except BaseException as error:  # noqa: BLE001 - any exception is the outcome of the call
             return as_failure(error)
         return None

@@ -1,36 +1,35 @@
-"""Finds out whether a call that is about to pause has an open database transaction.
+"""Finds out whether a call that has paused has an open database transaction.
 
 The calls of a serial object share its connections. A call that ran during the pause would join the
-transaction, and a later rollback would undo writes that this call has acknowledged. So the pausing
-call keeps the object instead; see `turns`.
+transaction, and a later rollback would undo writes that this call has acknowledged. So no other
+call runs during such a pause; see `turns`.
 
-Python has no list of open connections. This module follows the references of the object, of the
-pausing code and of the application's modules, the nearest first. A wrong "yes" makes other calls
-wait, but loses nothing. So a connection that cannot report its state counts as in a transaction.
+Python has no list of open connections. This module follows the references of the paused code, of
+the object and of the application's modules. The search has no limit, because data could then hide
+a connection. A wrong "yes" makes other calls wait, but loses nothing. So a connection that cannot
+report its state counts as in a transaction.
 """
 
+import contextvars
 import enum
 import functools
 import gc
 import inspect
-import itertools
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, cast
 
 from liferaft.rpc.context.django import is_in_transaction
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 
-REFERENCES_MAX: Final = 5_000
-"""One search follows at most this many references."""
-
 ENTRIES_MAX: Final = 200
-"""A larger collection is taken for data, and is not searched."""
+"""A larger collection is searched only once for each call."""
 
-_PLAIN: Final = (str, bytes, int, float, type(None), FunctionType, FrameType)
+_PLAIN: Final = (str, bytes, int, float, type(None), FrameType)
 _COLLECTIONS: Final = (dict, list, tuple, set, frozenset, deque)
+_NO_NAMES: Final[Mapping[str, Any]] = {}
 _STATES: Final = ("in_transaction", "is_in_transaction")
 _OTHER_DRIVERS: Final = ("asyncpg", "apsw")  # They lack the `apilevel` of PEP 249.
 
@@ -41,49 +40,95 @@ _PACKAGES_NOT_SEARCHED: Final = ("liferaft", "asyncio", "logging", "typing", "dj
 class _Kind(enum.Enum):
     CONNECTION = enum.auto()
     COLLECTION = enum.auto()
-    NAMESPACE = enum.auto()
+    CODE = enum.auto()
     OTHER = enum.auto()
 
 
-def has_open_transaction(implementation: object, variables: Iterable[object]) -> bool:
-    """Return whether an object, or its code with these `variables`, may be inside a transaction.
+class PausedCode:
+    """A method or a stream at the moment when it waits.
 
-    A suspended generator stands for its own variables. Call this on the thread of the code, because
-    some libraries have a transaction for each thread.
+    Create it on the code's thread, because Django has a transaction for each thread. A suspended
+    generator in `variables` stands for its own variables.
     """
-    if not _is_driver_loaded(len(sys.modules)):
-        return False
-    cls = type(implementation)
-    attributes = gc.get_referents(implementation)
-    # Each search has its own limit, so that the object's data cannot hide a global connection, and
-    # large modules cannot hide the object's own.
-    near = _connections(implementation, [*variables, *attributes], enters_namespaces=False)
-    namespaces = [*cls.__mro__, sys.modules.get(cls.__module__)]
-    far = _connections(implementation, [*namespaces, *attributes], enters_namespaces=True)
-    return is_in_transaction() or any(map(_reports_transaction, itertools.chain(near, far)))
+
+    def __init__(self, variables: list[object]) -> None:
+        self.variables: Final = [*variables, contextvars.copy_context()]
+        self.is_in_transaction: bool | None = is_in_transaction() or None
+        """None until it is known."""
 
 
-def _connections(
-    implementation: object, found: list[Any], *, enters_namespaces: bool
-) -> Iterator[Any]:
-    """Yield the connections that can be reached from `found`."""
-    own_package = type(implementation).__module__.partition(".")[0]
-    seen = {id(implementation)}  # It may offer `commit` and `cursor` to its own clients.
-    for each in itertools.islice(found, REFERENCES_MAX):  # The list grows meanwhile.
-        cls: type = type(each)  # `isinstance` would evaluate a lazy proxy.
-        kind = _kind_of(cls)
-        if kind is None or id(each) in seen:
-            continue
-        seen.add(id(each))
-        if kind is _Kind.CONNECTION:
-            yield each
-        if len(found) >= REFERENCES_MAX:
-            continue
-        if kind is _Kind.NAMESPACE:
-            if enters_namespaces and _is_of_application(each, own_package):
-                found += _names_in(each).values()
-        elif kind is not _Kind.COLLECTION or _length_of(each) <= ENTRIES_MAX:
-            found += gc.get_referents(each)
+class TransactionSearch:
+    """The searches for one call of an object, one for each pause. Any thread may make them.
+
+    A stream pauses often, and an object can hold much data. So each large collection is searched
+    only once. Later searches ask the connections that it has led to.
+    """
+
+    def __init__(self, implementation: object) -> None:
+        self._implementation = implementation
+        self._own_package = type(implementation).__module__.partition(".")[0]
+        self._connections: list[object] = []
+        self._large: dict[int, object] = {}  # It keeps each id in use.
+
+    def has_open_transaction(self, code: PausedCode) -> bool:
+        """Return whether the code may be inside a transaction."""
+        if code.is_in_transaction is None:
+            code.is_in_transaction = _is_driver_loaded(len(sys.modules)) and (
+                any(map(_reports_transaction, self._connections))
+                or any(map(_reports_transaction, self._search(code.variables)))
+            )
+        return code.is_in_transaction
+
+    def _search(self, variables: list[object]) -> list[object]:
+        """Return the connections that can be reached, and those of earlier searches."""
+        found: list[Any] = [*variables, *self._connections, type(self._implementation)]
+        found += gc.get_referents(self._implementation)
+        seen = {id(self._implementation)}  # It may offer `commit` and `cursor` to its own clients.
+        connections = []
+        large = {}
+        for each in found:  # The list grows meanwhile.
+            cls: type = type(each)  # `isinstance` would evaluate a lazy proxy.
+            kind = _kind_of(cls)
+            if kind is None or id(each) in seen:
+                continue
+            seen.add(id(each))
+            if kind is _Kind.CONNECTION:
+                connections.append(each)
+            elif kind is _Kind.COLLECTION and _length_of(each) > ENTRIES_MAX:
+                large[id(each)] = each
+                if id(each) in self._large:
+                    continue
+            if kind is _Kind.CODE:
+                found += self._contents_of(each, seen)
+            else:
+                found += gc.get_referents(each)
+        self._connections = connections
+        self._large = large
+        return connections
+
+    def _contents_of(self, code: Any, seen: set[int]) -> list[object]:
+        """Return what a function, a class or a module holds, without the names of libraries."""
+        contents: list[object] = []
+        if type(code) is FunctionType:
+            names: Mapping[str, Any] = code.__globals__
+            contents += (code.__closure__, code.__defaults__, code.__kwdefaults__)
+        elif issubclass(type(code), type):
+            names = _names_in(sys.modules.get(_module_of(code)))
+            if self._is_of_application(names):
+                contents += (*_names_in(code).values(), *code.__bases__)
+        else:
+            names = _names_in(code)
+        if id(names) not in seen and self._is_of_application(names):
+            seen.add(id(names))
+            contents += names.values()
+        return contents
+
+    def _is_of_application(self, names: Mapping[str, Any]) -> bool:
+        """Return whether the module with these names is neither Python's nor another library's."""
+        package = str(names.get("__name__")).partition(".")[0]
+        if package in sys.stdlib_module_names or package == "liferaft":
+            return False
+        return package == self._own_package or "-packages" not in str(names.get("__file__"))
 
 
 def variables_of_caller() -> list[object]:
@@ -118,7 +163,7 @@ def _names_in(namespace: object) -> Mapping[str, Any]:
     """Return the `__dict__` of a class or a module. `vars` would execute a lazy module."""
     if issubclass(type(namespace), ModuleType):
         return cast("dict[str, Any]", object.__getattribute__(namespace, "__dict__"))
-    return vars(namespace) if issubclass(type(namespace), type) else {}
+    return vars(namespace) if issubclass(type(namespace), type) else _NO_NAMES
 
 
 def _module_of(cls: type) -> str:
@@ -126,24 +171,16 @@ def _module_of(cls: type) -> str:
 
 
 def _length_of(collection: Any) -> int:
-    base = next(each for each in _COLLECTIONS if issubclass(type(collection), each))
-    return base.__len__(collection)
-
-
-def _is_of_application(namespace: Any, own_package: str) -> bool:
-    """Return whether a class or a module is neither Python's nor that of another library."""
-    is_class = issubclass(type(namespace), type)
-    names = _names_in(sys.modules.get(_module_of(namespace)) if is_class else namespace)
-    package = str(names.get("__name__")).partition(".")[0]
-    if package in sys.stdlib_module_names or package == "liferaft":
-        return False
-    return package == own_package or "-packages" not in str(names.get("__file__"))
+    for base in _COLLECTIONS:
+        if issubclass(type(collection), base):
+            break
+    return base.__len__(collection)  # That of a subclass is the application's code.
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)
 def _kind_of(cls: type) -> _Kind | None:
-    if issubclass(cls, type | ModuleType):
-        return _Kind.NAMESPACE
+    if issubclass(cls, type | ModuleType | FunctionType):
+        return _Kind.CODE
     if issubclass(cls, _PLAIN) or _module_of(cls).partition(".")[0] in _PACKAGES_NOT_SEARCHED:
         return None
     if issubclass(cls, _COLLECTIONS):

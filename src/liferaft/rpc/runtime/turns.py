@@ -21,8 +21,15 @@ from typing import Any, Final, TypeVar
 
 from liferaft.errors import InterfaceError
 from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
-from liferaft.rpc.runtime.threads import Start, call_on_loop, close_iterator, complete, do_nothing
-from liferaft.rpc.runtime.transactions import has_open_transaction, variables_of_caller
+from liferaft.rpc.runtime.threads import (
+    Start,
+    ThreadIterator,
+    call_on_loop,
+    close_iterator,
+    complete,
+    do_nothing,
+)
+from liferaft.rpc.runtime.transactions import PausedCode, TransactionSearch, variables_of_caller
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.system.operating_system import after_fork
 
@@ -101,7 +108,8 @@ class TurnQueue:
 
     `waiting` has the turns in order of arrival, each with the functions to call when it gets the
     object. `reader` is a method that has begun, and waits for an item of an argument stream. Only
-    streams may run until it has ended, because it may be reading one of them.
+    streams may run until it has ended, because it may be reading one of them. `paused` is the call
+    whose code was suspended last. No other call may run if that code has an open transaction.
 
     Invariant: if there is no `holder`, no waiting turn is allowed to run.
     """
@@ -111,20 +119,33 @@ class TurnQueue:
         self.lock: Final = threading.RLock()
         self.holder: Turn | None = None
         self.reader: Turn | None = None
+        self.paused: Turn | None = None
         self.waiting: Final[OrderedDict[Turn, dict[Hashable, Callable[[], object]]]] = OrderedDict()
         self.implementation: Final = implementation  # No other object must get its id.
         self.is_bypassed = False
         self._warned_at: dict[str, float] = {}
 
     @property
+    def occupant(self) -> "Turn | None":
+        """The call for which the other calls wait."""
+        return self.reader or self.holder or (self.paused if self.waiting else None)
+
+    @property
     def running(self) -> MethodSignature | None:
-        """The method for which the other calls wait."""
-        turn = self.reader or self.holder
+        """The method of `occupant`."""
+        turn = self.occupant
         return None if turn is None else turn.method
 
     def allows(self, turn: "Turn") -> bool:
         """Return whether a turn may take the object when there is no holder."""
-        return self.reader is None or self.reader is turn or turn.gives_stream
+        if self.reader is not None and self.reader is not turn and not turn.gives_stream:
+            return False
+        if self.paused is not None and self.paused is not turn:
+            # Search only now, so that a stream pays nothing while it has the object to itself.
+            if self.paused.has_open_transaction():
+                return False
+            self.paused = None
+        return True
 
     def pass_on(self) -> None:
         """Give the object to the first turn that may run."""
@@ -176,6 +197,8 @@ class Turn:
     """The task in which the method runs. `thread` is the same for a method with a stream."""
     thread: threading.Thread | None = None
     _last: Future[Any] | None = None
+    _code: PausedCode | None = None
+    _search: TransactionSearch | None = None
 
     def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
         self.queue: Final = queue
@@ -200,7 +223,7 @@ class Turn:
         queue = self.queue
         with queue.lock:
             self._keys.add(key)
-            if queue.holder is None and (queue.reader is None or queue.allows(self)):
+            if queue.holder is None and (not (queue.reader or queue.paused) or queue.allows(self)):
                 queue.holder = self
             if queue.holder is not self:
                 queue.waiting.setdefault(self, {})[key] = start or do_nothing
@@ -250,12 +273,34 @@ class Turn:
             await self.insist(key)
             raise
 
-    async def pause_during(self, wait: Callable[[], Any]) -> None:
-        """Let others use the object while the call waits for an item of an argument stream."""
+    def pause(self, items: object) -> None:
+        """Record that the call's iterator is suspended. Call it on its thread, during a hold."""
+        self._code = PausedCode([items])
+        self.queue.paused = self
+
+    def end_pause(self) -> None:
+        """Record that the call's code is no longer suspended."""
+        queue = self.queue
+        with queue.lock:
+            self._code = None
+            if queue.paused is self:
+                queue.paused = None
+                if queue.holder is None:
+                    queue.pass_on()
+
+    def has_open_transaction(self) -> bool:
+        """Return whether the call's suspended code may be inside a transaction."""
+        self._search = self._search or TransactionSearch(self.queue.implementation)
+        return self._code is not None and self._search.has_open_transaction(self._code)
+
+    async def pause_during(self, wait: Callable[[], Any], code: PausedCode) -> None:
+        """Let others use the object while `code` waits for an item of an argument stream."""
         queue = self.queue
         key = object()
         with queue.lock:
             if queue.holder is self:
+                self._code = code
+                queue.paused = self
                 if not self.gives_stream:
                     queue.reader = self
                 queue.pass_on()
@@ -265,6 +310,7 @@ class Turn:
             try:
                 await self.insist(key)
             finally:
+                self.end_pause()
                 self.release(key)
 
     def submit(self, start: Start, function: Callable[[], ResultT]) -> Future[ResultT]:
@@ -289,8 +335,8 @@ class Turn:
         self.thread = threading.current_thread()
         return function()
 
-    def may_pause(self, *, is_blocking: bool) -> bool:
-        """Return whether other calls may run while the calling code waits for an argument's item.
+    def waiting_code(self, *, is_blocking: bool) -> PausedCode | None:
+        """Return the calling code, which waits for an argument's item, if it is the method's own.
 
         If the method has passed its stream to another thread or task, the method may be running.
         """
@@ -298,18 +344,14 @@ class Turn:
             is_method = threading.current_thread() is self.thread
         else:
             is_method = asyncio.current_task() is self.task
-        return is_method and not self.has_open_transaction(variables_of_caller())
-
-    def has_open_transaction(self, variables: Iterable[object]) -> bool:
-        """See `transactions.has_open_transaction`."""
-        return has_open_transaction(self.queue.implementation, variables)
+        return PausedCode(variables_of_caller()) if is_method else None
 
 
 class BlockingItems(Iterator[Any]):
-    """A blocking iterator that keeps its serial object from one turn to the next in a transaction.
+    """A blocking iterator that tells the queue of its serial object when it is suspended.
 
     Use it on the object's thread, and always close it. After one or more items of `unchecked`,
-    call `check`; `next` does both.
+    call `pause`; `next` does both.
     """
 
     def __init__(self, items: Iterable[Any], turn: Turn | None) -> None:
@@ -319,27 +361,23 @@ class BlockingItems(Iterator[Any]):
     def __next__(self) -> Any:
         """Return the next item."""
         item = next(self.unchecked)
-        self.check()
+        self.pause()
         return item
 
-    def check(self) -> None:
-        """Hold the object if a transaction is open, and release it otherwise."""
-        if (turn := self._turn) is None:
-            return
-        if turn.has_open_transaction([self.unchecked]):
-            turn.hold(self)
-        else:
-            turn.release(self)
+    def pause(self) -> None:
+        """See `Turn.pause`."""
+        if self._turn is not None:
+            self._turn.pause(self.unchecked)
 
     def close(self) -> None:
         """Close the iterator, which ends its transaction."""
         close_iterator(self.unchecked)
         if self._turn is not None:
-            self._turn.release(self)
+            self._turn.end_pause()
 
 
 class ItemsInTurns(AsyncIterator[Any]):
-    """Holds a serial object while an iterator computes an item, has a transaction, or is closed.
+    """Holds a serial object while an iterator computes an item or is closed.
 
     The item is encoded before the object is released, because the next call may change it. Always
     close this iterator after its first item.
@@ -349,41 +387,26 @@ class ItemsInTurns(AsyncIterator[Any]):
         self._items = items
         self._turn = turn
         self._encode = encode
-        self._is_running = False
-        self._is_pause_due = False
 
     async def __anext__(self) -> Any:
         """Return the next item, encoded."""
-        self._is_running = True
+        turn = self._turn
         try:
-            if not self._turn.hold(self):
-                await self._turn.take(self)
+            if not turn.hold(self):
+                await turn.take(self)
             item = await anext(self._items)
+            if not isinstance(self._items, ThreadIterator):  # That one pauses on its own thread.
+                turn.pause(self._items)
             try:
-                encoded = self._encode(item)
+                return self._encode(item)
             except Exception:
                 await self.aclose()  # The garbage collector would close it during another call.
                 raise
-        except BaseException:
-            self._turn.release(self)
-            raise
-        self._is_running = False
-        if self._turn.queue.waiting:
-            self._pause()
-        elif not self._is_pause_due:
-            # The search for a transaction takes longer than an item, so do it once for a burst.
-            self._is_pause_due = True
-            asyncio.get_running_loop().call_soon(self._pause)
-        return encoded
-
-    def _pause(self) -> None:
-        self._is_pause_due = False
-        if not self._is_running and not self._turn.has_open_transaction([self._items]):
-            self._turn.release(self)
+        finally:
+            turn.release(self)
 
     async def aclose(self) -> None:
-        """Close the iterator."""
-        self._is_running = True
+        """Close the iterator, which ends its transaction."""
         try:
             if (close := getattr(self._items, "aclose", None)) is not None:
                 try:
@@ -391,4 +414,5 @@ class ItemsInTurns(AsyncIterator[Any]):
                 finally:
                     await close()
         finally:
+            self._turn.end_pause()
             self._turn.release(self)

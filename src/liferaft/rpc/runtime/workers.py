@@ -206,7 +206,7 @@ class Workers:
     def occupants(self) -> list[Job]:
         """Return the jobs that hold a thread now, or the whole of a serial object."""
         if (queue := self.queue) is not None:
-            turn = queue.reader or queue.holder
+            turn = queue.occupant
             return [job for job in (*self._jobs, *self._parts.values()) if job.turn is turn][:1]
         found = [job for part, job in self._parts.items() if part.running()]
         found += [
