@@ -170,12 +170,13 @@ class SerialRoute(Route):
     async def call(self, arguments: tuple[Any, ...]) -> Any:
         """See `Route`. The result is encoded here, before the next call can change it."""
         turn = Turn(self._queue, self.method)
+        turn.loop = asyncio.get_running_loop()
         try:
             try:
                 async with asyncio.timeout(time_left()):
                     await turn.take(self)
             except TimeoutError:
-                self._queue.warn(turn, asyncio.get_running_loop().time())
+                self._queue.warn(turn, turn.loop.time())
                 raise _QueuedTooLong(QUEUED_TOO_LONG) from None
             thread = CallThread(functools.partial(turn.submit, self._threads.start))
             result = await self._run(arguments, thread, lambda items: BlockingItems(items, turn))
@@ -183,7 +184,7 @@ class SerialRoute(Route):
                 items = ItemsInTurns(aiter(result), turn, self._freeze)
                 # The method may have opened a transaction, so keep the object for the first item.
                 turn.hold(_FIRST_ITEM)
-                asyncio.get_running_loop().call_soon(turn.release, _FIRST_ITEM)
+                turn.loop.call_soon(turn.release, _FIRST_ITEM)
                 return items
             return self._freeze(result)
         finally:

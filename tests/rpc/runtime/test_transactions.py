@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import contextvars
+import dataclasses
 import gc
 import sqlite3
 import sys
 import threading
 import types
+import weakref
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -58,6 +60,34 @@ class Shop:
 
     def count(self) -> int:
         return int(self._database.execute("SELECT count(*) FROM orders").fetchone()[0])
+
+    def insert(self) -> None:
+        self._database.execute("INSERT INTO orders VALUES (1)")
+
+    def blocks(self) -> Iterator[bytes]:
+        yield from [bytes(100_000)] * 100
+
+    def export_invalid(self) -> Iterator[int]:
+        with self._rolled_back():
+            self.is_exporting.set()
+            self.may_export.wait()
+            yield object()  # type: ignore[misc]
+
+    def export_failing(self) -> AsyncIterator[int]:
+        shop = self
+
+        class Rows(AsyncIterator[int]):
+            async def __anext__(self) -> int:
+                self.stack = contextlib.ExitStack()
+                self.stack.enter_context(shop._rolled_back())
+                shop.is_exporting.set()
+                await asyncio.to_thread(shop.may_export.wait)
+                raise KeyError
+
+            async def aclose(self) -> None:
+                self.stack.close()
+
+        return Rows()
 
     def export(self) -> Iterator[bytes]:
         with self._rolled_back():
@@ -181,17 +211,53 @@ async def test_the_gateway_keeps_the_object_until_the_client_leaves(
     assert 1 == shop.count()
 
 
-def test_a_call_waits_for_a_transaction_until_its_iterator_is_closed(shop: Shop) -> None:
+async def test_a_call_waits_for_a_transaction_until_its_iterator_is_closed(shop: Shop) -> None:
     queue = TurnQueue(shop)
     methods = Interface.of(Shop).methods
-    items = BlockingItems(shop.export(), Turn(queue, methods["export"]))
+    turn = Turn(queue, methods["export"])
+    turn.loop = asyncio.get_running_loop()
+    items = BlockingItems(shop.export(), turn)
     other = Turn(queue, methods["count"])
 
     next(items)
+    assert queue.running is None
     assert not other.hold("call")
     assert methods["export"] is queue.running
     items.close()
     assert other is queue.holder
+
+
+async def test_a_call_runs_when_other_code_has_ended_the_transaction(shop: Shop) -> None:
+    async with served(shop) as stub:
+        stream = stub.blocks()
+        shop._database.execute("BEGIN")
+        await anext(stream)
+        count = asyncio.ensure_future(stub.count())
+        await asyncio.wait([count], timeout=5 * JOIN_TIME)
+        assert not count.done()
+
+        shop._database.execute("COMMIT")
+
+        assert 0 == await count
+        await stream.aclose()
+
+
+@pytest.mark.parametrize("method", ["export_invalid", "export_failing"])
+async def test_the_rollback_after_an_error_leaves_another_write_alone(
+    shop: Shop, method: str
+) -> None:
+    async with served(shop) as stub:
+        first = asyncio.ensure_future(anext(getattr(stub, method)()))
+        await asyncio.to_thread(shop.is_exporting.wait)
+        order = asyncio.ensure_future(stub.insert())
+        await asyncio.wait([order], timeout=JOIN_TIME)
+        shop.may_export.set()
+        with pytest.raises(liferaft.LiferaftError):
+            await first
+        await order
+        await asyncio.to_thread(shop.has_rolled_back.wait)
+
+    assert 1 == shop.count()
 
 
 @pytest.mark.parametrize("method", ["export", "aexport"])
@@ -250,6 +316,23 @@ def test_a_connection_is_found(place: str, monkeypatch: pytest.MonkeyPatch) -> N
         database.execute("BEGIN")
         assert has_open_transaction(service, variables)
         variables.clear()
+
+
+async def test_a_method_frees_its_variables_after_it_has_read_a_stream() -> None:
+    class Reader:
+        def read(self, rows: Iterator[int]) -> None:
+            variable = Reader()
+            weakref.finalize(variable, is_freed.set)
+            next(rows)
+
+    is_freed = threading.Event()
+    gc.disable()
+    try:
+        async with served(Reader()) as stub:
+            await stub.read([1])
+            assert is_freed.is_set()
+    finally:
+        gc.enable()
 
 
 def test_a_closed_connection_has_no_transaction() -> None:
@@ -368,22 +451,63 @@ def test_the_search_runs_no_code_of_the_application() -> None:
     assert not has_open_transaction(Service(), [rows, record, lazy])
 
 
-def test_a_call_searches_a_large_collection_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    def get_referents(each: object) -> list[Any]:
-        visits.append(each is service.rows)
+@dataclasses.dataclass
+class Collector:
+    """A `gc` that lists only `objects`, and counts the slow steps."""
+
+    data: list[int] = dataclasses.field(default_factory=lambda: [0] * (ENTRIES_MAX + 1))
+    objects: list[object] = dataclasses.field(default_factory=list)
+    listings: int = 0
+    reads_of_data: int = 0
+
+    def get_objects(self) -> list[object]:
+        self.listings += 1
+        return self.objects
+
+    def get_referents(self, each: object) -> list[Any]:
+        self.reads_of_data += each is self.data
         return gc.get_referents(each)
 
-    visits: list[bool] = []
-    service: Any = Service()
-    service.rows = [0] * (ENTRIES_MAX + 1)
-    collector = types.SimpleNamespace(get_referents=get_referents)
+
+@pytest.fixture
+def collector(monkeypatch: pytest.MonkeyPatch) -> Collector:
+    collector = Collector()
     monkeypatch.setattr("liferaft.rpc.runtime.transactions.gc", collector)
-    search = TransactionSearch(service)
+    return collector
+
+
+@pytest.mark.parametrize("unrelated_transactions", [0, 1])
+def test_a_call_makes_each_slow_step_at_most_once(
+    collector: Collector, unrelated_transactions: int
+) -> None:
+    collector.objects += [Service()] * unrelated_transactions
+    turn = Turn(TurnQueue(object()), Interface.of(Shop).methods["export"])
 
     for _ in range(3):
-        assert not search.has_open_transaction(PausedCode([]))
+        turn.pause(iter(collector.data))
+        assert not turn.has_open_transaction()
 
-    assert 1 == sum(visits)
+    assert 1 == collector.listings
+    assert unrelated_transactions == collector.reads_of_data
+
+
+def test_a_connection_that_the_collector_does_not_list_is_found(
+    collector: Collector, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.rpc.runtime.transactions._HAS_GC", 0)
+
+    assert has_open_transaction(object(), [[*collector.data, Service()]])
+
+
+def test_a_search_that_fails_is_logged_once_and_counts_as_a_transaction(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.rpc.runtime.transactions.gc", None)
+    search = TransactionSearch(Service())
+
+    assert search.has_open_transaction(PausedCode([]))
+    assert search.has_open_transaction(PausedCode([]))
+    assert 1 == len(caplog.records)
 
 
 def test_a_later_search_asks_the_connections_of_a_large_collection() -> None:
@@ -400,7 +524,7 @@ def test_a_later_search_asks_the_connections_of_a_large_collection() -> None:
 
 
 def test_a_later_search_finds_a_new_global_connection_of_a_large_module() -> None:
-    service: Any = Service()
+    service: Any = types.SimpleNamespace()
     service.package = types.ModuleType("shop")
     vars(service.package).update({f"name{number}": number for number in range(ENTRIES_MAX)})
     search = TransactionSearch(service)

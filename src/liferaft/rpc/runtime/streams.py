@@ -610,6 +610,8 @@ async def run_streaming(
 ) -> None:
     """Call a method that returns a stream, and send the stream, as the task of `job`."""
     cancellation.executing(job)
+    if job.turn is not None:
+        job.turn.loop = asyncio.get_running_loop()
     with contextlib.ExitStack() as stack:
 
         @functools.cache
@@ -628,7 +630,7 @@ async def run_streaming(
         if job.turn is not None:
             # Each item takes its own turn. The first does so before this release, because the
             # method may have opened a transaction.
-            asyncio.get_running_loop().call_soon(job.turn.release, CALL)
+            job.turn.loop.call_soon(job.turn.release, CALL)
         await streams.send_result(items)
 
 
@@ -689,9 +691,10 @@ class _ReadAhead(AsyncIterator[Any]):
                 count += 1
                 if clock() >= until:
                     break
-            self._items.pause()
         except BaseException as error:  # noqa: BLE001 - any exception is the outcome of the call
             return as_failure(error)
+        finally:
+            self._items.pause()  # After an invalid item, the generator is still suspended.
         return None
 
     def _arrived(self, item: msgspec.Raw) -> None:

@@ -4,10 +4,9 @@ The calls of a serial object share its connections. A call that ran during the p
 transaction, and a later rollback would undo writes that this call has acknowledged. So no other
 call runs during such a pause; see `turns`.
 
-Python has no list of open connections. This module follows the references of the paused code, of
-the object and of the application's modules. The search has no limit, because data could then hide
-a connection. A wrong "yes" makes other calls wait, but loses nothing. So a connection that cannot
-report its state counts as in a transaction.
+Python does not record who uses a connection. This module follows the references of the paused code,
+of the object and of the application's modules. A wrong "yes" makes other calls wait, but loses
+nothing. So a connection that cannot report its state counts as in a transaction.
 """
 
 import contextvars
@@ -15,6 +14,7 @@ import enum
 import functools
 import gc
 import inspect
+import logging
 import sys
 from collections import deque
 from collections.abc import Mapping
@@ -24,8 +24,15 @@ from typing import Any, Final, cast
 from liferaft.rpc.context.django import is_in_transaction
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 
+logger = logging.getLogger("liferaft.rpc")
+
+REFERENCES_MAX: Final = 5_000
+"""The quick search follows about this many references."""
+
 ENTRIES_MAX: Final = 200
-"""A larger collection is searched only once for each call."""
+"""The quick search leaves out a larger collection."""
+
+_HAS_GC: Final = 1 << 14  # Py_TPFLAGS_HAVE_GC: the garbage collector lists the instances.
 
 _PLAIN: Final = (str, bytes, int, float, type(None), FrameType)
 _COLLECTIONS: Final = (dict, list, tuple, set, frozenset, deque)
@@ -53,40 +60,63 @@ class PausedCode:
 
     def __init__(self, variables: list[object]) -> None:
         self.variables: Final = [*variables, contextvars.copy_context()]
-        self.is_in_transaction: bool | None = is_in_transaction() or None
-        """None until it is known."""
+        self.is_in_django_transaction: Final = is_in_transaction()
 
 
 class TransactionSearch:
-    """The searches for one call of an object, one for each pause. Any thread may make them.
+    """The searches for one call of an object. Any thread may make them, one at a time.
 
-    A stream pauses often, and an object can hold much data. So each large collection is searched
-    only once. Later searches ask the connections that it has led to.
+    A stream pauses often, and an object can hold much data. So there are three steps, and the two
+    slow ones are made at most once:
+
+    1. A quick search follows the nearest references. It decides unless it has left some out.
+    2. The garbage collector lists all connections of the process.
+    3. If one of them is in a transaction, a search without a limit finds those of the object.
     """
 
     def __init__(self, implementation: object) -> None:
         self._implementation = implementation
         self._own_package = type(implementation).__module__.partition(".")[0]
-        self._connections: list[object] = []
-        self._large: dict[int, object] = {}  # It keeps each id in use.
+        self._of_process: list[object] | None = None
+        self._of_object: list[object] | None = None
+        self._has_failed = False
 
     def has_open_transaction(self, code: PausedCode) -> bool:
         """Return whether the code may be inside a transaction."""
-        if code.is_in_transaction is None:
-            code.is_in_transaction = _is_driver_loaded(len(sys.modules)) and (
-                any(map(_reports_transaction, self._connections))
-                or any(map(_reports_transaction, self._search(code.variables)))
-            )
-        return code.is_in_transaction
+        if code.is_in_django_transaction or self._has_failed:
+            return True
+        try:
+            return bool(_drivers(len(sys.modules))) and self._finds_transaction(code.variables)
+        except Exception:
+            self._has_failed = True
+            logger.exception("the search for a transaction failed, so a stream keeps its object")
+            return True
 
-    def _search(self, variables: list[object]) -> list[object]:
-        """Return the connections that can be reached, and those of earlier searches."""
-        found: list[Any] = [*variables, *self._connections, type(self._implementation)]
-        found += gc.get_referents(self._implementation)
+    def _finds_transaction(self, variables: list[object]) -> bool:
+        near, is_complete = self._search(variables, is_quick=True)
+        if any(map(_reports_transaction, near)):
+            return True
+        if is_complete:
+            return False
+        if self._of_object is None:
+            if self._of_process is None:
+                self._of_process = _connections_of_process()
+            if self._of_process is not None and not any(
+                map(_reports_transaction, self._of_process)
+            ):
+                return False
+            self._of_process = None
+            self._of_object, _ = self._search(variables, is_quick=False)
+        return any(map(_reports_transaction, self._of_object))
+
+    def _search(self, variables: list[object], *, is_quick: bool) -> tuple[list[object], bool]:
+        """Return the connections that can be reached, and whether nothing was left out."""
+        found: list[Any] = [*variables, *gc.get_referents(self._implementation)]
+        found.append(type(self._implementation))
         seen = {id(self._implementation)}  # It may offer `commit` and `cursor` to its own clients.
         connections = []
-        large = {}
-        for each in found:  # The list grows meanwhile.
+        is_complete = True
+        for each in found:  # The list grows meanwhile, the nearest first.
             cls: type = type(each)  # `isinstance` would evaluate a lazy proxy.
             kind = _kind_of(cls)
             if kind is None or id(each) in seen:
@@ -94,17 +124,13 @@ class TransactionSearch:
             seen.add(id(each))
             if kind is _Kind.CONNECTION:
                 connections.append(each)
-            elif kind is _Kind.COLLECTION and _length_of(each) > ENTRIES_MAX:
-                large[id(each)] = each
-                if id(each) in self._large:
-                    continue
-            if kind is _Kind.CODE:
+            if is_quick and (len(found) > REFERENCES_MAX or _is_large(each, kind)):
+                is_complete = False
+            elif kind is _Kind.CODE:
                 found += self._contents_of(each, seen)
             else:
                 found += gc.get_referents(each)
-        self._connections = connections
-        self._large = large
-        return connections
+        return connections, is_complete
 
     def _contents_of(self, code: Any, seen: set[int]) -> list[object]:
         """Return what a function, a class or a module holds, without the names of libraries."""
@@ -148,15 +174,30 @@ def _is_own(frame: FrameType) -> bool:
 
 
 @functools.lru_cache(maxsize=1)
-def _is_driver_loaded(module_count: int) -> bool:
-    """Return whether the program can have a connection at all. Most need no search."""
+def _drivers(module_count: int) -> list[object]:
+    """Return the modules that can open a connection. A program without one needs no search."""
     del module_count  # It only ends the cache after an import.
-    modules = sys.modules.copy()
-    for names in map(_names_in, modules.values()):
+    drivers: list[object] = []
+    for name, module in sys.modules.copy().items():
+        names = _names_in(module)
         # A module that another thread is importing may yet define `apilevel`, as PEP 249 requires.
-        if "apilevel" in names or getattr(names.get("__spec__"), "_initializing", False):
-            return True
-    return not modules.keys().isdisjoint(_OTHER_DRIVERS)
+        is_importing = getattr(names.get("__spec__"), "_initializing", False)
+        if "apilevel" in names or is_importing or name in _OTHER_DRIVERS:
+            drivers.append(module)
+    return drivers
+
+
+def _connections_of_process() -> list[object] | None:
+    """Return all connections, or None if the garbage collector does not know those of a driver."""
+    for driver in _drivers(len(sys.modules)):
+        for each in list(_names_in(driver).values()):
+            is_connection = issubclass(type(each), type) and _kind_of(each) is _Kind.CONNECTION
+            if is_connection and not each.__flags__ & _HAS_GC:
+                return None
+    objects = gc.get_objects()
+    classes: set[type] = set(map(type, objects))
+    classes = {cls for cls in classes if _kind_of(cls) is _Kind.CONNECTION}
+    return [each for each in objects if type(each) in classes] if classes else []
 
 
 def _names_in(namespace: object) -> Mapping[str, Any]:
@@ -170,11 +211,12 @@ def _module_of(cls: type) -> str:
     return str(getattr(cls, "__module__", ""))  # A class from `eval` may have none.
 
 
-def _length_of(collection: Any) -> int:
-    for base in _COLLECTIONS:
-        if issubclass(type(collection), base):
-            break
-    return base.__len__(collection)  # That of a subclass is the application's code.
+def _is_large(value: Any, kind: _Kind) -> bool:
+    if kind is _Kind.COLLECTION:
+        for base in _COLLECTIONS:
+            if issubclass(type(value), base):
+                return base.__len__(value) > ENTRIES_MAX  # A subclass may have its own `__len__`.
+    return False
 
 
 @functools.lru_cache(maxsize=16 * CACHED_CLASSES_MAX)

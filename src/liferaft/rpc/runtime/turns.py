@@ -17,6 +17,7 @@ import weakref
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator
 from concurrent.futures import Future
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import InterfaceError
@@ -39,6 +40,9 @@ ClassT = TypeVar("ClassT", bound=type)
 ResultT = TypeVar("ResultT")
 
 _MARK: Final = "_liferaft_concurrent"
+
+TRANSACTION_POLL_INTERVAL: Final = 0.05
+"""Seconds after which waiting calls ask again for a transaction, which other code may end."""
 
 ADVICE: Final = "The object executes one call at a time, unless its class has @liferaft.concurrent"
 
@@ -196,9 +200,13 @@ class Turn:
     task: object = None
     """The task in which the method runs. `thread` is the same for a method with a stream."""
     thread: threading.Thread | None = None
+    loop: asyncio.AbstractEventLoop
+    """The loop of a call with a stream. Set it before the call pauses."""
     _last: Future[Any] | None = None
     _code: PausedCode | None = None
     _search: TransactionSearch | None = None
+    _found_in: PausedCode | None = None
+    """The pause in which a transaction was found, until the next `_poll`."""
 
     def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
         self.queue: Final = queue
@@ -275,7 +283,7 @@ class Turn:
 
     def pause(self, items: object) -> None:
         """Record that the call's iterator is suspended. Call it on its thread, during a hold."""
-        self._code = PausedCode([items])
+        self._code = None if _has_ended(items) else PausedCode([items])
         self.queue.paused = self
 
     def end_pause(self) -> None:
@@ -290,13 +298,28 @@ class Turn:
 
     def has_open_transaction(self) -> bool:
         """Return whether the call's suspended code may be inside a transaction."""
-        self._search = self._search or TransactionSearch(self.queue.implementation)
-        return self._code is not None and self._search.has_open_transaction(self._code)
+        if (code := self._code) is None:
+            return False
+        if code is not self._found_in:
+            self._search = self._search or TransactionSearch(self.queue.implementation)
+            if not self._search.has_open_transaction(code):
+                return False
+            if self._found_in is None:
+                call_on_loop(self.loop, self.loop.call_later, TRANSACTION_POLL_INTERVAL, self._poll)
+            self._found_in = code
+        return True
+
+    def _poll(self) -> None:
+        with self.queue.lock:
+            self._found_in = None
+            if self.queue.holder is None:
+                self.queue.pass_on()
 
     async def pause_during(self, wait: Callable[[], Any], code: PausedCode) -> None:
         """Let others use the object while `code` waits for an item of an argument stream."""
         queue = self.queue
         key = object()
+        self.loop = asyncio.get_running_loop()
         with queue.lock:
             if queue.holder is self:
                 self._code = code
@@ -347,6 +370,13 @@ class Turn:
         return PausedCode(variables_of_caller()) if is_method else None
 
 
+def _has_ended(items: object) -> bool:
+    """Return whether a generator has ended. Another iterator may still roll back in `close`."""
+    if type(items) is GeneratorType:
+        return not items.gi_suspended
+    return type(items) is AsyncGeneratorType and items.ag_frame is None
+
+
 class BlockingItems(Iterator[Any]):
     """A blocking iterator that tells the queue of its serial object when it is suspended.
 
@@ -394,9 +424,11 @@ class ItemsInTurns(AsyncIterator[Any]):
         try:
             if not turn.hold(self):
                 await turn.take(self)
-            item = await anext(self._items)
-            if not isinstance(self._items, ThreadIterator):  # That one pauses on its own thread.
-                turn.pause(self._items)
+            try:
+                item = await anext(self._items)
+            finally:
+                if not isinstance(self._items, ThreadIterator):  # It pauses on its own thread.
+                    turn.pause(self._items)
             try:
                 return self._encode(item)
             except Exception:
