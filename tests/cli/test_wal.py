@@ -4,14 +4,15 @@ import asyncio
 import json
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.raft.types import HardState
+from liferaft.raft.types import Entry, HardState
 from liferaft.storage.directory import (
     Founding,
     Identity,
@@ -20,7 +21,7 @@ from liferaft.storage.directory import (
     open_directory,
 )
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.inspection import inspect
+from liferaft.storage.inspection import inspect, read_entries
 from tests.replicated.commands import ALICE, BOB, Log, encode_call
 from tests.storage.logs import make_entries, open_log
 
@@ -175,6 +176,20 @@ def test_inspect_prints_requested_entries(data: Path, run: Run) -> None:
     assert "The log has" not in one
     assert line_6 == more.splitlines()[-3]
     assert "The log has entries 1 to 6: 1 of the 4 requested." in more
+
+
+def test_inspect_says_that_a_running_node_has_deleted_a_segment(
+    data: Path, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read_after_compaction(*arguments: Any) -> Iterator[Entry]:
+        min(data.glob("*.log")).unlink()
+        return read_entries(*arguments)
+
+    monkeypatch.setattr("liferaft.cli.wal.read_entries", read_after_compaction)
+    status, _, err = run("inspect", data, "--entries", "1:6")
+
+    assert ExitStatus.NEGATIVE == status
+    assert "the node has replaced old entries by a snapshot" in err
 
 
 def test_inspect_names_each_command_of_an_entry(tmp_path: Path, run: Run) -> None:

@@ -1,5 +1,6 @@
 """The lines of `liferaft wal inspect --entries`."""
 
+import sys
 from datetime import UTC, datetime
 
 import pytest
@@ -39,6 +40,8 @@ def internal(kind: CommandKind, body: bytes = b"") -> Entry:
         ([datetime(2030, 1, 2, tzinfo=UTC)], "2030-01-02 00:00:00+00:00"),
         ([Ext(ZONED_TIME_EXTENSION, b"2030-01-02T00:00Z[UTC]")], '"2030-01-02T00:00Z[UTC]"'),
         ([Ext(99, b"abc")], "<3 bytes>"),
+        ([[Ext(99, b"abc"), 1]], "[<3 bytes>, 1]"),
+        ([{("a", 1): 2}], '{["a", 1]: 2}'),
     ],
 )
 def test_a_command_is_shown_as_a_call(arguments: object, shown: str) -> None:
@@ -66,8 +69,17 @@ def test_a_huge_argument_is_shown_as_its_size() -> None:
     assert "Cart.add(<100005 bytes>, 1)" == text_of([bytes(100_000), 1])
 
 
-def test_a_line_with_many_arguments_is_cut() -> None:
-    text = text_of([0] * 10_000)
+def test_a_huge_call_is_shown_as_its_size() -> None:
+    assert "Cart.add(<2000005 bytes>)" == text_of([0] * 2_000_000)
+
+
+def test_long_undecodable_arguments_are_cut() -> None:
+    assert text_of("\0" * 1000).endswith("...>)")
+
+
+@pytest.mark.parametrize("arguments", [[0] * 10_000, ["\u202e" * 100] * 3], ids=["many", "escaped"])
+def test_a_long_line_is_cut(arguments: object) -> None:
+    text = text_of(arguments)
 
     assert 400 == len(text)
     assert text.endswith("...")
@@ -77,8 +89,21 @@ def test_deep_levels_are_left_out() -> None:
     assert "Cart.add([[[[[[[[[...]]]]]]]]])" == text_of([Raw(b"\x91" * 250 + b"\x00")])
 
 
-def test_nesting_that_is_too_deep_for_the_decoder_gives_a_short_line() -> None:
-    assert len(text_of([Raw(b"\x91" * 60_000 + b"\x00")])) < 200
+@pytest.mark.parametrize(
+    "level",
+    [b"\x81\x01", b"\x92" + encode(Ext(TYPE_EXTENSION, b"tuple"))],
+    ids=["dict", "named type"],
+)
+def test_deep_levels_of_other_containers_are_left_out(level: bytes) -> None:
+    text = text_of([Raw(level * 20 + b"\x07")])
+
+    assert "..." in text
+    assert "7" not in text
+
+
+def test_nesting_near_the_limit_of_the_decoder_gives_a_short_line() -> None:
+    for depth in [*range(sys.getrecursionlimit() - 200, sys.getrecursionlimit()), 60_000]:
+        assert len(text_of([Raw(b"\x91" * depth + b"\x00")])) < 200
 
 
 def test_control_characters_are_escaped() -> None:
@@ -95,6 +120,11 @@ def test_control_characters_are_escaped() -> None:
             Entry(2, 7, EntryKind.CONFIGURATION, encode(Configuration(("a",), learners=("b",)))),
             "configuration",
             "sets the configuration: voters a; learners b",
+        ),
+        (
+            Entry(2, 7, EntryKind.CONFIGURATION, encode(Configuration(("a",), ("b",)))),
+            "configuration",
+            "sets the configuration: voters a; outgoing voters b",
         ),
         (
             internal(CommandKind.OPEN_SESSION),

@@ -10,7 +10,7 @@ from cyclopts import App
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
 from liferaft.cli.wal_entries import describe_entry, describe_members
-from liferaft.errors import ConfigurationError, DamagedSnapshot, DataDirectoryError
+from liferaft.errors import ConfigurationError, DamagedSnapshot, DataDirectoryError, LiferaftError
 from liferaft.raft.types import HardState
 from liferaft.storage.directory import (
     lock_directory,
@@ -233,10 +233,16 @@ def _print_entries(
     disk: SystemDisk, inspection: Inspection, first: int, last: int, *, is_json: bool
 ) -> None:
     count = 0
-    for entry in read_entries(disk, inspection, first, last):
-        for line in describe_entry(entry):
-            report(is_json, line, str(line))
-        count += 1
+    try:
+        for entry in read_entries(disk, inspection, first, last):
+            for line in describe_entry(entry):
+                report(is_json, line, str(line))
+            count += 1
+    except FileNotFoundError as error:
+        raise LiferaftError(
+            f"the node has replaced old entries by a snapshot while {count} were printed: run the"
+            " command again to see those that are left"
+        ) from error
     if count < last - first + 1 and not is_json:
         held = _entries(inspection.first, inspection.last)
         print(f"The log has {held}: {count} of the {last - first + 1} requested.")

@@ -30,6 +30,9 @@ _LEVELS_MAX: Final = 8
 _DECODED_BYTES_MAX: Final = 64 * 1024
 """Only the size of a larger argument is shown. Decoded, it could need 100 times as much memory."""
 
+_CALL_BYTES_MAX: Final = 16 * _DECODED_BYTES_MAX
+"""The same for all arguments of a call together, which can be millions."""
+
 _SESSION_DIGITS: Final = 8
 """Enough of a session's random id to distinguish the clients."""
 
@@ -114,7 +117,7 @@ def _line(entry: Entry, kind: str, text: str, session: bytes | None = None) -> L
         index=entry.index,
         term=entry.term,
         kind=kind,
-        text=printable(shortened(text, _TEXT_LENGTH_MAX)),
+        text=shortened(printable(text[: _TEXT_LENGTH_MAX + 1]), _TEXT_LENGTH_MAX),
         session=None if session is None else session.hex(),
     )
 
@@ -130,6 +133,8 @@ def _activation(envelope: Envelope) -> str:
 
 
 def _call(call: Call) -> str:
+    if len(call.arguments) > _CALL_BYTES_MAX:
+        return f"{call.object}.{call.method}(<{len(call.arguments)} bytes>)"
     try:
         given = decode(call.arguments, type=list[Raw] | dict[str, Raw])
     except _UNDECODABLE:
