@@ -65,7 +65,7 @@ class EventKind(Enum):
 
     ELECTION_TIMEOUT = (
         logging.INFO,
-        "election timeout: no message from a leader; asks for pre-votes for term {term}",
+        "election timeout, or the leader refuses connections; asks for pre-votes for term {term}",
     )
     BECAME_CANDIDATE = logging.INFO, "is a candidate in term {term}"
     VOTE_GIVEN = logging.INFO, "voted for {peer} in term {term}"
