@@ -5,13 +5,12 @@
 - `replication` has the sections for replicated key-value stores. The package `stores` runs the
   clusters of liferaft, etcd and PySyncObj for them.
 - `long_run` writes at a constant rate for ten minutes, and `locks` compares locks.
-- `stability` counts elections and failed writes under pauses and network delay, and `lock_holders`
-  counts the locks that are lost when the leader is killed.
+- `stability` counts elections and failed writes under pauses and network delay.
+- `first_call` compares the calls of the README's first example with Pyro5 and RPyC.
 - `rpc` compares remote calls with other libraries. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - The package `actors` measures actors, beside Restate and PostgreSQL.
-- `snapshot_cost` measures the CPU time of snapshots and digests.
-- `simulation` measures the speed of the simulator.
+- `recipes` measures a large key-value store, and `upgrade` the pause after a change of a class.
 - `samples` defines the options and the results of a section, and `builds` finds the builds of
   liferaft that are compared: the working tree and an earlier commit.
 - `steal` measures the CPU time that the host of a virtual machine takes. `samples.Recorder` stores

@@ -68,27 +68,22 @@ def compare(
     Parameters
     ----------
     sections
-        Any of first-call, python-clients, connections, writes, reads, consistency, sizes, clients,
-        slow-follower, long-run, memory, store-size, methods, locks, etcd-api, monitoring, failover,
-        stability, lock-holders, upgrade, rpc, idle, actors, actor-queries, actor-messages,
-        actor-workers, actor-ceiling, actor-backlog, actor-watches, actor-size, actor-methods,
-        snapshot-cost, large-state, large-history and simulation, or a pattern such as `'actor*'`.
-        The default is all of them.
+        Any of first-call, python-clients, connections, writes, reads, long-run, store-size, locks,
+        etcd-api, failover, stability, upgrade, rpc, actors, actor-queries, actor-workers,
+        actor-ceiling, actor-size and large-state, or a pattern such as `'actor*'`. The default is
+        all of them.
     rounds
         Number of times that each system is measured.
     seconds
-        Duration of one measurement. The sections consistency and rpc use a quarter of it,
-        actor-ceiling 4 times as much, stability 8 times, lock-holders 20 times, and long-run 600
-        times.
+        Duration of one measurement. The section rpc uses a quarter of it, actor-ceiling 4 times as
+        much, stability 8 times, and long-run 600 times.
     in_flight
-        Number of concurrent calls of a client, of lock holders, or of separate clients in
-        actor-ceiling, instead of the section's own; can be repeated.
+        Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
+        the section's own; can be repeated.
     size_bytes
         Size of the values in the key-value stores.
     writes
-        Number of writes in the section memory, of keys in store-size and methods, and of actors in
-        actor-size. It also limits the sizes in actor-backlog, actor-watches, actor-methods,
-        snapshot-cost and large-history.
+        Number of keys in the section store-size, and of actors in actor-size.
     profile
         Timeouts of liferaft in the section failover, as for liferaft node.
     state_mb

@@ -73,7 +73,7 @@ async def first_call(options: Options) -> AsyncIterator[Sample]:
         turns = [(each, "") for each in systems]
         turns += [(each, directory) for each in systems if each != "Pyro5"]
         servers = [server_process(SERVER_KINDS[system], certificates=c) for system, c in turns]
-        ports = dict(zip(turns, (stack.enter_context(each)[0] for each in servers), strict=True))
+        ports = dict(zip(turns, (stack.enter_context(each) for each in servers), strict=True))
         for threads, case in ((1, "1 thread"), (8, "8 threads")):
             for system, certificates in options.turns(turns):
                 port = ports[system, certificates]

@@ -7,7 +7,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
@@ -46,7 +46,7 @@ async def measure(
 ) -> Measurement:
     """Keep `in_flight` calls in flight for `seconds` after a warm-up, and return the result."""
     calls = await closed_loop(call, in_flight, CLOSED_WARM_UP + seconds)
-    return measurement_of(name, [calls], in_flight, size_bytes, seconds)
+    return measurement_of(name, calls, in_flight, size_bytes, seconds)
 
 
 class Calls(msgspec.Struct):
@@ -91,18 +91,16 @@ async def closed_loop(
 
 
 def measurement_of(
-    name: str, clients: Sequence[Calls], in_flight: int, size_bytes: int, seconds: float
+    name: str, calls: Calls, in_flight: int, size_bytes: int, seconds: float
 ) -> Measurement:
-    """Summarize the calls that ended within `seconds` after the warm-up of the first client."""
-    start = min((min(each.began) for each in clients if each.began), default=0) + CLOSED_WARM_UP
+    """Summarize the calls that ended within `seconds` after the warm-up."""
+    start = min(calls.began, default=0) + CLOSED_WARM_UP
     latencies = [
         ended - began
-        for each in clients
-        for began, ended in zip(each.began, each.ended, strict=True)
+        for began, ended in zip(calls.began, calls.ended, strict=True)
         if start <= ended < start + seconds
     ]
-    errors = sum(each.errors for each in clients)
-    return summary(name, in_flight, size_bytes, seconds, latencies, errors=errors)
+    return summary(name, in_flight, size_bytes, seconds, latencies, errors=calls.errors)
 
 
 def summary(

@@ -50,7 +50,7 @@ async def handovers(options: Options) -> AsyncIterator[Sample]:
             turns.append(("ZooKeeper", _kazoo_clients, address))
         for system, clients, address in options.turns(turns):
             calls = await worker.run(clients, address, seconds)
-            measured = measurement_of(system, [calls], CLIENTS, 0, options.seconds)
+            measured = measurement_of(system, calls, CLIENTS, 0, options.seconds)
             yield Sample.of_load(f"{CLIENTS} clients", system, measured)
 
 

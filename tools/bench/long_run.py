@@ -57,7 +57,7 @@ async def long_run(options: Options) -> AsyncIterator[Sample]:
     async with Liferaft(WORKING_TREE) as store:
         leader = await store.leader()
         rate = await _highest_rate(store, leader, options) / 2
-        (client,) = await store.started_clients(1)
+        client = await store.started_client()
         address = store.address_of(leader)
         writing = asyncio.ensure_future(
             client.run(_write_at_rate, address, rate, interval, options.size_bytes)
@@ -67,7 +67,7 @@ async def long_run(options: Options) -> AsyncIterator[Sample]:
         try:
             for _ in range(INTERVALS):
                 await asyncio.wait([writing], timeout=interval)
-                memory.append(store.memory_bytes("VmRSS") / 2**20)
+                memory.append(store.memory_bytes() / 2**20)
                 snapshots.add((await admin.status()).snapshot_index)
         finally:
             await aclose(admin)

@@ -57,8 +57,8 @@ _MEASUREMENTS_INTRODUCTION: Final = f"""\
 
 `make bench` repeats these measurements on Linux, and writes this page and
 [its summary](../{SUMMARY}). It leaves out the systems that are not installed.
-The comparison with etcd needs Debian's packages etcd-server and nghttp2-client, and the slow disk
-needs strace. The section `locks` needs the package zookeeper.
+The comparison with etcd needs Debian's packages etcd-server and nghttp2-client.
+The section `locks` needs the package zookeeper.
 The section `actors` needs PostgreSQL, and npm to download Restate. To renew only some
 sections, run for example `python -m tools.bench compare 'actor*'` and then
 `python -m tools.bench page docs 'actor*'`.
@@ -86,7 +86,7 @@ def describe_origin(command: str) -> str:
         facts.append(f"PostgreSQL {output.split()[2]}")
     if jar := max(ZOOKEEPER_JAR.parent.glob("zookeeper-[0-9]*.jar"), default=None):
         facts.append(f"ZooKeeper {jar.stem.partition('-')[2]}")
-    tools = ("etcd", "h2load", "strace")
+    tools = ("etcd", "h2load")
     facts += [f"{name} not installed" for name in tools if not shutil.which(name)]
     return f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {', '.join(facts)}."
 

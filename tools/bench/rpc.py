@@ -1,4 +1,4 @@
-"""Measures remote calls of liferaft, of other libraries, and of a bare echo server.
+"""Measures remote calls of liferaft and of other libraries.
 
 With a single call in flight, client and server never work at the same time. A bare echo is three
 times as fast if the kernel runs both on one core. So both are pinned to one core in this case.
@@ -13,19 +13,13 @@ from typing import Final
 
 import msgspec
 
-from liferaft.api import aclose, aconnect
 from tools.bench import rpc_clients
 from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.rpc_clients import Client, Load
-from tools.bench.rpc_service import HOST, Orders
 from tools.bench.samples import Options, Sample, size_text
 from tools.bench.worker import Worker, running, worker_command
-from tools.processes import resident_bytes
 
 SIZES: Final = (200, 65_536)
-IDLE_CONNECTIONS: Final = 1_000
-RPYC_THREADS_MAX: Final = 64
-"""The thread limit for RPyC. With more threads, one call by reference outlasts a round."""
 
 
 class Library(msgspec.Struct, frozen=True):
@@ -40,10 +34,8 @@ class Library(msgspec.Struct, frozen=True):
 LIBRARIES: Final = (
     Library("liferaft", "ours", rpc_clients.liferaft),
     Library("liferaft", "ours", rpc_clients.liferaft_blocking, 1),
-    Library("liferaft", "raw", rpc_clients.raw),
     Library("Pyro5", "pyro", rpc_clients.pyro, 1),
-    Library("rpyc", "rpyc", rpc_clients.rpyc, RPYC_THREADS_MAX),
-    Library("rpyc", "rpyc", rpc_clients.rpyc_tuples),
+    Library("rpyc", "rpyc", rpc_clients.rpyc),
     Library("grpc", "grpc", rpc_clients.grpc),
     Library("grpc", "grpc_aio", rpc_clients.grpc_aio),
 )
@@ -56,10 +48,8 @@ def missing_packages() -> list[str]:
 
 
 @contextmanager
-def server_process(
-    kind: str, build: Build = WORKING_TREE, certificates: str = ""
-) -> Iterator[tuple[int, int]]:
-    """Start a server of this kind in a separate process, and yield its port and process id."""
+def server_process(kind: str, build: Build = WORKING_TREE, certificates: str = "") -> Iterator[int]:
+    """Start a server of this kind in a separate process, and yield its port."""
     process = subprocess.Popen(  # noqa: S603 - the current interpreter, on loopback
         [*build.python, "-m", "tools.bench.rpc_servers", kind, certificates],
         stdin=subprocess.PIPE,
@@ -69,7 +59,7 @@ def server_process(
     assert process.stdin is not None
     assert process.stdout is not None
     try:
-        yield int(process.stdout.readline()), process.pid
+        yield int(process.stdout.readline())
     finally:
         process.stdin.close()
         process.wait(timeout=10)
@@ -104,7 +94,7 @@ async def remote_calls(options: Options) -> AsyncIterator[Sample]:
             if in_flight == 1:
                 stack.enter_context(one_core())
             servers = dict.fromkeys((library.server_kind, build) for library, build in turns)
-            ports = {each: stack.enter_context(server_process(*each))[0] for each in servers}
+            ports = {each: stack.enter_context(server_process(*each)) for each in servers}
             clients = {
                 build: Worker(await stack.enter_async_context(running(worker_command(build))))
                 for build in options.builds
@@ -112,29 +102,8 @@ async def remote_calls(options: Options) -> AsyncIterator[Sample]:
             for size_bytes in SIZES:
                 case = f"{size_text(size_bytes)}, {in_flight} in flight"
                 for library, build in options.turns(turns):
-                    # Short rounds are enough, because no disk is involved. But with many threads,
-                    # one call by reference can take longer than a short round.
-                    is_slow = library.client is rpc_clients.rpyc and in_flight > 16
-                    load = Load(in_flight, options.seconds / (1 if is_slow else 4), size_bytes)
+                    # Short rounds are enough, because no disk is involved.
+                    load = Load(in_flight, options.seconds / 4, size_bytes)
                     port = ports[library.server_kind, build]
                     found = await clients[build].run(library.client, port, load)
                     yield Sample.of_load(case, found.name.replace("liferaft", build.name), found)
-
-
-async def idle_connections(options: Options) -> AsyncIterator[Sample]:
-    """Measure one busy connection without and with many idle connections."""
-    load = Load(64, options.seconds, 200)
-    with server_process("ours") as (port, pid):
-        without = await rpc_clients.liferaft(port, load)
-        before = resident_bytes(pid)
-        stubs = [await aconnect(Orders, f"{HOST}:{port}") for _ in range(IDLE_CONNECTIONS)]
-        try:
-            memory = (resident_bytes(pid) - before) / IDLE_CONNECTIONS / 1000
-            beside = await rpc_clients.liferaft(port, load)
-        finally:
-            for stub in stubs:
-                await aclose(stub)
-    yield Sample.of_load("no idle connections", WORKING_TREE.name, without)
-    yield Sample.of_load(
-        f"{IDLE_CONNECTIONS:,} idle connections", WORKING_TREE.name, beside, memory=memory
-    )

@@ -4,13 +4,11 @@ Blocking clients run in a separate thread, as in a program without an event loop
 """
 
 import asyncio
-import itertools
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from typing import Any, cast
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from typing import Any
 
 import msgspec
 
@@ -25,7 +23,6 @@ from tools.bench.rpc_servers import (
 )
 from tools.bench.rpc_service import (
     HOST,
-    LENGTH,
     Order,
     Orders,
     Receipt,
@@ -73,120 +70,31 @@ async def liferaft_blocking(port: int, load: Load) -> Measurement:
         close(orders)
 
 
-async def raw(port: int, load: Load) -> Measurement:
-    """Measure msgspec messages over a plain asyncio protocol."""
-    loop = asyncio.get_running_loop()
-    _, client = await loop.create_connection(_RawClient, HOST, port)
-    note = note_for(load.size_bytes)
-    try:
-        return await _awaited(
-            "bare echo",
-            load,
-            lambda number: client.call(Order(number, "somebody", note, AMOUNTS)),
-        )
-    finally:
-        client.close()
-
-
-class _RawClient(asyncio.Protocol):
-    """Matches answers with calls by their order, because the echo server has no request ids."""
-
-    def __init__(self) -> None:
-        self._buffer = bytearray()
-        self._waiting: deque[asyncio.Future[Any]] = deque()
-        self._loop = asyncio.get_running_loop()
-        self._outgoing: list[bytes] = []
-        self._transport: asyncio.Transport | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's transports have the interface of asyncio.Transport, but do not derive from it.
-        self._transport = cast("asyncio.Transport", transport)
-
-    def data_received(self, data: bytes) -> None:
-        buffer = self._buffer
-        buffer += data
-        start = 0
-        while len(buffer) - start >= LENGTH.size:
-            stop = start + LENGTH.size + LENGTH.unpack_from(buffer, start)[0]
-            if stop > len(buffer):
-                break
-            receipt = decode_receipt(bytes(buffer[start + LENGTH.size : stop]))
-            self._waiting.popleft().set_result(receipt)
-            start = stop
-        del buffer[:start]
-
-    def call(self, order: Order) -> asyncio.Future[Any]:
-        waiter: asyncio.Future[Any] = self._loop.create_future()
-        self._waiting.append(waiter)
-        data = encode(order)
-        if not self._outgoing:
-            self._loop.call_soon(self._flush)
-        self._outgoing += (LENGTH.pack(len(data)), data)
-        return waiter
-
-    def _flush(self) -> None:
-        assert self._transport is not None
-        self._transport.write(b"".join(self._outgoing))
-        self._outgoing.clear()
-
-    def close(self) -> None:
-        assert self._transport is not None
-        self._transport.close()
-
-
 async def rpyc(port: int, load: Load) -> Measurement:
-    """Measure RPyC with a dataclass that is returned by reference.
-
-    The client fetches each field with a blocking call, so each concurrent call needs a thread.
-    """
-
-    def fetch(receipt: Any) -> Receipt:
-        return Receipt(receipt.number, receipt.customer, receipt.note, list(receipt.amounts))
-
-    with _rpyc_orders(port) as orders:
-        place, note, amounts = orders.place, note_for(load.size_bytes), (*AMOUNTS,)
-        return await _in_turn(
-            "RPyC", load, lambda number: fetch(place(number, "somebody", note, amounts))
-        )
-
-
-async def rpyc_tuples(port: int, load: Load) -> Measurement:
     """Measure RPyC with tuples, which it passes by value and the client converts to a dataclass.
 
     A single call in flight is blocking; several are asynchronous calls on one connection.
     """
+    import rpyc as package  # type: ignore[import-untyped] # noqa: PLC0415 - for benchmarks only
 
     def put_together(receipt: tuple[Any, ...]) -> Receipt:
         number, customer, note, amounts = receipt
         return Receipt(number, customer, note, list(amounts))
 
-    name, note, amounts = "RPyC (tuples)", note_for(load.size_bytes), (*AMOUNTS,)
-    with _rpyc_orders(port) as orders:
-        place = orders.place_tuple
+    name, note, amounts = "RPyC", note_for(load.size_bytes), (*AMOUNTS,)
+    with closing(package.connect(HOST, port)) as connection:
+        place = connection.root.place
         if load.in_flight == 1:
             return await _in_turn(
                 name, load, lambda number: put_together(place(number, "somebody", note, amounts))
             )
-        import rpyc  # type: ignore[import-untyped] # noqa: PLC0415 - for benchmarks only
-
-        begin = rpyc.async_(place)
+        begin = package.async_(place)
         return await _in_flight(
             name,
             load,
             lambda number: begin(number, "somebody", note, amounts),
             lambda begun: put_together(begun.value),
         )
-
-
-@contextmanager
-def _rpyc_orders(port: int) -> Iterator[Any]:
-    import rpyc  # noqa: PLC0415 - as above
-
-    connection: Any = rpyc.connect(HOST, port)
-    try:
-        yield connection.root
-    finally:
-        connection.close()
 
 
 async def pyro(port: int, load: Load) -> Measurement:
@@ -267,30 +175,20 @@ async def _in_turn(name: str, load: Load, call: Callable[[int], object]) -> Meas
 
 
 def _measure_in_turn(name: str, load: Load, call: Callable[[int], object]) -> Measurement:
-    """Make calls one after another in each of `load.in_flight` threads, and return the result."""
+    """Make calls one after another, and return the result."""
     clock = time.perf_counter
     _check(name, call(0))
     start = clock() + CLOSED_WARM_UP
     end = start + load.seconds
-
-    def one_lane(number: int) -> list[float]:
-        latencies: list[float] = []
-        while (began := clock()) < end:
-            number += load.in_flight
-            call(number)
-            ended = clock()
-            if start <= ended <= end:
-                latencies.append(ended - began)
-        return latencies
-
-    # A Pyro5 proxy can only be used by the thread that created it.
-    latencies = one_lane(0) if load.in_flight == 1 else _in_threads(one_lane, load.in_flight)
+    latencies: list[float] = []
+    number = 0
+    while (began := clock()) < end:
+        number += 1
+        call(number)
+        ended = clock()
+        if start <= ended <= end:
+            latencies.append(ended - began)
     return summary(name, load.in_flight, load.size_bytes, load.seconds, latencies, errors=0)
-
-
-def _in_threads(one_lane: Callable[[int], list[float]], count: int) -> list[float]:
-    with ThreadPoolExecutor(count) as threads:
-        return [*itertools.chain.from_iterable(threads.map(one_lane, range(count)))]
 
 
 async def _in_flight(

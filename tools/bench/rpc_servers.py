@@ -5,8 +5,8 @@ standard input is closed. So it also ends when the benchmark is killed. TLS is a
 certificates, or "". Only the servers of the first example use it.
 
 gRPC uses msgspec instead of protobuf, which needs no generated code and is faster. Pyro5 gets
-functions that convert the dataclass to a dictionary and back. RPyC passes the dataclass by
-reference, or as a tuple that the client converts.
+functions that convert the dataclass to a dictionary and back. RPyC would pass the dataclass by
+reference, so it returns a tuple that the client converts.
 """
 
 import asyncio
@@ -15,13 +15,13 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 
 from liferaft.rpc.transport.tls import Tls
 from liferaft.system.operating_system import new_event_loop
-from tools.bench.rpc_service import HOST, LENGTH, Counter, Order, OrderBook, Orders, Receipt
+from tools.bench.rpc_service import HOST, Counter, Order, OrderBook, Orders, Receipt
 
 GRPC_METHOD: Final = "/bench.Orders/Place"
 PYRO_OBJECT: Final = "orders"
@@ -47,36 +47,25 @@ def serve_counter(print_port: Callable[[int], None]) -> None:
 
 
 def serve_rpyc(print_port: Callable[[int], None]) -> None:
-    """Serve orders with RPyC, which returns the dataclass by reference or a tuple by value."""
+    """Serve orders with RPyC, which returns a tuple by value."""
     import rpyc  # type: ignore[import-untyped] # noqa: PLC0415 - installed for benchmarks only
     from rpyc.utils import authenticators  # type: ignore[import-untyped] # noqa: PLC0415
     from rpyc.utils.server import ThreadedServer  # type: ignore[import-untyped] # noqa: PLC0415
 
     class Service(rpyc.Service):  # type: ignore[misc] # rpyc has no types
-        """Serves `place` by reference and by value."""
+        """The RPyC service."""
 
         exposed_add = staticmethod(Counter().add)
 
         def exposed_place(
             self, number: int, customer: str, note: str, amounts: tuple[int, ...]
-        ) -> Receipt:
-            """Place an order."""
-            # RPyC would pass a list as another reference.
-            return Receipt(number, customer, note, cast("list[int]", amounts))
-
-        def exposed_place_tuple(
-            self, number: int, customer: str, note: str, amounts: tuple[int, ...]
         ) -> tuple[Any, ...]:
             """Place an order."""
             return (number, customer, note, amounts)
 
-    # By default, RPyC does not allow clients to read the fields of a dataclass.
-    settings = {"allow_public_attrs": True}
     tls = tls_in(sys.argv[2])
     secure = tls and authenticators.SSLAuthenticator(tls.key, tls.certificate, tls.authority)
-    server = ThreadedServer(
-        Service, hostname=HOST, port=0, protocol_config=settings, authenticator=secure
-    )
+    server = ThreadedServer(Service, hostname=HOST, port=0, authenticator=secure)
     # RPyC only listens after `start`, but the client connects as soon as it knows the port.
     server.listener.listen(server.backlog)
     print_port(server.port)
@@ -164,57 +153,15 @@ def _handlers(grpc: Any, place: Any) -> Any:
     return grpc.method_handlers_generic_handler("bench.Orders", {"Place": handler})
 
 
-class RawEcho(asyncio.Protocol):
-    """Answers each length-prefixed message, to measure the cost of msgspec and asyncio alone."""
-
-    def __init__(self) -> None:
-        self._buffer = bytearray()
-        self._transport: asyncio.Transport | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the transport."""
-        # uvloop's transports have the interface of asyncio.Transport, but do not derive from it.
-        self._transport = cast("asyncio.Transport", transport)
-
-    def data_received(self, data: bytes) -> None:
-        """Answer all complete frames with a single write."""
-        buffer = self._buffer
-        buffer += data
-        end = 0
-        answers: list[bytes] = []
-        while len(buffer) - end >= LENGTH.size:
-            stop = end + LENGTH.size + LENGTH.unpack_from(buffer, end)[0]
-            if stop > len(buffer):
-                break
-            order = decode_order(bytes(buffer[end + LENGTH.size : stop]))
-            answer = encode(Receipt(order.number, order.customer, order.note, order.amounts))
-            answers += (LENGTH.pack(len(answer)), answer)
-            end = stop
-        if end and self._transport is not None:
-            self._transport.write(b"".join(answers))
-            del buffer[:end]
-
-
 UntilEnded = Callable[[], Awaitable[None]]
 
 
 async def _serve_liferaft(until_ended: UntilEnded) -> None:
     from liferaft.api import aserve  # noqa: PLC0415 - each server loads only what it measures
-    from liferaft.rpc.server.server import Limits  # noqa: PLC0415 - likewise
 
-    limits = Limits(connections_max=5_000)
-    async with await aserve(
-        OrderBook(), Orders, f"{HOST}:0", name="Orders", limits=limits
-    ) as server:
+    async with await aserve(OrderBook(), Orders, f"{HOST}:0", name="Orders") as server:
         _print_port(int(str(server.address).rpartition(":")[2]))
         await until_ended()
-
-
-async def _serve_raw(until_ended: UntilEnded) -> None:
-    server = await asyncio.get_running_loop().create_server(RawEcho, HOST, 0)
-    _print_port(server.sockets[0].getsockname()[1])
-    await until_ended()
-    server.close()
 
 
 async def _serve_grpc_aio(until_ended: UntilEnded) -> None:
@@ -240,7 +187,7 @@ async def _until_stdin_ends(serve: Callable[[UntilEnded], Awaitable[None]]) -> N
     await serve(until_ended)
 
 
-_AWAITED: Final = {"ours": _serve_liferaft, "raw": _serve_raw, "grpc_aio": _serve_grpc_aio}
+_AWAITED: Final = {"ours": _serve_liferaft, "grpc_aio": _serve_grpc_aio}
 _BLOCKING: Final = {
     "counter": serve_counter,
     "rpyc": serve_rpyc,

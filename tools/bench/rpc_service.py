@@ -1,13 +1,11 @@
 """The interface and the dataclasses of the RPC benchmark."""
 
-import struct
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 import msgspec
 
 HOST: Final = "127.0.0.1"
-LENGTH: Final = struct.Struct(">I")
 ORDER_BYTES_MIN: Final = 60
 """The size of the fixed fields of an order; the note has the remaining bytes."""
 

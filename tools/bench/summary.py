@@ -7,7 +7,6 @@ page wrong.
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from tools.bench.actors import history
 from tools.bench.actors.calls import LOADS
 from tools.bench.actors.large_state import BACKUP, FIGURE, FOLLOWER, MEMORY, RESTART, SIZE, SNAPSHOT
 from tools.bench.long_run import WHOLE_RUN
@@ -42,8 +41,6 @@ class Topic(NamedTuple):
         return bool(list(self.others)[: self.rivals])
 
 
-_HISTORY: Final = history.RATIO.format(history.LENGTH)
-
 TOPICS: Final = (
     Topic(
         "What a Python program gets",
@@ -70,7 +67,6 @@ TOPICS: Final = (
         """
         Here **etcd has a C++ load generator**, which leaves it nearly all of the CPU time, while
         liferaft keeps its Python clients. PySyncObj does not sync, and has no linearizable reads.
-        The CPU time includes snapshots.
         """,
         (
             Row("Writes per second, one at a time", "writes", "1 in flight"),
@@ -78,7 +74,6 @@ TOPICS: Final = (
             Row("Writes per second, 64 clients", "connections", "64 connections"),
             Row("99th percentile of their latency, ms", "connections", "64 connections", "p99"),
             Row("Writes per second, one client with 256 in flight", "writes", "256 in flight"),
-            Row("CPU time per write of 64 KiB, µs", "sizes", "64 KiB, 64 in flight", "cpu"),
             Row("Linearizable reads per second, 64 in flight", "reads", "64 in flight"),
         ),
         {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
@@ -137,7 +132,7 @@ TOPICS: Final = (
             Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),
             Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
         ),
-        {"gRPC": ("grpcio", "grpc.aio"), "Pyro5": ("Pyro5",), "RPyC": ("RPyC", "RPyC (tuples)")},
+        {"gRPC": ("grpcio", "grpc.aio"), "Pyro5": ("Pyro5",), "RPyC": ("RPyC",)},
     ),
     Topic(
         "Actors",
@@ -154,14 +149,11 @@ TOPICS: Final = (
         "Large actors",
         """
         Three nodes with default settings hold actors of 10 to 50 KB that compress to a half. Their
-        states are on disk, and their keys in memory. The last row is about a single chat.
+        states are on disk, and their keys in memory.
         """,
-        (
-            *(
-                Row(case, "large-state", case, FIGURE)
-                for case in (SIZE, MEMORY, SNAPSHOT, RESTART, FOLLOWER, BACKUP)
-            ),
-            Row(_HISTORY, "large-history", _HISTORY, FIGURE),
+        tuple(
+            Row(case, "large-state", case, FIGURE)
+            for case in (SIZE, MEMORY, SNAPSHOT, RESTART, FOLLOWER, BACKUP)
         ),
     ),
     Topic(

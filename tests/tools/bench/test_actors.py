@@ -11,15 +11,12 @@ from tools.bench.summary import TOPICS
 
 @pytest.mark.slow
 @pytest.mark.processes
-# actor-methods also runs the loads of the sections for messages and watches.
 @pytest.mark.parametrize(
     ("name", "cases"),
     [
         ("actors", 4),
         ("actor-queries", 4),
         ("actor-size", 1),
-        ("actor-methods", 20),
-        ("actor-backlog", 1),
     ],
 )
 async def test_a_section_about_actors_has_all_figures(name: str, cases: int) -> None:
@@ -43,13 +40,9 @@ async def test_the_leader_logs_a_command_for_each_call_of_a_separate_client() ->
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_the_sections_about_large_actors_have_the_figures_of_the_summary() -> None:
-    options = Options(rounds=1, seconds=0.1, state_bytes=3_000_000, writes=1_000)
-    found = {
-        sample.case.replace("message 1,000", "message 100,000"): sample.figures["value"]
-        for name in ("large-state", "large-history")
-        async for sample in SECTIONS[name].measure(options)
-    }
+async def test_the_section_about_large_actors_has_the_figures_of_the_summary() -> None:
+    options = Options(rounds=1, seconds=0.1, state_bytes=3_000_000)
+    found = {sample.case: sample.figures["value"] async for sample in large_state.measure(options)}
 
     (topic,) = (each for each in TOPICS if each.title == "Large actors")
     assert {row.case for row in topic.rows} <= found.keys()

@@ -123,9 +123,9 @@ def test_the_pages_say_that_steal_was_not_measured(
 
 
 def test_renewing_one_section_keeps_the_steal_of_the_others(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"reads": reads_with(0.25), "clients": reads_with(None)})
+    write_pages(tmp_path, {"reads": reads_with(0.25), "locks": reads_with(None)})
 
-    write_pages(tmp_path, {"consistency": reads_with(0.01)}, only=["consistency"])
+    write_pages(tmp_path, {"upgrade": reads_with(0.01)}, only=["upgrade"])
 
     assert "up to 25.0%" in introduction(tmp_path / MEASUREMENTS)
     assert "not measured for some sections" in introduction(tmp_path / MEASUREMENTS)

@@ -6,14 +6,13 @@ from pathlib import Path
 import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
-from tools.bench import locks, long_run, monitoring, replication
+from tools.bench import locks, long_run, replication
 from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
 from tools.bench.page import write_pages
 from tools.bench.samples import Options, Results, in_turns
 from tools.bench.stores.base import until_success
 from tools.bench.stores.etcd import parse_log
 from tools.bench.stores.grpc_client import grpc_message
-from tools.bench.stores.liferaft import READS
 
 
 @pytest.mark.slow
@@ -58,35 +57,19 @@ async def test_a_long_run_has_a_point_for_each_interval(tmp_path: Path) -> None:
     assert "longest wait" in (tmp_path / "explanation/benchmarks-long-run.svg").read_text()
 
 
-@pytest.mark.slow
-@pytest.mark.processes
-async def test_each_kind_of_read_is_measured_without_an_error() -> None:
-    samples = await measure_with_calls(replication.consistency, Options(rounds=1))
-
-    assert list(READS) == [each.case for each in samples]
-    assert all(each.figures["rate"] > 0 and each.errors == 0 for each in samples)
-
-
-@pytest.mark.slow
-@pytest.mark.processes
-async def test_each_observer_of_a_cluster_is_measured() -> None:
-    samples = [each async for each in monitoring.monitoring(Options(rounds=1, seconds=0.1))]
-
-    assert ["alone", "scraped", "dashboard"] * 2 == [each.system for each in samples]
-    assert not any(each.errors for each in samples)
-
-
 def test_the_systems_take_turns_in_changing_order() -> None:
     assert "abccbaabc" == "".join(in_turns("abc", 3))
 
 
-def test_all_clients_are_measured_in_the_same_interval() -> None:
-    early = Calls([0.0, 0.5], [CLOSED_WARM_UP / 2, 1.0], errors=1)
-    late = Calls([1.0, 1.5], [1.5, 2.1 + CLOSED_WARM_UP], errors=2)
+def test_only_the_calls_between_the_warm_up_and_the_end_are_measured() -> None:
+    began = [0.0, 0.5, 1.0, 1.5]
+    ended = [CLOSED_WARM_UP / 2, 1.0, 1.5, 2.1 + CLOSED_WARM_UP]
 
-    found = measurement_of("", [late, early], 1, 0, 2.0)
+    found = measurement_of("", Calls(began, ended, errors=3), 1, 0, 2.0)
 
-    assert (1.0, 0.5, 3) == (found.calls_per_second, found.p99, found.errors)
+    assert found.calls_per_second == 1.0
+    assert found.p99 == 0.5
+    assert found.errors == 3
 
 
 async def test_a_failed_call_is_logged_and_not_counted_as_throughput(

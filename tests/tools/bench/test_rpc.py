@@ -3,17 +3,17 @@
 import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
-from tools.bench import rpc
+from tools.bench import rpc, rpc_clients
 from tools.bench.concurrency import CASES, compare_cpu_times
 from tools.bench.first_call import first_call
-from tools.bench.rpc import LIBRARIES, idle_connections, missing_packages, remote_calls
+from tools.bench.rpc import LIBRARIES, missing_packages, remote_calls
 from tools.bench.samples import Options
 
 pytestmark = pytest.mark.processes
 
 GRPC = ["grpcio", "grpc.aio"]
-SEVERAL = ["liferaft", "bare echo", "RPyC", "RPyC (tuples)", *GRPC]
-ALONE = ["liferaft", "liferaft (blocking)", "bare echo", "Pyro5", "RPyC", "RPyC (tuples)", *GRPC]
+SEVERAL = ["liferaft", "RPyC", *GRPC]
+ALONE = ["liferaft", "liferaft (blocking)", "Pyro5", "RPyC", *GRPC]
 
 
 @pytest.mark.slow
@@ -39,13 +39,13 @@ async def test_every_library_is_measured_in_the_same_run(monkeypatch: pytest.Mon
 @pytest.mark.slow
 async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     ours = tuple(each for each in LIBRARIES if each.package == "liferaft")
-    lost = rpc.Library("no_such_rival", "raw", LIBRARIES[2].client)
+    lost = rpc.Library("no_such_rival", "rpyc", rpc_clients.rpyc)
     monkeypatch.setattr(rpc, "LIBRARIES", (*ours, lost))
 
     assert ["no_such_rival"] == missing_packages()
     samples = remote_calls(Options(rounds=1, seconds=0.05, in_flight=(2,)))
 
-    assert {"liferaft", "bare echo"} == {sample.system async for sample in samples}
+    assert {"liferaft"} == {sample.system async for sample in samples}
 
 
 @pytest.mark.slow
@@ -54,14 +54,3 @@ async def test_the_first_example_is_also_measured_with_tls() -> None:
 
     assert ["liferaft", "RPyC"] == [s.system for s in samples if s.case == "1 thread, TLS"]
     assert all(sample.figures["rate"] > 0 for sample in samples)
-
-
-@pytest.mark.slow
-async def test_the_memory_of_idle_connections_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rpc, "IDLE_CONNECTIONS", 50)
-
-    _, idle = await measure_with_calls(idle_connections, Options(seconds=0.1))
-
-    assert "50 idle connections" == idle.case
-    assert idle.figures["memory"] > 0
-    assert idle.figures["rate"] > 0

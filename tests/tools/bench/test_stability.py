@@ -1,11 +1,10 @@
-"""The benchmarks with killed, frozen and distant nodes count elections, failures and lost locks."""
+"""The benchmarks with killed, frozen and distant nodes count elections and failed writes."""
 
 import asyncio
 from unittest import mock
 
 import pytest
 
-from tools.bench.lock_holders import lock_holders
 from tools.bench.replication import failover
 from tools.bench.samples import Options, Sample
 from tools.bench.stability import stability, writing
@@ -36,15 +35,6 @@ async def test_each_condition_is_measured_and_delays_the_writes() -> None:
     check_summary_rows("stability", samples)
     distant = [each for each in samples if each.case.endswith("150 ms between the nodes")]
     assert min(each.figures["longest"] for each in distant) > 140, "the nodes use the relays"
-
-
-@pytest.mark.slow
-@pytest.mark.processes
-async def test_lock_holders_with_tls_are_counted_after_an_election() -> None:
-    lost, elections = [each async for each in lock_holders(Options(in_flight=(3,), seconds=0.01))]
-
-    assert ("3 holders: lost locks", {"count": 0}) == (lost.case, lost.figures)
-    assert elections.figures["count"] >= 1
 
 
 @pytest.mark.looptime

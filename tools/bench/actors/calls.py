@@ -1,15 +1,12 @@
-"""The sections about the calls, messages and watches of actors. `sections` describes them."""
+"""The sections about the calls and queries of actors. `sections` describes them."""
 
-import asyncio
 import shutil
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Final
 
-import liferaft
 from liferaft.errors import InvariantViolated
-from tools.bench.actors.counter import LargeCounter
 from tools.bench.actors.restate import Restate
 from tools.bench.actors.systems import (
     IN_FLIGHT,
@@ -19,10 +16,9 @@ from tools.bench.actors.systems import (
     System,
     postgres_programs,
 )
-from tools.bench.load import closed_loop, summary
+from tools.bench.load import summary
 from tools.bench.samples import Options, Sample
-from tools.bench.stores.base import WAIT_MAX
-from tools.processes import cpu_seconds, highest_memory_bytes
+from tools.processes import cpu_seconds
 
 LOADS: Final = {
     "One caller": Load(in_flight=1),
@@ -30,10 +26,7 @@ LOADS: Final = {
     "The same from 64 separate clients": Load(clients=IN_FLIGHT),
     "64 in flight, one key": Load(keys=1),
 }
-WATCHES: Final = 10_000
 CONNECTING_MAX: Final = 100
-BACKLOG_ACTORS: Final = 32
-BACKLOG_MESSAGES: Final = 256
 
 
 async def counters(options: Options) -> AsyncIterator[Sample]:
@@ -77,25 +70,14 @@ async def _measure(case: str, system: System, load: Load, seconds: float) -> Sam
     return Sample.of_load(case, system.name, measured, cpu=scale * servers, client=scale * client)
 
 
-async def messages(options: Options) -> AsyncIterator[Sample]:
-    """Measure how many messages are stored and executed."""
-    async with Liferaft() as system:
-        await system.run(Load(), options.seconds)
-        for _ in options.turns([system]):
-            rate = await system.send(Load(), options.seconds)
-            yield Sample("64 in flight, 10,000 keys", system.name, {"rate": rate})
-        await system.read_totals()
-        system.verify()
-
-
 async def workers(options: Options) -> AsyncIterator[Sample]:
-    """Measure methods that compute, before and after a second worker process starts."""
-    async with Liferaft("compute") as system:
-        for _ in options.turns([system]):
-            yield await _measure("1 worker process", system, Load(), options.seconds)
-        await system.add_worker()
-        for _ in options.turns([system]):
-            yield await _measure("2 worker processes", system, Load(), options.seconds)
+    """Measure methods that compute, on one cluster with one worker and one with two."""
+    async with Liferaft("compute") as one, Liferaft("compute", workers=2) as two:
+        systems = {"1 worker process": one, "2 worker processes": two}
+        for system in systems.values():
+            await system.run(Load(), options.seconds)  # a warm-up
+        for case in options.turns(list(systems)):
+            yield await _measure(case, systems[case], Load(), options.seconds)
 
 
 async def ceiling(options: Options) -> AsyncIterator[Sample]:
@@ -103,17 +85,22 @@ async def ceiling(options: Options) -> AsyncIterator[Sample]:
     counts = options.in_flight or (100,)
     loads = {"One client, 64 in flight": Load()}
     loads |= {f"{each:,} separate clients": Load(each, clients=each) for each in counts}
-    for name, count in (("1 worker", 1), ("8 workers", 8)):
-        async with Liferaft(workers=count, clients=max(counts)) as system:
-            for case, load in loads.items():
-                if count > 1 and load.clients > min(counts):
-                    continue  # The first column shows that effect.
+    async with (
+        Liferaft(clients=max(counts)) as one,
+        Liferaft(workers=8, clients=min(counts)) as eight,
+    ):
+        for case, load in loads.items():
+            systems = {"1 worker": one}
+            if load.clients <= min(counts):  # The first column shows the effect of more clients.
+                systems["8 workers"] = eight
+            for system in systems.values():
                 # On a busy machine, a thousand new clients in one process would starve each other.
                 for clients in range(CONNECTING_MAX, load.clients, CONNECTING_MAX):
                     await system.run(Load(clients, clients=clients), options.seconds / 10)
                 await system.run(load, options.seconds)
-                for _ in options.turns([system]):
-                    yield Sample(case, name, await leader_work(system, load, 4 * options.seconds))
+            for name in options.turns(list(systems)):
+                figures = await leader_work(systems[name], load, 4 * options.seconds)
+                yield Sample(case, name, figures)
 
 
 async def leader_work(system: Liferaft, load: Load, seconds: float) -> dict[str, float]:
@@ -128,61 +115,3 @@ async def leader_work(system: Liferaft, load: Load, seconds: float) -> dict[str,
     if after.current_term != before.current_term:
         raise InvariantViolated("the leader has changed during a round: use a quieter machine")
     return {"cpu": 1e6 * cpu, "commands": (after.commands - before.commands) / calls}
-
-
-async def backlog(options: Options) -> AsyncIterator[Sample]:
-    """Start a worker while many messages wait for large actors, and measure its memory."""
-    keys = [str(each) for each in range(BACKLOG_ACTORS)]
-    count = min(BACKLOG_MESSAGES, options.writes // len(keys))
-    for _ in range(options.rounds):
-        async with Liferaft(workers=0) as system:
-            large = liferaft.Actors(LargeCounter, cluster=system.cluster.address)
-            for _ in range(count):
-                await asyncio.gather(*(liferaft.asend(large[key].add, 1) for key in keys))
-            pid = await system.add_worker()
-            with liferaft.deadline(3 * WAIT_MAX):
-                totals = await asyncio.gather(*(liferaft.acall(large[key].add, 0) for key in keys))
-            await large.aclose()
-            if set(totals) != {count}:
-                raise InvariantViolated(f"the counters are {totals} after {count} messages each")
-            memory = highest_memory_bytes(pid) / 2**20
-        yield Sample(f"{count:,} messages for each actor", system.name, {"memory": memory})
-
-
-async def watches(options: Options) -> AsyncIterator[Sample]:
-    """Kill the leader while one client watches many actors."""
-    count = min(WATCHES, options.writes)
-    async with Liferaft() as system:
-        yield Sample(f"{count:,} watches", system.name, await watch_through_kill(system, count))
-
-
-async def watch_through_kill(system: Liferaft, count: int) -> dict[str, float]:
-    """Watch actors, kill the leader, change each actor, and wait until each watch has seen that."""
-    stubs = [system.counters[f"watched{number}"] for number in range(count)]
-    started = asyncio.Semaphore(0)
-
-    async def follow(number: int) -> None:
-        values = liferaft.watch(stubs[number].get)
-        first = await anext(values)
-        started.release()
-        if (seen := (first, await anext(values))) != (0, 1):
-            raise InvariantViolated(f"a watch has seen {seen} instead of 0 and 1")
-
-    async def change(number: int) -> None:
-        await liferaft.acall(stubs[number - 1].add, 1)
-
-    async with asyncio.timeout(3 * WAIT_MAX), asyncio.TaskGroup() as tasks:
-        for number in range(count):
-            tasks.create_task(follow(number))
-        for _ in range(count):
-            await started.acquire()
-        # A client's requests are submitted in order, so the store then has all the waits.
-        await liferaft.acall(system.counters["other"].add, 1)
-        before, began = await system.cluster.wait_leader(), time.perf_counter()
-        await system.cluster.kill(before.node_id)
-        await liferaft.acall(system.counters["other"].add, 1)
-        gap = time.perf_counter() - began
-        await closed_loop(change, IN_FLIGHT, 3 * WAIT_MAX, count)
-    seen = time.perf_counter() - began
-    after = await system.cluster.wait_leader()
-    return {"elections": after.current_term - before.current_term, "gap": gap, "seen": seen}

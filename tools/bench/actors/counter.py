@@ -1,6 +1,5 @@
-"""The measured actors. As a program, this is a default worker that runs until its input ends."""
+"""The measured actor. As a program, this is a default worker that runs until its input ends."""
 
-import os
 import sys
 import time
 from typing import Final
@@ -8,7 +7,6 @@ from typing import Final
 import liferaft
 
 COMPUTE_SECONDS: Final = 0.005
-LARGE_BYTES: Final = 600_000
 
 
 class Counter:
@@ -35,20 +33,6 @@ class Counter:
         return self.value
 
 
-class LargeCounter:
-    """A number in a large state."""
-
-    def __init__(self) -> None:
-        self.value: int = 0
-        self.filler: bytes = b""
-
-    def add(self, amount: int) -> int:
-        """Add to the number, and return it."""
-        self.filler = self.filler or os.urandom(LARGE_BYTES)
-        self.value += amount
-        return self.value
-
-
 if __name__ == "__main__":
-    with liferaft.Worker([Counter, LargeCounter], cluster=sys.argv[1]):
+    with liferaft.Worker([Counter], cluster=sys.argv[1]):
         sys.stdin.read()

@@ -25,6 +25,7 @@ from tools.bench.actors.counter import Counter
 from tools.bench.builds import ROOT
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.base import WAIT_MAX
+from tools.documents.cluster import STORE
 from tools.processes import cpu_seconds
 
 IN_FLIGHT: Final = 64
@@ -151,19 +152,11 @@ class Liferaft(System):
 
     name = "liferaft"
 
-    def __init__(
-        self,
-        method: str = "add",
-        store: str = "liferaft.actors.store:ActorStore",
-        *,
-        workers: int = 1,
-        clients: int = IN_FLIGHT,
-    ) -> None:
+    def __init__(self, method: str = "add", *, workers: int = 1, clients: int = IN_FLIGHT) -> None:
         super().__init__()
         self._method = method
-        self._first_workers = workers
-        self._workers = 0
-        self.cluster: Final = LocalCluster(objects=[store], has_faults=False)
+        self._workers = workers
+        self.cluster: Final = LocalCluster(objects=[STORE], has_faults=False)
         # With a thousand clients, a call can wait for many seconds.
         separate = [_SeparateClient(self.cluster.address, timeout=WAIT_MAX) for _ in range(clients)]
         self._clients = [liferaft.Actors(Counter, cluster=each) for each in separate]
@@ -177,18 +170,11 @@ class Liferaft(System):
         self._stack.push_async_callback(asyncio.to_thread, self.counters.close)
         for each in self._clients:
             self._stack.push_async_callback(each.aclose)
-        for _ in range(self._first_workers):
-            await self.add_worker()
-
-    async def add_worker(self) -> int:
-        """Start a worker process, wait until the store knows it, and return its pid."""
-        command = [sys.executable, "-m", Counter.__module__, self.cluster.address]
-        worker = self._spawn(command, cwd=ROOT)
-        self._workers += 1
+        for _ in range(self._workers):
+            self._spawn([sys.executable, "-m", Counter.__module__, self.cluster.address], cwd=ROOT)
         async with asyncio.timeout(WAIT_MAX):
             while len((await self.counters.astatus()).workers) < self._workers:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_INTERVAL)
-        return worker.pid
 
     @override
     def _callers(self, load: Load) -> list[Add]:
@@ -215,29 +201,6 @@ class Liferaft(System):
             calls.began.append(began)
             calls.ended.append(time.perf_counter())
         return calls
-
-    async def send(self, load: Load, seconds: float) -> float:
-        """Send messages for a while, wait until all have run, and return their rate."""
-
-        async def send(_number: int) -> None:
-            await liferaft.asend(self.counters[self._next_key(load)].add, 1)
-
-        began = time.perf_counter()
-        calls = await closed_loop(send, load.in_flight, seconds)
-        async with asyncio.timeout(WAIT_MAX):
-            while (await self.counters.astatus()).classes[0].mails:  # noqa: ASYNC110
-                await asyncio.sleep(POLL_INTERVAL)
-        return len(calls.ended) / (time.perf_counter() - began)
-
-    async def read_totals(self) -> None:
-        """Read all counters for `verify`, because a message has no result."""
-        keys = list(self._added)
-
-        async def read(_number: int) -> None:
-            key = keys.pop()
-            self._note(key, await liferaft.acall(self.counters[key].get))
-
-        await closed_loop(read, IN_FLIGHT, WAIT_MAX, len(keys))
 
 
 def postgres_programs() -> Path | None:

@@ -9,7 +9,7 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from asyncio.subprocess import Process
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import Final, Self, TypeVar
@@ -23,7 +23,7 @@ from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.relay import relaying
 from tools.bench.worker import Worker, running, worker_command
-from tools.processes import children_of, cpu_seconds
+from tools.processes import children_of, cpu_seconds, resident_bytes
 
 NODES: Final = range(3)
 KEYS: Final = tuple(b"k%015d" % number for number in range(10_000))
@@ -40,22 +40,20 @@ Put = Callable[[bytes, bytes], Awaitable[object]]
 
 
 class Load(msgspec.Struct, frozen=True):
-    """Each of `clients` processes keeps `in_flight` calls in flight on its `connections`.
+    """One client process keeps `in_flight` calls in flight on its `connections`.
 
-    The load ends after `seconds`, or after `calls` calls if that is not 0. `reads` is the
-    consistency of the reads, or empty for writes. `has_condition` makes each write of etcd's API a
-    transaction, as Kubernetes sends them. A Python client uses the first `keys` of `KEYS` in turn.
+    The load ends after `seconds`, or after `calls` calls if that is not 0. Reads are linearizable.
+    `has_condition` makes each write of etcd's API a transaction, as Kubernetes sends them. A Python
+    client uses the `KEYS` in turn.
     """
 
     in_flight: int
     size_bytes: int
     seconds: float = 0.0
     calls: int = 0
-    clients: int = 1
     connections: int = 1
-    reads: str = ""
+    is_read: bool = False
     has_condition: bool = False
-    keys: int = len(KEYS)
 
     @property
     def limits(self) -> tuple[float, float]:
@@ -81,7 +79,7 @@ class Store(ABC):
         self._round_trip = round_trip
         self._stack = AsyncExitStack()
         self._processes: dict[int, Process] = {}
-        self._clients: list[Worker] = []
+        self._client: Worker | None = None
 
     @abstractmethod
     def _command(self, node: int) -> list[str]:
@@ -92,8 +90,8 @@ class Store(ABC):
         """Return the leader that a node knows, or None if it has none or is still starting."""
 
     @abstractmethod
-    async def run(self, load: Load, leader: int) -> list[Calls]:
-        """Run a load, and return the calls of each client."""
+    async def run(self, load: Load, leader: int) -> Calls:
+        """Run a load, and return its calls."""
 
     @abstractmethod
     async def write_once(self, node: int) -> None:
@@ -144,17 +142,17 @@ class Store(ABC):
         """Return the address at which a node serves clients."""
         return self._addresses[node]
 
-    async def started_clients(self, count: int, build: Build = WORKING_TREE) -> list[Worker]:
-        """Return this many processes for Python clients. They end with the cluster."""
-        while len(self._clients) < count:
+    async def started_client(self, build: Build = WORKING_TREE) -> Worker:
+        """Return the process for Python clients. It ends with the cluster."""
+        if self._client is None:
             process = running(worker_command(build))
-            self._clients.append(Worker(await self._stack.enter_async_context(process)))
-        return self._clients[:count]
+            self._client = Worker(await self._stack.enter_async_context(process))
+        return self._client
 
-    async def start(self, node: int, prefix: Sequence[str] = ()) -> None:
-        """Start a node. `prefix` is a program that runs the node's command."""
+    async def start(self, node: int) -> None:
+        """Start a node."""
         with (self._directory / "log").open("ab") as log:
-            process = running([*prefix, *self._command(node)], stderr=log.fileno())
+            process = running(self._command(node), stderr=log.fileno())
             self._processes[node] = await self._stack.enter_async_context(process)
 
     async def kill(self, node: int) -> None:
@@ -188,12 +186,9 @@ class Store(ABC):
         """Return the CPU time of all nodes, including that of their child processes."""
         return sum(cpu_seconds(each.pid) for each in self._processes.values())
 
-    def memory_bytes(self, field: str) -> int:
-        """Return the sum of a field of /proc/PID/status, such as VmRSS, over all nodes."""
-        return 1024 * sum(
-            int(Path(f"/proc/{process.pid}/status").read_text().split(f"{field}:")[1].split()[0])
-            for process in self._processes.values()
-        )
+    def memory_bytes(self) -> int:
+        """Return the resident memory of all nodes."""
+        return sum(resident_bytes(each.pid) for each in self._processes.values())
 
     async def wait_idle(self) -> None:
         """Wait for deferred work such as snapshots, which would slow the next system down."""
@@ -218,7 +213,7 @@ async def run_on_connections(
     async def call(number: int) -> None:
         connection = places.pop()
         try:
-            await send(connection, KEYS[number % load.keys], values[number % len(values)])
+            await send(connection, KEYS[number % len(KEYS)], values[number % len(values)])
         finally:
             places.append(connection)
 

@@ -11,8 +11,8 @@ import json
 import re
 import shutil
 import sys
-from collections.abc import Sequence
 from contextlib import closing
+from pathlib import Path
 from typing import Any, Final
 
 from typing_extensions import override
@@ -82,22 +82,23 @@ class Etcd(Store):
         return self._nodes_by_id.get(status.get("leader"))
 
     @override
-    async def run(self, load: Load, leader: int) -> list[Calls]:
+    async def run(self, load: Load, leader: int) -> Calls:
         if load.calls:
-            return [await self._write_all_keys(load, leader)]
+            return await self._write_all_keys(load, leader)
         method, message = _request_of(load)
         (self._directory / "message").write_bytes(message)
-        clients, url = range(load.clients), f"http://{self._addresses[leader]}{method}"
+        log = self._directory / "calls"
+        log.write_text("")  # h2load appends
         before = await self._revision(leader)
-        reports = await asyncio.gather(*(self._h2load(load, url, each) for each in clients))
-        calls = [parse_log((self._directory / f"calls{each}").read_text()) for each in clients]
+        report = await self._h2load(load, f"http://{self._addresses[leader]}{method}", log)
+        calls = parse_log(log.read_text())
         # A gRPC error has the HTTP status 200, so h2load counts it as a success.
-        if load.reads:
-            received_bytes = sum(map(int, re.findall(r"\((\d+)\) data", "".join(reports))))
+        if load.is_read:
+            received_bytes = sum(map(int, re.findall(r"\((\d+)\) data", report)))
             succeeded = received_bytes // load.size_bytes
         else:
             succeeded = await self._revision(leader) - before
-        calls[0].errors += max(0, sum(len(each.ended) for each in calls) - succeeded)
+        calls.errors += max(0, len(calls.ended) - succeeded)
         return calls
 
     @override
@@ -115,9 +116,7 @@ class Etcd(Store):
         """Wait for a leader, and return its term."""
         return int((await self._post(await self.leader(), "maintenance/status"))["raftTerm"])
 
-    async def _h2load(self, load: Load, url: str, client: int) -> str:
-        log = self._directory / f"calls{client}"
-        log.write_text("")  # h2load appends
+    async def _h2load(self, load: Load, url: str, log: Path) -> str:
         command = [
             *("h2load", "-c", str(load.connections), "-m", str(load.in_flight // load.connections)),
             *("-D", f"{load.seconds * 1000:.0f}ms"),
@@ -135,17 +134,14 @@ class Etcd(Store):
         values = load.values()
         puts = [grpc_message(key, values[n % len(values)]) for n, key in enumerate(KEYS)]
         with closing(await connect_grpc(self._addresses[node], PUT)) as client:
-            calls = await closed_loop(
-                lambda number: client.call(puts[number % load.keys]), load.in_flight, *load.limits
+            return await closed_loop(
+                lambda number: client.call(puts[number % len(KEYS)]), load.in_flight, *load.limits
             )
-        # etcd keeps old values until they are compacted. liferaft compacts by itself.
-        await self._post(node, "kv/compaction", revision=await self._revision(node), physical=True)
-        return calls
 
     async def _revision(self, node: int) -> int:
         return int((await self._post(node, "maintenance/status"))["header"]["revision"])
 
-    async def _post(self, node: int, path: str, **fields: object) -> Any:
+    async def _post(self, node: int, path: str) -> Any:
         def post() -> Any:
             address = self._addresses[node]
             connection = http.client.HTTPConnection(address, timeout=WAIT_MAX)
@@ -153,7 +149,7 @@ class Etcd(Store):
                 context = Credentials(tls, is_server=False).context
                 connection = http.client.HTTPSConnection(address, timeout=WAIT_MAX, context=context)
             with closing(connection):
-                connection.request("POST", f"/v3/{path}", json.dumps(fields))
+                connection.request("POST", f"/v3/{path}", "{}")
                 response = connection.getresponse()
                 if response.status != http.HTTPStatus.OK:
                     raise ConnectionError(f"etcd refused {path}: {response.read().decode()}")
@@ -166,10 +162,10 @@ class EtcdFromPython(Etcd):
     """etcd with the Python client of `etcd_client`."""
 
     @override
-    async def run(self, load: Load, leader: int) -> list[Calls]:
-        (client,) = await self.started_clients(1)
+    async def run(self, load: Load, leader: int) -> Calls:
+        client = await self.started_client()
         address, tls = self._addresses[leader], self.tls_of("client")
-        return [await client.run(etcd_client.run_load, address, load, tls)]
+        return await client.run(etcd_client.run_load, address, load, tls)
 
 
 class EtcdApi(Etcd):
@@ -187,8 +183,8 @@ class EtcdApi(Etcd):
         ]
 
     @override
-    async def start(self, node: int, prefix: Sequence[str] = ()) -> None:
-        await super().start(node, prefix)
+    async def start(self, node: int) -> None:
+        await super().start(node)
         command = [
             *("setpriv", "--pdeathsig", "KILL"),  # It must end even if the benchmark is killed.
             *(sys.executable, "-m", "liferaft_etcd", "--id", f"n{node}"),
@@ -202,7 +198,7 @@ class EtcdApi(Etcd):
 
 def _request_of(load: Load) -> tuple[str, bytes]:
     """Return the method and the message that h2load repeats."""
-    if load.reads:
+    if load.is_read:
         return RANGE, grpc_message(KEYS[0])
     if not load.has_condition:
         return PUT, grpc_message(KEYS[0], load.values()[0])

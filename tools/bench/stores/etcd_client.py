@@ -23,10 +23,10 @@ async def run_load(address: str, load: Load, tls: Tls | None) -> Calls:
 
 
 async def _run_load(address: str, load: Load, tls: Tls | None) -> Calls:
-    name, result = ("Range", pb.RangeResponse) if load.reads else ("Put", pb.PutResponse)
+    name, result = ("Range", pb.RangeResponse) if load.is_read else ("Put", pb.PutResponse)
 
     def send(method: Method, key: bytes, value: bytes) -> Awaitable[Any]:
-        request = pb.RangeRequest(key=key) if load.reads else pb.PutRequest(key=key, value=value)
+        request = pb.RangeRequest(key=key) if load.is_read else pb.PutRequest(key=key, value=value)
         return method(request)
 
     async with AsyncExitStack() as stack:

@@ -2,7 +2,6 @@
 
 import asyncio
 import importlib
-from collections.abc import Sequence
 from typing import Any, Final
 from unittest import mock
 
@@ -34,8 +33,8 @@ class PySyncObj(Store):
         return worker_command(WORKING_TREE)
 
     @override
-    async def start(self, node: int, prefix: Sequence[str] = ()) -> None:
-        await super().start(node, prefix)
+    async def start(self, node: int) -> None:
+        await super().start(node)
         path = f"{self._directory}/n{node}"
         await Worker(self._processes[node]).run(_start_node, node, self._addresses, path)
 
@@ -45,8 +44,8 @@ class PySyncObj(Store):
         return None if leader is None else self._addresses.index(leader)
 
     @override
-    async def run(self, load: Load, leader: int) -> list[Calls]:
-        return [await Worker(self._processes[leader]).run(_run_load, load)]
+    async def run(self, load: Load, leader: int) -> Calls:
+        return await Worker(self._processes[leader]).run(_run_load, load)
 
     @override
     async def write_once(self, node: int) -> None:
