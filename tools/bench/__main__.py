@@ -21,7 +21,14 @@ from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.concurrency import IN_FLIGHT, compare_cpu_times
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
 from tools.bench.leader_change import Change, measure
-from tools.bench.page import MEASUREMENTS, SUMMARY, describe_origin, format_tables, write_pages
+from tools.bench.page import (
+    MEASUREMENTS,
+    SUMMARY,
+    describe_origin,
+    format_tables,
+    installed_versions,
+    write_pages,
+)
 from tools.bench.samples import Options, Recorder, Results
 from tools.bench.sections import SECTIONS
 from tools.bench.steal import PROC_STAT
@@ -126,12 +133,14 @@ def _section_names(patterns: Sequence[str]) -> list[str]:
 
 
 async def _measure_sections(names: Sequence[str], options: Options) -> None:
-    origin = describe_origin(f"{APP.name[0]} {shlex.join(sys.argv[1:])}")
+    versions = installed_versions()
+    origin = describe_origin(f"{APP.name[0]} {shlex.join(sys.argv[1:])}", versions)
     print(origin, flush=True)
     RESULTS.mkdir(parents=True, exist_ok=True)
     for name in names:
         section, began = SECTIONS[name], time.monotonic()
-        results = Results(origin, await options.recorder.collect(section.measure(options)))
+        samples = await options.recorder.collect(section.measure(options))
+        results = Results(origin, samples, versions)
         (RESULTS / f"{name}.json").write_bytes(msgspec.json.encode(results))
         print(f"\n## {section.title} (measured in {time.monotonic() - began:.0f} s)\n")
         print(format_tables(section, results), flush=True)

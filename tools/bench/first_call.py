@@ -1,26 +1,70 @@
 """Measures the form of the README's calls: a `def` method, a blocking stub, default settings.
 
-Each server is a separate process, and each client thread has its own connection.
+Each server is a separate process, which for liferaft is `liferaft serve`. Each client thread has
+its own connection.
 """
 
 import asyncio
+import json
+import sys
 import tempfile
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from liferaft.api import connect
+from liferaft.client.settings import environment_without_settings
 from liferaft.node.certificates import issue_certificate, make_authority
+from liferaft.node.child import ChildProcess
+from tools.bench.builds import ROOT
 from tools.bench.rpc import missing_packages, server_process
 from tools.bench.rpc_servers import PYRO_OBJECT, tls_in
 from tools.bench.rpc_service import HOST, Counter
 from tools.bench.samples import Options, Sample
+from tools.bench.stores.base import WAIT_MAX
 
-SERVER_KINDS: Final = {"liferaft": "counter", "RPyC": "rpyc", "Pyro5": "pyro"}
+OTHER_SERVERS: Final = {"RPyC": "rpyc", "Pyro5": "pyro"}
 WARM_UP_CALLS: Final = 50
+
+
+class Load(NamedTuple):
+    """Each of the `threads` sleeps for `pause` seconds before each call."""
+
+    threads: int
+    pause: float = 0.0
+
+
+LOADS: Final = {
+    "1 thread": Load(1),
+    "8 threads": Load(8),
+    "1 thread with pauses of 30 ms": Load(1, pause=0.03),
+}
+PAUSES_FACTOR: Final = 3
+"""A round with pauses lasts that many times as long, because it has so few calls."""
+
+
+@asynccontextmanager
+async def _server(system: str, certificates: str) -> AsyncIterator[int]:
+    """Serve a counter, and yield the port."""
+    if system in OTHER_SERVERS:
+        with server_process(OTHER_SERVERS[system], certificates=certificates) as port:
+            yield port
+        return
+    command = [sys.executable, "-m", "liferaft", "serve", f"{Counter.__module__}:Counter"]
+    # A supervised server ends with its input, and so also if the benchmark is killed.
+    command += ["--listen", f"{HOST}:0", "--json", "--supervised"]
+    if tls := tls_in(certificates):
+        command += ["--tls-certificate", tls.certificate, "--tls-key", tls.key]
+        command += ["--tls-authority", tls.authority]
+    server = await ChildProcess.start(command, cwd=ROOT, env=environment_without_settings())
+    try:
+        yield int(json.loads(await server.read_line())["address"].rpartition(":")[2])
+    finally:
+        await server.kill()
 
 
 @contextmanager
@@ -47,37 +91,50 @@ def _add_of(system: str, port: int, certificates: str) -> Iterator[Callable[[int
             yield proxy.add
 
 
-def _rate(system: str, port: int, certificates: str, threads: int, seconds: float) -> float:
-    def calls_of_one_thread(_: int) -> int:
+def calls_per_second(add: Callable[[int], object], seconds: float, pause: float) -> float:
+    """Call `add` for about `seconds`, and return its rate without the time of the pauses."""
+    count, in_calls, end = 0, 0.0, time.perf_counter() + seconds
+    while True:
+        if pause:
+            time.sleep(pause)
+        began = time.perf_counter()
+        add(1)
+        ended = time.perf_counter()
+        count += 1
+        in_calls += ended - began
+        if ended >= end:
+            return count / in_calls
+
+
+def _rate(system: str, port: int, certificates: str, load: Load, seconds: float) -> float:
+    # The threads begin together. Otherwise the first would have the server to itself for a while.
+    ready = threading.Barrier(load.threads, timeout=WAIT_MAX)
+
+    def rate_of_one_thread(_: int) -> float:
         with _add_of(system, port, certificates) as add:
             for _ in range(WARM_UP_CALLS):
                 add(1)
-            count, end = 0, time.perf_counter() + seconds
-            while time.perf_counter() < end:
-                add(1)
-                count += 1
-            return count
+            ready.wait()
+            return calls_per_second(add, seconds, load.pause)
 
-    with ThreadPoolExecutor(threads) as pool:
-        return sum(pool.map(calls_of_one_thread, range(threads))) / seconds
+    with ThreadPoolExecutor(load.threads) as pool:
+        return sum(pool.map(rate_of_one_thread, range(load.threads)))
 
 
 async def first_call(options: Options) -> AsyncIterator[Sample]:
-    """Measure the installed libraries in turns, with one thread and with eight, also with TLS."""
+    """Measure the installed libraries in turns under each load, also with TLS."""
     left_out = {*map(str.lower, missing_packages()), *options.without}
-    systems = [each for each in SERVER_KINDS if each.lower() not in left_out]
-    with ExitStack() as stack:
+    systems = [each for each in ("liferaft", *OTHER_SERVERS) if each.lower() not in left_out]
+    async with AsyncExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="liferaft-bench-"))
         make_authority(Path(directory), name="benchmark")
         issue_certificate(Path(directory), "both", hosts=[HOST], days=1)
-        turns = [(each, "") for each in systems]
-        turns += [(each, directory) for each in systems if each != "Pyro5"]
-        servers = [server_process(SERVER_KINDS[system], certificates=c) for system, c in turns]
-        ports = dict(zip(turns, (stack.enter_context(each) for each in servers), strict=True))
-        for threads, case in ((1, "1 thread"), (8, "8 threads")):
-            for system, certificates in options.turns(turns):
+        plain = [(each, "") for each in systems]
+        secure = [(each, directory) for each in systems if each != "Pyro5"]
+        ports = {each: await stack.enter_async_context(_server(*each)) for each in plain + secure}
+        for case, load in LOADS.items():
+            seconds = options.seconds * (PAUSES_FACTOR if load.pause else 1)
+            for system, certificates in options.turns(plain if load.pause else plain + secure):
                 port = ports[system, certificates]
-                rate = await asyncio.to_thread(
-                    _rate, system, port, certificates, threads, options.seconds
-                )
-                yield Sample(case + ", TLS" * bool(certificates), system, {"rate": rate}, 0)
+                rate = await asyncio.to_thread(_rate, system, port, certificates, load, seconds)
+                yield Sample(case + ", TLS" * bool(certificates), system, {"rate": rate})

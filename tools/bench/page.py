@@ -17,6 +17,7 @@ from statistics import median
 from typing import Final
 
 from liferaft.errors import ConfigurationError
+from tools.bench.actors import restate
 from tools.bench.actors.systems import postgres_programs
 from tools.bench.builds import WORKING_TREE
 from tools.bench.locks import ZOOKEEPER_JAR
@@ -26,7 +27,20 @@ from tools.bench.sections import SECTIONS, Section, Table
 from tools.bench.steal import STEAL_MAX, exceeds_limit
 from tools.bench.summary import TOPICS, Row, Topic
 
-PACKAGES: Final = ("liferaft", "msgspec", "uvloop", "pysyncobj", "Pyro5", "rpyc", "grpcio", "kazoo")
+PACKAGES: Final = {
+    "liferaft": "liferaft",
+    "msgspec": "msgspec",
+    "uvloop": "uvloop",
+    "PySyncObj": "pysyncobj",
+    "Pyro5": "Pyro5",
+    "RPyC": "rpyc",
+    "gRPC": "grpcio",
+    "kazoo": "kazoo",
+    "psycopg": "psycopg",
+}
+"""The Python distributions, by their names on the pages."""
+
+NOT_INSTALLED: Final = "not installed"
 
 SUMMARY: Final = "explanation/benchmarks.md"
 MEASUREMENTS: Final = "development/measurements.md"
@@ -49,7 +63,7 @@ adds its round trips to each call. A node executes all commands on one core: for
 use [several clusters](../guides/replicated/throughput-and-scaling-out.md#several-clusters).
 
 A figure is the median of several rounds, except for counts and the size of the store. The last
-column compares liferaft with the best other system in the row.
+column compares liferaft with the system that it names, or with the best other system in the row.
 [Measurements](../{MEASUREMENTS}) has the spread, the exact setup, and more cases."""
 
 _MEASUREMENTS_INTRODUCTION: Final = f"""\
@@ -69,25 +83,37 @@ comparable only within one table, and only for this setup: one machine, without 
 unless a row names one. [Cost of a write](write-cost.md) explains what limits the throughput."""
 
 
-def describe_origin(command: str) -> str:
-    """Return a sentence with the command, the date, the machine and the installed versions."""
+def installed_versions() -> dict[str, str]:
+    """Return the version of each system and client, or `NOT_INSTALLED`."""
+    versions = {}
+    for name, package in PACKAGES.items():
+        found = next(iter(importlib.metadata.distributions(name=package)), None)
+        versions[name] = found.version if found else NOT_INSTALLED
+    versions["etcd"] = _version_of(shutil.which("etcd"))
+    versions["h2load"] = _version_of(shutil.which("h2load"))
+    versions["Restate"] = restate.VERSION if restate.is_available() else NOT_INSTALLED
+    versions["PostgreSQL"] = _version_of(
+        (programs := postgres_programs()) and programs / "postgres"
+    )
+    jar = max(ZOOKEEPER_JAR.parent.glob("zookeeper-[0-9]*.jar"), default=None)
+    versions["ZooKeeper"] = jar.stem.partition("-")[2] if jar else NOT_INSTALLED
+    return versions
+
+
+def _version_of(program: str | Path | None) -> str:
+    if program is None:
+        return NOT_INSTALLED
+    output = subprocess.check_output([program, "--version"], text=True)  # noqa: S603
+    return str(re.findall(r"\d+(?:\.\d+)+", output)[0])
+
+
+def describe_origin(command: str, versions: Mapping[str, str]) -> str:
+    """Return a sentence with the command, the date, the machine and the versions."""
     facts = [
         f"{os.cpu_count()} cores ({platform.machine()})",
         f"Python {platform.python_version()}",
+        *(f"{name} {version}" for name, version in versions.items()),
     ]
-    for name in PACKAGES:
-        found = next(iter(importlib.metadata.distributions(name=name)), None)
-        facts.append(f"{name} {found.version if found else 'not installed'}")
-    if etcd := shutil.which("etcd"):
-        output = subprocess.check_output([etcd, "--version"], text=True)  # noqa: S603
-        facts.append(f"etcd {output.split()[2]}")
-    if programs := postgres_programs():
-        output = subprocess.check_output([programs / "postgres", "-V"], text=True)  # noqa: S603
-        facts.append(f"PostgreSQL {output.split()[2]}")
-    if jar := max(ZOOKEEPER_JAR.parent.glob("zookeeper-[0-9]*.jar"), default=None):
-        facts.append(f"ZooKeeper {jar.stem.partition('-')[2]}")
-    tools = ("etcd", "h2load")
-    facts += [f"{name} not installed" for name in tools if not shutil.which(name)]
     return f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {', '.join(facts)}."
 
 
@@ -96,6 +122,10 @@ def write_pages(docs: Path, measured: Mapping[str, Results], only: Collection[st
 
     With `only`, the pages keep their chapters about other sections.
     """
+    if missing := ", ".join(name for name in only if name not in measured):
+        raise ConfigurationError(
+            f"there are no samples of {missing}. Nothing was written: run `compare` first"
+        )
     kept = SECTIONS.keys() - set(only or SECTIONS)
     origins = _origins_in(docs / MEASUREMENTS) if kept else {}
     results = {name: Results("", []) for name in SECTIONS}
@@ -144,9 +174,9 @@ def _steal_statement(
     shown: Iterable[str], results: Mapping[str, Results], steals: Mapping[str, float | None]
 ) -> Iterator[str]:
     """Yield the paragraph about the steal in the sections that a page shows, if it has figures."""
-    names = [name for name in shown if results[name].origin]
+    names = [name for name in dict.fromkeys(shown) if results[name].origin]
     known = [steal for name in names if (steal := steals[name]) is not None]
-    unknown = [results[name].origin for name in names if steals[name] is None]
+    unknown = [name for name in names if steals[name] is None]
     sentences = []
     if known:
         sentences.append(
@@ -159,10 +189,11 @@ def _steal_statement(
             "The CPU time that the host of the machine took was not measured for"
             + (" some sections, so their rows have no mark." if known else " the rounds below.")
         )
-    if any(origin.startswith(_DISTURBED_RUN) for origin in unknown):
+    if disturbed := [name for name in unknown if results[name].origin.startswith(_DISTURBED_RUN)]:
+        titles = ", ".join(f'"{SECTIONS[name].title}"' for name in disturbed)
         sentences.append(
             "**The run of 2026-12-29 lost up to 38% of its CPU time to the host**, so its rates are"
-            " low, and its comparisons are uncertain. The end of the page names the runs."
+            f" low, and its times are long. These measurements are from that run: {titles}."
         )
     if sentences:
         yield textwrap.fill(" ".join(sentences), width=100, break_on_hyphens=False)
@@ -195,18 +226,24 @@ def _summary(results: Mapping[str, Results], steals: Mapping[str, float | None])
     yield from _steal_statement(shown, results, steals)
     for topic in TOPICS:
         yield from (f"## {topic.title}", inspect.cleandoc(topic.text))
-        head = [
-            "",
-            WORKING_TREE.name,
-            *topic.others,
-            *(["liferaft is"] if topic.has_verdict else []),
-        ]
-        yield _markdown([head, *(_summary_row(topic, row, results) for row in topic.rows)])
+        rows = [_summary_row(topic, row, results) for row in topic.rows]
+        yield _markdown([_summary_head(topic, results), *rows])
         for name, case in dict.fromkeys((row.section, row.case) for row in topic.rows):
             yield from _failed_calls(each for each in results[name].samples if each.case == case)
     yield "## Machine and versions"
     used = (results[row.section] for topic in TOPICS for row in topic.rows)
     yield from dict.fromkeys(each.origin for each in used if each.origin)
+
+
+def _summary_head(topic: Topic, results: Mapping[str, Results]) -> list[str]:
+    head = ["", WORKING_TREE.name]
+    for system in topic.others:
+        # The sections of a table can be from runs with different versions.
+        versions = (results[row.section].versions.get(system) for row in topic.rows)
+        head.append(f"{system} {', '.join(dict.fromkeys(filter(None, versions)))}".rstrip())
+    if topic.compared:
+        head.append(f"Against {topic.compared[0] if len(topic.compared) == 1 else 'the best'}")
+    return head
 
 
 def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list[str]:
@@ -226,7 +263,7 @@ def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list
     )
     cells = [label, "not measured" if ours is None else f"{ours:{_style(row.figure, ours)}}"]
     cells += ["" if each is None else f"{each:{_style(row.figure, each)}}" for each in others]
-    if topic.has_verdict:
+    if topic.compared:
         rival = best(filter(None, others[: topic.rivals]), default=None)
         cells.append(_verdict(ours, rival, best(ours, rival)) if ours and rival else "")
     return cells

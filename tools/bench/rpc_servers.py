@@ -2,7 +2,7 @@
 
 The process listens on a free port of the loopback interface, prints the port, and exits when its
 standard input is closed. So it also ends when the benchmark is killed. TLS is a directory with
-certificates, or "". Only the servers of the first example use it.
+certificates, or "". Only the server of RPyC uses it.
 
 gRPC uses msgspec instead of protobuf, which needs no generated code and is faster. Pyro5 gets
 functions that convert the dataclass to a dictionary and back. RPyC would pass the dataclass by
@@ -35,15 +35,6 @@ def tls_in(directory: str) -> Tls | None:
     """Return the files that both ends use for mutual TLS, or None if `directory` is empty."""
     names = ("both.crt", "both.key", "authority.crt")
     return Tls(*(f"{directory}/{name}" for name in names)) if directory else None
-
-
-def serve_counter(print_port: Callable[[int], None]) -> None:
-    """Serve a class with a `def` method, with liferaft's default settings."""
-    from liferaft.api import serve  # noqa: PLC0415 - each server loads only what it measures
-
-    with serve(Counter(), f"{HOST}:0", tls=tls_in(sys.argv[2])) as server:
-        print_port(int(server.address.rpartition(":")[2]))
-        sys.stdin.read()
 
 
 def serve_rpyc(print_port: Callable[[int], None]) -> None:
@@ -189,7 +180,6 @@ async def _until_stdin_ends(serve: Callable[[UntilEnded], Awaitable[None]]) -> N
 
 _AWAITED: Final = {"ours": _serve_liferaft, "grpc_aio": _serve_grpc_aio}
 _BLOCKING: Final = {
-    "counter": serve_counter,
     "rpyc": serve_rpyc,
     "pyro": serve_pyro,
     "grpc": serve_grpc,

@@ -42,10 +42,14 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Results(msgspec.Struct, frozen=True):
-    """The samples of one run of a section. `origin` names the command, machine and versions."""
+    """The samples of one run of a section. `origin` names the command, machine and versions.
+
+    `versions` has the latter by the name of the system, for the heads of the summary's columns.
+    """
 
     origin: str
     samples: list[Sample]
+    versions: dict[str, str] = {}
 
     def rounds(self, figure: str) -> dict[str, dict[str, list[float]]]:
         """Return the values of a figure in all rounds, by system and case."""

@@ -36,9 +36,9 @@ class Topic(NamedTuple):
     rivals: int | None = None
 
     @property
-    def has_verdict(self) -> bool:
-        """Whether a last column compares liferaft with other systems."""
-        return bool(list(self.others)[: self.rivals])
+    def compared(self) -> list[str]:
+        """The columns with whose best figure a last column compares liferaft."""
+        return list(self.others)[: self.rivals]
 
 
 TOPICS: Final = (
@@ -54,7 +54,7 @@ TOPICS: Final = (
             Row(label + tls, "python-clients", case + tls)
             for tls in ("", ", TLS")
             for label, case in {
-                "Writes, one at a time": "Writes, 1 in flight",
+                "Writes of one client, one at a time": "Writes, 1 in flight",
                 "Writes of 64 clients": "Writes, 64 connections",
                 "Writes of one client, 256 in flight": "Writes, 256 in flight",
                 "Linearizable reads, 64 in flight": "Reads, 64 in flight",
@@ -63,13 +63,15 @@ TOPICS: Final = (
         {"etcd": ("etcd",)},
     ),
     Topic(
-        "Writes and reads",
+        "Against etcd with a native client",
         """
-        Here **etcd has a C++ load generator**, which leaves it nearly all of the CPU time, while
-        liferaft keeps its Python clients. PySyncObj does not sync, and has no linearizable reads.
+        The same clusters, but **etcd's client is h2load, a C++ program**. It repeats one prepared
+        gRPC request for one key, and leaves etcd nearly all of the CPU time. liferaft keeps its
+        Python stubs and 10,000 keys. PySyncObj is there for orientation: it does not sync, has no
+        linearizable reads, and its load runs inside its leader.
         """,
         (
-            Row("Writes per second, one at a time", "writes", "1 in flight"),
+            Row("Writes per second, one client", "writes", "1 in flight"),
             Row("Median latency of these writes, ms", "writes", "1 in flight", "p50"),
             Row("Writes per second, 64 clients", "connections", "64 connections"),
             Row("99th percentile of their latency, ms", "connections", "64 connections", "p99"),
@@ -77,6 +79,7 @@ TOPICS: Final = (
             Row("Linearizable reads per second, 64 in flight", "reads", "64 in flight"),
         ),
         {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
+        rivals=1,
     ),
     Topic(
         "Failover",
@@ -89,6 +92,7 @@ TOPICS: Final = (
             Row("The leader is frozen, ms", "failover", "SIGSTOP", "gap"),
         ),
         {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
+        rivals=1,
     ),
     Topic(
         "Pauses and network delay",
@@ -118,16 +122,27 @@ TOPICS: Final = (
         ),
     ),
     Topic(
-        "Remote calls",
+        "The first example",
         """
-        One Python process calls another; all figures are calls per second. The first rows use
-        blocking stubs, as the README does. The others send and return data of the given
-        size. There liferaft uses asyncio, and gRPC and RPyC show the faster of two ways to call.
+        Calls per second of a small `def` method, as in the README: `liferaft serve` in one process,
+        and a blocking stub in another. Most programs pause between their calls. That row counts
+        only the time of the calls.
         """,
         (
-            Row("`Counter`, one thread", "first-call", "1 thread"),
-            Row("`Counter`, 8 threads", "first-call", "8 threads"),
-            Row("`Counter`, one thread, TLS", "first-call", "1 thread, TLS"),
+            Row("One thread", "first-call", "1 thread"),
+            Row("One thread with pauses of 30 ms", "first-call", "1 thread with pauses of 30 ms"),
+            Row("8 threads", "first-call", "8 threads"),
+            Row("One thread, TLS", "first-call", "1 thread, TLS"),
+        ),
+        {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},
+    ),
+    Topic(
+        "Remote calls",
+        """
+        Calls per second from one Python process to another, which send and return data of the given
+        size. liferaft uses asyncio, and gRPC shows the faster of its blocking and its async API.
+        """,
+        (
             Row("200 bytes, one at a time", "rpc", "200 B, 1 in flight"),
             Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),
             Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
@@ -137,13 +152,22 @@ TOPICS: Final = (
     Topic(
         "Actors",
         """
-        Calls per second that add to a counter, with three nodes and one Python worker. The last
-        column compares with Restate, which is built for more cores. PostgreSQL is there for
-        orientation: it has no replica, and runs one SQL statement instead of a method.
+        Calls per second that add to a counter, with three nodes and one Python worker. All clients
+        are in one Python process: liferaft's stubs, a minimal HTTP client for Restate, and psycopg.
+        Restate is built for more cores. PostgreSQL is there for orientation: it has no replica, and
+        runs one SQL statement instead of a method.
+
+        **The rows with separate clients compare like with like.** The last row favours liferaft,
+        whose one client sends its calls in batches. The others have a connection for each call.
         """,
         tuple(Row(case, "actors", case) for case in LOADS),
         {"Restate": ("Restate",), "PostgreSQL": ("PostgreSQL",)},
         rivals=1,
+    ),
+    Topic(
+        "Queries of actors",
+        "Queries per second that read a counter, with the same cluster and the same loads.",
+        tuple(Row(case, "actor-queries", case) for case in LOADS),
     ),
     Topic(
         "Large actors",
@@ -160,7 +184,7 @@ TOPICS: Final = (
         "Locks",
         """
         16 clients compete for one lock on three nodes, and each releases it at once. The clients
-        are in one Python process; ZooKeeper's use kazoo.
+        are in one Python process; etcd's use `grpc.aio`, and ZooKeeper's kazoo.
         """,
         (
             Row("Handovers per second", "locks", "16 clients"),
@@ -181,9 +205,9 @@ TOPICS: Final = (
     Topic(
         "The etcd API",
         """
-        The same gRPC client calls etcd and liferaft's [etcd API](../guides/recipes/etcd-api.md),
-        which is limited by HTTP/2 in Python. The first table shows the same store with liferaft's
-        clients.
+        The same client, h2load, calls etcd and liferaft's
+        [etcd API](../guides/recipes/etcd-api.md), which is limited by HTTP/2 in Python. The first
+        table shows the same store with liferaft's clients.
         """,
         (
             Row("Put per second, one at a time", "etcd-api", "Put, 1 in flight"),

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.errors import ConfigurationError
 from tools.bench.page import MEASUREMENTS, SUMMARY, write_pages
 from tools.bench.samples import Results, Sample
 
@@ -49,7 +50,7 @@ def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path
     assert "| Linearizable reads per second, 64 in flight | 200 |  |  |  |" in lines
     assert "| Handovers per second | not measured |  |  |  |" in lines
     assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
-    assert len(lines) <= 165
+    assert len(lines) <= 185
 
 
 def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
@@ -68,12 +69,31 @@ def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> 
     assert b"| 300 | 100 | 900 | 3.0 times better |" in (tmp_path / SUMMARY).read_bytes()
 
 
+def test_the_summary_compares_writes_with_etcd_and_names_its_version(tmp_path: Path) -> None:
+    rates = {"liferaft": 100, "etcd": 200, "PySyncObj": 900}
+    writes = [Sample("1 in flight", system, {"rate": rate}) for system, rate in rates.items()]
+    write_pages(tmp_path, {"writes": Results("A.", writes, {"etcd": "3.4.23"})})
+
+    lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
+    assert "|  | liferaft | etcd 3.4.23 | PySyncObj | Against etcd |" in lines
+    assert "| Writes per second, one client | 100 | 200 | 900 | **2.0 times worse** |" in lines
+
+
+def test_a_section_without_samples_does_not_replace_its_old_figures(tmp_path: Path) -> None:
+    write_pages(tmp_path, {"upgrade": Results("A.", [Sample("9 records", "x", {"pause": 2})])})
+
+    with pytest.raises(ConfigurationError, match="no samples of upgrade"):
+        write_pages(tmp_path, {}, only=["upgrade"])
+
+    assert "| 9 records | 2.00 |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
+
+
 def test_counts_are_whole_numbers_without_a_ratio(tmp_path: Path) -> None:
     case = "The leader pauses five times for 0.6 s: elections"
     samples = [Sample(case, "liferaft", {"count": 5.0}), Sample(case, "etcd", {"count": 0.0})]
     write_pages(tmp_path, {})
 
-    write_pages(tmp_path, {"stability": Results("A.", samples)}, only=["stability", "failover"])
+    write_pages(tmp_path, {"stability": Results("A.", samples)}, only=["stability"])
 
     for page in (SUMMARY, MEASUREMENTS):
         assert f"| {case} | 5 | 0 |\n" in (tmp_path / page).read_text(encoding="utf-8")
@@ -101,8 +121,8 @@ def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: P
         assert "took up to 25.0% of the CPU time" in introduction(tmp_path / page)
         assert "not measured" not in introduction(tmp_path / page)
     summary = (tmp_path / SUMMARY).read_text(encoding="utf-8")
-    assert "| `Counter`, one thread † | 500 |" in summary
-    assert "| `Counter`, 8 threads | 300 |" in summary
+    assert "| One thread † | 500 |" in summary
+    assert "| 8 threads | 300 |" in summary
     measurements = (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
     assert "| 1 thread † | 500 " in measurements
     assert "| 8 threads | 300 |" in measurements
@@ -120,6 +140,16 @@ def test_the_pages_say_that_steal_was_not_measured(
     for page in (SUMMARY, MEASUREMENTS):
         assert "was not measured" in introduction(tmp_path / page)
         assert ("up to 38%" in introduction(tmp_path / page)) is is_disturbed
+
+
+def test_the_pages_name_the_sections_that_remain_from_the_disturbed_run(tmp_path: Path) -> None:
+    old = reads_with(None, "`python -m tools.bench compare --rounds 3` on 2026-12-29: 2 cores.")
+    write_pages(tmp_path, {"locks": old, "actor-size": old})
+
+    write_pages(tmp_path, {"locks": reads_with(0.01)}, only=["locks"])
+
+    assert 'from that run: "Number of actors".' in introduction(tmp_path / MEASUREMENTS)
+    assert "38%" not in introduction(tmp_path / SUMMARY)
 
 
 def test_renewing_one_section_keeps_the_steal_of_the_others(tmp_path: Path) -> None:

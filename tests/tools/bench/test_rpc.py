@@ -1,11 +1,12 @@
 """The RPC benchmark measures every library without errors."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
-from tools.bench import rpc, rpc_clients
+from tools.bench import first_call, rpc, rpc_clients
 from tools.bench.concurrency import CASES, compare_cpu_times
-from tools.bench.first_call import first_call
 from tools.bench.rpc import LIBRARIES, missing_packages, remote_calls
 from tools.bench.samples import Options
 
@@ -49,8 +50,20 @@ async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_the_first_example_is_also_measured_with_tls() -> None:
-    samples = await measure_with_calls(first_call, Options(rounds=1, seconds=0.05))
+async def test_the_first_example_is_also_measured_with_tls_and_with_pauses() -> None:
+    samples = await measure_with_calls(first_call.first_call, Options(rounds=1, seconds=0.05))
 
     assert ["liferaft", "RPyC"] == [s.system for s in samples if s.case == "1 thread, TLS"]
+    assert ["liferaft", "RPyC", "Pyro5"] == [s.system for s in samples if "pauses" in s.case]
     assert all(sample.figures["rate"] > 0 for sample in samples)
+
+
+def test_a_pause_does_not_count_as_time_of_the_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    steps: list[float] = []
+    clock = SimpleNamespace(perf_counter=lambda: sum(steps), sleep=steps.append)
+    monkeypatch.setattr(first_call, "time", clock)
+
+    rate = first_call.calls_per_second(lambda _: steps.append(0.25), seconds=2, pause=1)
+
+    assert steps == [1, 0.25, 1, 0.25]
+    assert rate == 4

@@ -1,13 +1,12 @@
 """The sections about the calls and queries of actors. `sections` describes them."""
 
-import shutil
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Final
 
 from liferaft.errors import InvariantViolated
-from tools.bench.actors.restate import Restate
+from tools.bench.actors import restate
 from tools.bench.actors.systems import (
     IN_FLIGHT,
     Liferaft,
@@ -22,9 +21,9 @@ from tools.processes import cpu_seconds
 
 LOADS: Final = {
     "One caller": Load(in_flight=1),
-    "64 in flight, 10,000 keys": Load(),
-    "The same from 64 separate clients": Load(clients=IN_FLIGHT),
-    "64 in flight, one key": Load(keys=1),
+    "64 separate clients, 10,000 keys": Load(clients=IN_FLIGHT),
+    "64 separate clients, one key": Load(keys=1, clients=IN_FLIGHT),
+    "One client with 64 in flight, 10,000 keys": Load(),
 }
 CONNECTING_MAX: Final = 100
 
@@ -32,8 +31,8 @@ CONNECTING_MAX: Final = 100
 async def counters(options: Options) -> AsyncIterator[Sample]:
     """Compare the calls that add to a counter."""
     systems: list[System] = [Liferaft()]
-    if "restate" not in options.without and shutil.which("npm"):
-        systems.append(Restate())
+    if "restate" not in options.without and restate.is_available():
+        systems.append(restate.Restate())
     if "postgresql" not in options.without and postgres_programs():
         systems.append(Postgres())
     async with AsyncExitStack() as stack:

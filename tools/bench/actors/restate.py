@@ -8,6 +8,7 @@ import asyncio
 import os
 import re
 import secrets
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -54,6 +55,11 @@ bind-address = "{ingress}"
 """
 
 _LENGTH: Final = re.compile(rb"content-length: (\d+)", re.IGNORECASE)
+
+
+def is_available() -> bool:
+    """Return whether Restate is downloaded, or can be."""
+    return INSTALLED.exists() or shutil.which("npm") is not None
 
 
 def _install() -> Path:
