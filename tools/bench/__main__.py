@@ -67,10 +67,10 @@ def compare(
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    All sections together take about 50 minutes, and less with `--rounds 3 --seconds 0.7`. The
-    clusters store their data below TMPDIR, which must be on a real disk. A round in which the
-    host of a virtual machine takes over 10% of the CPU time is repeated up to twice, so a run on a
-    busy host takes up to three times as long.
+    With `--rounds 3`, all sections together take about 40 minutes. The clusters store their data
+    below TMPDIR, which must be on a real disk. A round in which the host of a virtual machine takes
+    over 10% of the CPU time is repeated up to twice, so a run on a busy host takes up to three
+    times as long.
 
     Parameters
     ----------
@@ -82,15 +82,16 @@ def compare(
     rounds
         Number of times that each system is measured.
     seconds
-        Duration of one measurement. The section rpc uses a quarter of it, actor-ceiling 4 times as
-        much, stability 8 times, and long-run 600 times.
+        Duration of one measurement. The section rpc uses a quarter of it, python-clients twice as
+        much, actor-ceiling 4 times, stability 8 times, and long-run 600 times.
     in_flight
         Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
         the section's own; can be repeated.
     size_bytes
         Size of the values in the key-value stores.
     writes
-        Number of keys in the section store-size, and of actors in actor-size.
+        Number of keys in the section store-size, and of actors in actor-size. It also limits the
+        actors in actor-queries.
     profile
         Timeouts of liferaft in the section failover, as for liferaft node.
     state_mb

@@ -56,7 +56,6 @@ TOPICS: Final = (
             for label, case in {
                 "Writes of one client, one at a time": "Writes, 1 in flight",
                 "Writes of 64 clients": "Writes, 64 connections",
-                "Writes of one client, 256 in flight": "Writes, 256 in flight",
                 "Linearizable reads, 64 in flight": "Reads, 64 in flight",
             }.items()
         ),

@@ -50,7 +50,7 @@ def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path
     assert "| Linearizable reads per second, 64 in flight | 200 |  |  |  |" in lines
     assert "| Handovers per second | not measured |  |  |  |" in lines
     assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
-    assert len(lines) <= 185
+    assert len(lines) <= 190
 
 
 def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
@@ -69,14 +69,15 @@ def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> 
     assert b"| 300 | 100 | 900 | 3.0 times better |" in (tmp_path / SUMMARY).read_bytes()
 
 
-def test_the_summary_compares_writes_with_etcd_and_names_its_version(tmp_path: Path) -> None:
+def test_the_summary_compares_with_etcd_itself_and_names_its_version(tmp_path: Path) -> None:
     rates = {"liferaft": 100, "etcd": 200, "PySyncObj": 900}
-    writes = [Sample("1 in flight", system, {"rate": rate}) for system, rate in rates.items()]
-    write_pages(tmp_path, {"writes": Results("A.", writes, {"etcd": "3.4.23"})})
+    writes = [Sample("64 connections", system, {"rate": rate}) for system, rate in rates.items()]
+
+    write_pages(tmp_path, {"connections": Results("A.", writes, {"etcd": "3.4.23"})})
 
     lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
     assert "|  | liferaft | etcd 3.4.23 | PySyncObj | Against etcd |" in lines
-    assert "| Writes per second, one client | 100 | 200 | 900 | **2.0 times worse** |" in lines
+    assert "| Writes per second, 64 clients | 100 | 200 | 900 | **2.0 times worse** |" in lines
 
 
 def test_a_section_without_samples_does_not_replace_its_old_figures(tmp_path: Path) -> None:

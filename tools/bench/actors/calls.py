@@ -48,7 +48,7 @@ async def counters(options: Options) -> AsyncIterator[Sample]:
 async def queries(options: Options) -> AsyncIterator[Sample]:
     """Measure the queries that read a counter."""
     async with Liferaft() as system:
-        await system.run(Load(), options.seconds)
+        await system.fill(min(Load().keys, options.writes))  # A missing actor has no state to load.
         for case, calls in LOADS.items():
             load = calls._replace(is_query=True)
             await system.run(load, options.seconds)  # a warm-up

@@ -3,6 +3,7 @@
 import asyncio
 import collections
 import itertools
+import math
 import os
 import shutil
 import signal
@@ -190,6 +191,15 @@ class Liferaft(System):
         if load.in_flight == 1:
             return await asyncio.to_thread(self._run_blocking, load, seconds)
         return await super().run(load, seconds)
+
+    async def fill(self, count: int) -> None:
+        """Create that many counters with one call each."""
+
+        async def add(_number: int) -> None:
+            key = self._next_key(Load())
+            self._note(key, await liferaft.acall(self.counters[key].add, 1))
+
+        await closed_loop(add, IN_FLIGHT, math.inf, count)
 
     def _run_blocking(self, load: Load, seconds: float) -> Calls:
         calls, end = Calls(), time.perf_counter() + seconds
