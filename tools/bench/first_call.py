@@ -44,7 +44,7 @@ LOADS: Final = {
     "1 thread with pauses of 30 ms": Load(1, pause=0.03),
 }
 PAUSES_FACTOR: Final = 3
-"""A round with pauses lasts that many times as long, because it has so few calls."""
+"""A round with pauses lasts that many times as long, because it has few calls."""
 
 
 @asynccontextmanager

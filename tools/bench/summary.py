@@ -64,7 +64,7 @@ TOPICS: Final = (
     Topic(
         "Against etcd with a native client",
         """
-        The same clusters, but **etcd's client is h2load, a C++ program**. It repeats one prepared
+        The same setup, but **etcd's client is h2load, a C++ program**. It repeats one prepared
         gRPC request for one key, and leaves etcd nearly all of the CPU time. liferaft keeps its
         Python stubs and 10,000 keys. PySyncObj is there for orientation: it does not sync, has no
         linearizable reads, and its load runs inside its leader.
@@ -165,7 +165,7 @@ TOPICS: Final = (
     ),
     Topic(
         "Queries of actors",
-        "Queries per second that read a counter, with the same cluster and the same loads.",
+        "Queries per second that read a counter, with the same setup and the same loads.",
         tuple(Row(case, "actor-queries", case) for case in LOADS),
     ),
     Topic(
