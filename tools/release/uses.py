@@ -11,6 +11,7 @@ import contextlib
 import importlib
 import json
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -72,6 +73,7 @@ def use_cli() -> None:
         assert "leader" in _run("status", address)
         assert _run("call", address, "Counter.add", "visits", "7") == "7\n"
     assert "03:00" in _run("cron", "report", "0 3 * * *", "--next", "1")
+    shutil.copy(__file__, "uses.py")  # The command imports it from the current directory.
     _run("sim", "uses:Tally", "--workload", "uses:add_some", "--seed", "1", "--trace", "run.html")
     assert "<script" in Path("run.html").read_text(encoding="utf-8")
 
