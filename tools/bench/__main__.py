@@ -70,7 +70,7 @@ def compare(
     With `--rounds 3`, all sections together take about 40 minutes. The clusters store their data
     below TMPDIR, which must be on a real disk. A round in which the host of a virtual machine takes
     over 10% of the CPU time is repeated up to twice, so a run on a busy host takes up to three
-    times as long.
+    times as long. Sections without rounds, such as long-run, are not repeated, and get the mean.
 
     Parameters
     ----------
