@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import contextvars
-import dataclasses
 import gc
 import sqlite3
 import sys
@@ -12,14 +11,15 @@ import types
 import weakref
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from starlette.types import Message
 
 import liferaft
 from liferaft.http import Gateway
-from liferaft.rpc.runtime.transactions import ENTRIES_MAX, PausedCode, TransactionSearch
-from liferaft.rpc.runtime.turns import BlockingItems, Turn, TurnQueue
+from liferaft.rpc.runtime.transactions import PausedCode
+from liferaft.rpc.runtime.turns import REFERENCE_TIME, BlockingItems, Turn, TurnQueue
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.runtime import test_turns
 from tests.rpc.runtime.test_turns import served
@@ -35,7 +35,7 @@ def new_database() -> sqlite3.Connection:
 
 
 def has_open_transaction(implementation: object, variables: list[Any]) -> bool:
-    return TransactionSearch(implementation).has_open_transaction(PausedCode(variables))
+    return PausedCode(implementation, variables).has_open_transaction()
 
 
 class Shop:
@@ -211,22 +211,6 @@ async def test_the_gateway_keeps_the_object_until_the_client_leaves(
     assert 1 == shop.count()
 
 
-async def test_a_call_waits_for_a_transaction_until_its_iterator_is_closed(shop: Shop) -> None:
-    queue = TurnQueue(shop)
-    methods = Interface.of(Shop).methods
-    turn = Turn(queue, methods["export"])
-    turn.loop = asyncio.get_running_loop()
-    items = BlockingItems(shop.export(), turn)
-    other = Turn(queue, methods["count"])
-
-    next(items)
-    assert queue.running is None
-    assert not other.hold("call")
-    assert methods["export"] is queue.running
-    items.close()
-    assert other is queue.holder
-
-
 async def test_a_call_runs_when_other_code_has_ended_the_transaction(shop: Shop) -> None:
     async with served(shop) as stub:
         stream = stub.blocks()
@@ -264,7 +248,7 @@ async def test_the_rollback_after_an_error_leaves_another_write_alone(
 async def test_a_stream_that_no_other_call_meets_needs_no_search(
     shop: Shop, method: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(TransactionSearch, "has_open_transaction")
+    monkeypatch.delattr(PausedCode, "has_open_transaction")
     async with served(shop) as stub:
         assert 100 == len([block async for block in getattr(stub, method)()])
 
@@ -451,88 +435,103 @@ def test_the_search_runs_no_code_of_the_application() -> None:
     assert not has_open_transaction(Service(), [rows, record, lazy])
 
 
-@dataclasses.dataclass
-class Collector:
-    """A `gc` that lists only `objects`, and counts the slow steps."""
-
-    data: list[int] = dataclasses.field(default_factory=lambda: [0] * (ENTRIES_MAX + 1))
-    objects: list[object] = dataclasses.field(default_factory=list)
-    listings: int = 0
-    reads_of_data: int = 0
-
-    def get_objects(self) -> list[object]:
-        self.listings += 1
-        return self.objects
-
-    def get_referents(self, each: object) -> list[Any]:
-        self.reads_of_data += each is self.data
-        return gc.get_referents(each)
-
-
-@pytest.fixture
-def collector(monkeypatch: pytest.MonkeyPatch) -> Collector:
-    collector = Collector()
-    monkeypatch.setattr("liferaft.rpc.runtime.transactions.gc", collector)
-    return collector
-
-
-@pytest.mark.parametrize("unrelated_transactions", [0, 1])
-def test_a_call_makes_each_slow_step_at_most_once(
-    collector: Collector, unrelated_transactions: int
-) -> None:
-    collector.objects += [Service()] * unrelated_transactions
-    turn = Turn(TurnQueue(object()), Interface.of(Shop).methods["export"])
-
-    for _ in range(3):
-        turn.pause(iter(collector.data))
-        assert not turn.has_open_transaction()
-
-    assert 1 == collector.listings
-    assert unrelated_transactions == collector.reads_of_data
-
-
-def test_a_connection_that_the_collector_does_not_list_is_found(
-    collector: Collector, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("liferaft.rpc.runtime.transactions._HAS_GC", 0)
-
-    assert has_open_transaction(object(), [[*collector.data, Service()]])
-
-
 def test_a_search_that_fails_is_logged_once_and_counts_as_a_transaction(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr("liferaft.rpc.runtime.transactions.gc", None)
-    search = TransactionSearch(Service())
+    unhashable = type("Meta", (type,), {"__hash__": None})("Record", (), {})
+    code = PausedCode(Service(), [unhashable()])
 
-    assert search.has_open_transaction(PausedCode([]))
-    assert search.has_open_transaction(PausedCode([]))
+    assert code.has_open_transaction()
+    assert code.has_open_transaction()
     assert 1 == len(caplog.records)
 
 
-def test_a_later_search_asks_the_connections_of_a_large_collection() -> None:
-    service: Any = Service()
-    search = TransactionSearch(service)
-    with contextlib.closing(new_database()) as database:
-        service.pool = [database] * (ENTRIES_MAX + 1)
-        assert not search.has_open_transaction(PausedCode([]))
-        assert not search.has_open_transaction(PausedCode([]))
+def test_a_transaction_that_is_still_open_needs_no_second_search() -> None:
+    code = PausedCode(Service(), [Service()])
 
-        database.execute("BEGIN")
-
-        assert search.has_open_transaction(PausedCode([]))
+    assert code.has_open_transaction()
+    assert code.has_open_transaction()
+    assert 0 == code.references
 
 
-def test_a_later_search_finds_a_new_global_connection_of_a_large_module() -> None:
-    service: Any = types.SimpleNamespace()
-    service.package = types.ModuleType("shop")
-    vars(service.package).update({f"name{number}": number for number in range(ENTRIES_MAX)})
-    search = TransactionSearch(service)
-    assert not search.has_open_transaction(PausedCode([]))
+def turns_of(implementation: object) -> tuple[Turn, Turn]:
+    """Return the turn of a stream, whose timers never fire, and that of another call."""
+    queue = TurnQueue(implementation)
+    methods = Interface.of(Shop).methods
+    stream = Turn(queue, methods["export"])
+    stream.loop = Mock()
+    return stream, Turn(queue, methods["count"])
 
-    service.package.connection = Service()
 
-    assert search.has_open_transaction(PausedCode([]))
+def timers_of(turn: Turn) -> list[tuple[Any, ...]]:
+    """Return the delay, the function and the arguments of each timer that a turn has set."""
+    loop: Any = turn.loop
+    return [call.args[1:] for call in loop.call_soon_threadsafe.call_args_list]
+
+
+def test_a_call_waits_for_a_transaction_until_its_iterator_is_closed(shop: Shop) -> None:
+    stream, other = turns_of(shop)
+    items = BlockingItems(shop.export(), stream)
+
+    next(items)
+    assert stream.queue.running is None
+    assert not other.hold("call")
+    assert stream.method is other.queue.running
+    items.close()
+    assert other is other.queue.holder
+
+
+def test_a_call_waits_between_the_last_item_of_an_iterator_and_its_close(shop: Shop) -> None:
+    stream, other = turns_of(shop)
+    shop._database.execute("BEGIN")
+
+    assert [] == list(BlockingItems([], stream))
+    assert not other.hold("call")
+
+
+async def test_a_generator_that_has_ended_lets_other_calls_run(shop: Shop) -> None:
+    stream, other = turns_of(shop)
+    shop._database.execute("BEGIN")
+    blocking, awaiting = shop.blocks(), no_row()
+    list(blocking)
+    await awaiting.aclose()  # type: ignore[attr-defined]
+
+    for items in (blocking, awaiting):
+        stream.pause(items)
+        assert not stream.has_open_transaction()
+    assert other.hold("call")
+
+
+def test_the_poll_takes_the_object_from_no_call(shop: Shop) -> None:
+    stream, other = turns_of(shop)
+    shop._database.execute("BEGIN")
+    stream.pause(None)
+    assert not other.hold("call")
+    assert not other.hold("second")
+    assert stream.hold("item")
+    shop._database.execute("COMMIT")
+    ((_, poll),) = timers_of(stream)
+
+    poll()
+
+    assert stream is stream.queue.holder
+
+
+def test_a_stream_keeps_the_object_for_as_long_as_the_last_search_took(shop: Shop) -> None:
+    stream, other = turns_of(shop)
+    stream.pause([0] * 100_000)
+    assert other.hold("call")
+    other.release("call")
+
+    stream.hold("item")
+    stream.pause(None)
+    stream.release("item")
+
+    assert not other.hold("call")
+    ((seconds, release, key),) = timers_of(stream)
+    assert seconds >= 100_000 * REFERENCE_TIME
+    release(key)
+    assert other is other.queue.holder
 
 
 async def test_a_method_that_waits_for_an_item_keeps_the_connection_in_its_variable() -> None:

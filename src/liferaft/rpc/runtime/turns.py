@@ -30,7 +30,7 @@ from liferaft.rpc.runtime.threads import (
     complete,
     do_nothing,
 )
-from liferaft.rpc.runtime.transactions import PausedCode, TransactionSearch, variables_of_caller
+from liferaft.rpc.runtime.transactions import PausedCode, variables_of_caller
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.system.operating_system import after_fork
 
@@ -40,6 +40,10 @@ ClassT = TypeVar("ClassT", bound=type)
 ResultT = TypeVar("ResultT")
 
 _MARK: Final = "_liferaft_concurrent"
+_AFTER_SEARCH: Final = "after a search"
+
+REFERENCE_TIME: Final = 0.25e-6
+"""About the seconds in which the search for a transaction follows one reference."""
 
 TRANSACTION_POLL_INTERVAL: Final = 0.05
 """Seconds after which waiting calls ask again for a transaction, which other code may end."""
@@ -204,9 +208,7 @@ class Turn:
     """The loop of a call with a stream. Set it before the call pauses."""
     _last: Future[Any] | None = None
     _code: PausedCode | None = None
-    _search: TransactionSearch | None = None
-    _found_in: PausedCode | None = None
-    """The pause in which a transaction was found, until the next `_poll`."""
+    _is_poll_due = False
 
     def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
         self.queue: Final = queue
@@ -283,37 +285,42 @@ class Turn:
 
     def pause(self, items: object) -> None:
         """Record that the call's iterator is suspended. Call it on its thread, during a hold."""
-        self._code = None if _has_ended(items) else PausedCode([items])
+        if _has_ended(items):
+            self.end_pause()
+            return
+        previous, self._code = self._code, PausedCode(self.queue.implementation, [items])
         self.queue.paused = self
+        if previous is not None and previous.references:
+            # The stream now keeps the object for as long as the last search took. Otherwise an
+            # object with much data would search after each few items, and do little else.
+            self.hold(_AFTER_SEARCH)
+            self._call_later(previous.references * REFERENCE_TIME, self.release, _AFTER_SEARCH)
 
     def end_pause(self) -> None:
         """Record that the call's code is no longer suspended."""
-        queue = self.queue
-        with queue.lock:
+        with self.queue.lock:
             self._code = None
-            if queue.paused is self:
-                queue.paused = None
-                if queue.holder is None:
-                    queue.pass_on()
+            if self.queue.paused is self:
+                self.queue.paused = None
+            self.release(_AFTER_SEARCH)
 
     def has_open_transaction(self) -> bool:
         """Return whether the call's suspended code may be inside a transaction."""
-        if (code := self._code) is None:
+        if self._code is None or not self._code.has_open_transaction():
             return False
-        if code is not self._found_in:
-            self._search = self._search or TransactionSearch(self.queue.implementation)
-            if not self._search.has_open_transaction(code):
-                return False
-            if self._found_in is None:
-                call_on_loop(self.loop, self.loop.call_later, TRANSACTION_POLL_INTERVAL, self._poll)
-            self._found_in = code
+        if not self._is_poll_due:
+            self._is_poll_due = True
+            self._call_later(TRANSACTION_POLL_INTERVAL, self._poll)
         return True
 
     def _poll(self) -> None:
         with self.queue.lock:
-            self._found_in = None
+            self._is_poll_due = False
             if self.queue.holder is None:
                 self.queue.pass_on()
+
+    def _call_later(self, seconds: float, *call: Any) -> None:
+        call_on_loop(self.loop, self.loop.call_later, seconds, *call)
 
     async def pause_during(self, wait: Callable[[], Any], code: PausedCode) -> None:
         """Let others use the object while `code` waits for an item of an argument stream."""
@@ -367,7 +374,7 @@ class Turn:
             is_method = threading.current_thread() is self.thread
         else:
             is_method = asyncio.current_task() is self.task
-        return PausedCode(variables_of_caller()) if is_method else None
+        return PausedCode(self.queue.implementation, variables_of_caller()) if is_method else None
 
 
 def _has_ended(items: object) -> bool:
@@ -390,9 +397,10 @@ class BlockingItems(Iterator[Any]):
 
     def __next__(self) -> Any:
         """Return the next item."""
-        item = next(self.unchecked)
-        self.pause()
-        return item
+        try:
+            return next(self.unchecked)
+        finally:
+            self.pause()
 
     def pause(self) -> None:
         """See `Turn.pause`."""
