@@ -18,8 +18,16 @@ from starlette.types import Message
 
 import liferaft
 from liferaft.http import Gateway
+from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
 from liferaft.rpc.runtime.transactions import PausedCode
-from liferaft.rpc.runtime.turns import REFERENCE_TIME, BlockingItems, Turn, TurnQueue
+from liferaft.rpc.runtime.turns import (
+    REFERENCE_TIME,
+    SLOW_REFERENCES,
+    BlockingItems,
+    ItemsInTurns,
+    Turn,
+    TurnQueue,
+)
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.runtime import test_turns
 from tests.rpc.runtime.test_turns import served
@@ -66,6 +74,9 @@ class Shop:
 
     def blocks(self) -> Iterator[bytes]:
         yield from [bytes(100_000)] * 100
+
+    async def ablocks(self) -> AsyncIterator[bytes]:
+        yield b""
 
     def export_invalid(self) -> Iterator[int]:
         with self._rolled_back():
@@ -372,6 +383,7 @@ def test_no_amount_of_data_hides_a_connection() -> None:
         "def connect(): return held",
         "def connect(connection=held): return connection\ndel held",
         "def connect(*, connection=held): return connection\ndel held",
+        "def connect(): ...\nconnect.connection = held\ndel held",
         "connect = (lambda connection: lambda: connection)(held)\ndel held",
         "class Base: connection = held\nclass connect(Base): pass\ndel held, Base",
     ],
@@ -447,11 +459,15 @@ def test_a_search_that_fails_is_logged_once_and_counts_as_a_transaction(
 
 
 def test_a_transaction_that_is_still_open_needs_no_second_search() -> None:
-    code = PausedCode(Service(), [Service()])
+    data: list[object] = [Service()]
+    code = PausedCode(Service(), [data])
+    assert code.has_open_transaction()
+    references = code.references
+
+    data.clear()
 
     assert code.has_open_transaction()
-    assert code.has_open_transaction()
-    assert 0 == code.references
+    assert references == code.references
 
 
 def turns_of(implementation: object) -> tuple[Turn, Turn]:
@@ -500,6 +516,56 @@ async def test_a_generator_that_has_ended_lets_other_calls_run(shop: Shop) -> No
         stream.pause(items)
         assert not stream.has_open_transaction()
     assert other.hold("call")
+
+
+async def test_a_closed_iterator_lets_other_calls_run(shop: Shop) -> None:
+    stream, other = turns_of(shop)
+    shop._database.execute("BEGIN")
+    items = ItemsInTurns(shop.ablocks(), stream, bytes)
+    await anext(items)
+    assert not other.hold("call")
+
+    await items.aclose()
+
+    assert other is other.queue.holder
+
+
+async def test_the_gateway_asks_django_on_the_thread_of_a_blocking_stream(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    loop_thread = threading.current_thread()
+    monkeypatch.setattr(
+        "liferaft.rpc.runtime.transactions.is_in_transaction",
+        lambda: threading.current_thread() is not loop_thread,
+    )
+    stream, other = turns_of(object())
+    blocking = ThreadIterator(BlockingItems([b""], stream), CallThread.new("test"))
+    async with contextlib.aclosing(ItemsInTurns(blocking, stream, bytes)) as items:
+        await anext(items)
+
+        assert not other.hold("call")
+
+
+def test_the_log_names_the_connection_for_which_a_call_has_waited(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
+    stream, other = turns_of(shop)
+    shop._database.execute("BEGIN")
+    stream.pause(None)
+    other.hold("call")
+
+    other.queue.warn(other, now=0)
+
+    assert "behind Shop.export, while a sqlite3.Connection had an open transaction" in caplog.text
+
+
+def test_a_slow_search_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    stream, _ = turns_of(object())
+    for count, warnings in [(1, 0), (SLOW_REFERENCES, 1), (SLOW_REFERENCES, 1)]:
+        stream.pause([0] * count)
+        stream.has_open_transaction()
+
+        assert warnings == caplog.text.count("give the class @liferaft.concurrent")
 
 
 def test_the_poll_takes_the_object_from_no_call(shop: Shop) -> None:

@@ -49,7 +49,8 @@ class PausedCode:
 
     references = 0
     """The number of references that the last search has followed."""
-    _connection: object = None
+    connection: object = None
+    """The connection whose transaction the last search has found."""
 
     def __init__(self, implementation: object, variables: list[object]) -> None:
         self._implementation = implementation
@@ -58,23 +59,23 @@ class PausedCode:
 
     def has_open_transaction(self) -> bool:
         """Return whether the code may be inside a transaction now."""
-        self.references = 0
         if self._counts_as_open:
             return True
-        if self._connection is not None and _reports_transaction(self._connection):
+        if self.connection is not None and _reports_transaction(self.connection):
             return True
         if not _is_driver_loaded(len(sys.modules)):
             return False
         try:
-            self._connection = next(filter(_reports_transaction, self._connections()), None)
+            self.connection = next(filter(_reports_transaction, self._connections()), None)
         except Exception:
             logger.exception("the search for a transaction failed, so a stream keeps its object")
             self._counts_as_open = True
             return True
-        return self._connection is not None
+        return self.connection is not None
 
     def _connections(self) -> Iterator[object]:
         """Yield the connections that can be reached, the nearest first."""
+        self.references = 0
         implementation = self._implementation
         level = [*self._variables, *gc.get_referents(implementation), type(implementation)]
         # The values keep the ids in use. The object may offer `commit` and `cursor` to its clients.
@@ -102,7 +103,7 @@ class PausedCode:
         contents: list[object] = []
         if type(code) is FunctionType:
             names: Mapping[str, Any] = code.__globals__
-            contents += (code.__closure__, code.__defaults__, code.__kwdefaults__)
+            contents += (code.__closure__, code.__defaults__, code.__kwdefaults__, vars(code))
         elif issubclass(type(code), type):
             names = _names_in(sys.modules.get(_module_of(code)))
             if self._is_of_application(names):

@@ -45,6 +45,9 @@ _AFTER_SEARCH: Final = "after a search"
 REFERENCE_TIME: Final = 0.25e-6
 """About the seconds in which the search for a transaction follows one reference."""
 
+SLOW_REFERENCES: Final = 200_000
+"""A search that follows more references is logged, once for each object."""
+
 TRANSACTION_POLL_INTERVAL: Final = 0.05
 """Seconds after which waiting calls ask again for a transaction, which other code may end."""
 
@@ -131,6 +134,7 @@ class TurnQueue:
         self.waiting: Final[OrderedDict[Turn, dict[Hashable, Callable[[], object]]]] = OrderedDict()
         self.implementation: Final = implementation  # No other object must get its id.
         self.is_bypassed = False
+        self.has_slow_search = False
         self._warned_at: dict[str, float] = {}
 
     @property
@@ -171,6 +175,10 @@ class TurnQueue:
         name = method.function.__qualname__
         if now - self._warned_at.get(name, -math.inf) >= WARN_INTERVAL:
             self._warned_at[name] = now
+            code = None if self.paused is None else self.paused.code
+            if code is not None and code.connection is not None:
+                cls = type(code.connection)
+                name += f", while a {cls.__module__}.{cls.__name__} had an open transaction"
             text = "a call of %s was given up after it had waited behind %s. %s"
             logger.warning(text, waiting.method.function.__qualname__, name, ADVICE)
 
@@ -204,10 +212,11 @@ class Turn:
     task: object = None
     """The task in which the method runs. `thread` is the same for a method with a stream."""
     thread: threading.Thread | None = None
+    code: PausedCode | None = None
+    """The call's code while it is suspended."""
     loop: asyncio.AbstractEventLoop
     """The loop of a call with a stream. Set it before the call pauses."""
     _last: Future[Any] | None = None
-    _code: PausedCode | None = None
     _is_poll_due = False
 
     def __init__(self, queue: TurnQueue, method: MethodSignature) -> None:
@@ -288,7 +297,7 @@ class Turn:
         if _has_ended(items):
             self.end_pause()
             return
-        previous, self._code = self._code, PausedCode(self.queue.implementation, [items])
+        previous, self.code = self.code, PausedCode(self.queue.implementation, [items])
         self.queue.paused = self
         if previous is not None and previous.references:
             # The stream now keeps the object for as long as the last search took. Otherwise an
@@ -299,19 +308,29 @@ class Turn:
     def end_pause(self) -> None:
         """Record that the call's code is no longer suspended."""
         with self.queue.lock:
-            self._code = None
+            self.code = None
             if self.queue.paused is self:
                 self.queue.paused = None
             self.release(_AFTER_SEARCH)
 
     def has_open_transaction(self) -> bool:
         """Return whether the call's suspended code may be inside a transaction."""
-        if self._code is None or not self._code.has_open_transaction():
+        if self.code is None:
             return False
-        if not self._is_poll_due:
+        is_open = self.code.has_open_transaction()
+        if is_open and not self._is_poll_due:
             self._is_poll_due = True
             self._call_later(TRANSACTION_POLL_INTERVAL, self._poll)
-        return True
+        if self.code.references > SLOW_REFERENCES and not self.queue.has_slow_search:
+            self.queue.has_slow_search = True
+            logger.warning(
+                "each call that interrupts %s pauses the server, because liferaft searches the %d"
+                " values of the object and its modules for an open database transaction. To avoid"
+                " that, give the class @liferaft.concurrent and its own lock",
+                self.method.function.__qualname__,
+                self.code.references,
+            )
+        return is_open
 
     def _poll(self) -> None:
         with self.queue.lock:
@@ -329,7 +348,7 @@ class Turn:
         self.loop = asyncio.get_running_loop()
         with queue.lock:
             if queue.holder is self:
-                self._code = code
+                self.code = code
                 queue.paused = self
                 if not self.gives_stream:
                     queue.reader = self
