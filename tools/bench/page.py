@@ -51,9 +51,6 @@ SIMILAR_MAX: Final = 1.1
 _MARK: Final = "†"
 _STEAL_LABEL: Final = "Highest share of the CPU time that the host took: "
 
-_DISTURBED_RUN: Final = "`python -m tools.bench compare --rounds 3` on 2026-12-29:"
-"""The origin of published figures that have no steal. explanation/reliability.md reports it."""
-
 _SUMMARY_INTRODUCTION: Final = f"""\
 # Benchmarks
 
@@ -188,12 +185,6 @@ def _steal_statement(
         sentences.append(
             "The CPU time that the host of the machine took was not measured for"
             + (" some sections, so their rows have no mark." if known else " the rounds below.")
-        )
-    if disturbed := [name for name in unknown if results[name].origin.startswith(_DISTURBED_RUN)]:
-        titles = ", ".join(f'"{SECTIONS[name].title}"' for name in disturbed)
-        sentences.append(
-            "**The run of 2026-12-29 lost up to 38% of its CPU time to the host**, so its rates are"
-            f" low, and its times are long. These measurements are from that run: {titles}."
         )
     if sentences:
         yield textwrap.fill(" ".join(sentences), width=100, break_on_hyphens=False)

@@ -130,27 +130,11 @@ def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: P
     assert "| Pyro5 † | 200 |" in measurements
 
 
-@pytest.mark.parametrize(("date", "is_disturbed"), [("2026-12-29", True), ("2026-12-30", False)])
-def test_the_pages_say_that_steal_was_not_measured(
-    tmp_path: Path, date: str, is_disturbed: bool
-) -> None:
-    origin = f"`python -m tools.bench compare --rounds 3` on {date}: 2 cores."
-
-    write_pages(tmp_path, {"reads": reads_with(None, origin)})
+def test_the_pages_say_that_steal_was_not_measured(tmp_path: Path) -> None:
+    write_pages(tmp_path, {"reads": reads_with(None)})
 
     for page in (SUMMARY, MEASUREMENTS):
         assert "was not measured" in introduction(tmp_path / page)
-        assert ("up to 38%" in introduction(tmp_path / page)) is is_disturbed
-
-
-def test_the_pages_name_the_sections_that_remain_from_the_disturbed_run(tmp_path: Path) -> None:
-    old = reads_with(None, "`python -m tools.bench compare --rounds 3` on 2026-12-29: 2 cores.")
-    write_pages(tmp_path, {"locks": old, "actor-size": old})
-
-    write_pages(tmp_path, {"locks": reads_with(0.01)}, only=["locks"])
-
-    assert 'from that run: "Number of actors".' in introduction(tmp_path / MEASUREMENTS)
-    assert "38%" not in introduction(tmp_path / SUMMARY)
 
 
 def test_renewing_one_section_keeps_the_steal_of_the_others(tmp_path: Path) -> None:
