@@ -402,6 +402,15 @@ def test_the_globals_of_a_library_are_not_searched() -> None:
     assert not has_open_transaction(Service(), [eval("lambda: held", names)])  # noqa: S307
 
 
+def test_the_state_of_pytest_is_not_searched(
+    pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The loader of each test module leads to it, and so to the fixtures of all other tests.
+    monkeypatch.setattr(pytestconfig, "held", Service(), raising=False)
+
+    assert not has_open_transaction(Service(), [pytestconfig])
+
+
 def test_a_connection_in_a_context_variable_is_found() -> None:
     context = contextvars.Context()
     context.run(contextvars.ContextVar[Service]("connection").set, Service())

@@ -30,7 +30,7 @@ _PLAIN: Final = (str, bytes, int, float, type(None), FrameType)
 _STATES: Final = ("in_transaction", "is_in_transaction")
 _OTHER_DRIVERS: Final = ("asyncpg", "apsw")  # They lack the `apilevel` of PEP 249.
 
-_PACKAGES_NOT_SEARCHED: Final = ("liferaft", "asyncio", "logging", "typing", "django")
+_PACKAGES_NOT_SEARCHED: Final = ("liferaft", "asyncio", "logging", "typing", "django", "_pytest")
 """They lead to the connections of unrelated objects. `is_in_transaction` asks Django itself."""
 
 
