@@ -562,10 +562,45 @@ def test_the_log_names_the_connection_for_which_a_call_has_waited(
     shop._database.execute("BEGIN")
     stream.pause(None)
     other.hold("call")
+    stream.hold("item")
+    stream.pause(None)
 
     other.queue.warn(other, now=0)
 
     assert "behind Shop.export, while a sqlite3.Connection had an open transaction" in caplog.text
+
+
+def test_the_log_names_no_transaction_that_ended_before_the_call_arrived(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
+    stream, earlier = turns_of(shop)
+    later = Turn(earlier.queue, earlier.method)
+    shop._database.execute("BEGIN")
+    stream.pause(None)
+    earlier.hold("call")
+    stream.hold("item")
+    shop._database.execute("COMMIT")
+    later.hold("call")
+
+    later.queue.warn(later, now=0)
+
+    assert "behind Shop.export. The object" in caplog.text
+
+
+def test_a_pause_may_end_during_the_search() -> None:
+    stream, other = turns_of(object())
+    session = type("Session", (), {"execute": None, "in_transaction": lambda _: stream.end_pause()})
+    stream.pause(session())
+
+    assert other.hold("call")
+
+
+def test_each_search_counts_its_own_references() -> None:
+    code = PausedCode(object(), [[0] * 100_000])
+    code.has_open_transaction()
+    code.has_open_transaction()
+
+    assert 100_000 < code.references < 200_000
 
 
 def test_a_slow_search_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:

@@ -152,9 +152,10 @@ class TurnQueue:
         """Return whether a turn may take the object when there is no holder."""
         if self.reader is not None and self.reader is not turn and not turn.gives_stream:
             return False
-        if self.paused is not None and self.paused is not turn:
+        if (paused := self.paused) is not None and paused is not turn:
             # Search only now, so that a stream pays nothing while it has the object to itself.
-            if self.paused.has_open_transaction():
+            if paused.has_open_transaction():
+                turn.blocking_connection = None if paused.code is None else paused.code.connection
                 return False
             self.paused = None
         return True
@@ -175,9 +176,8 @@ class TurnQueue:
         name = method.function.__qualname__
         if now - self._warned_at.get(name, -math.inf) >= WARN_INTERVAL:
             self._warned_at[name] = now
-            code = None if self.paused is None else self.paused.code
-            if code is not None and code.connection is not None:
-                cls = type(code.connection)
+            if waiting.blocking_connection is not None:
+                cls = type(waiting.blocking_connection)
                 name += f", while a {cls.__module__}.{cls.__name__} had an open transaction"
             text = "a call of %s was given up after it had waited behind %s. %s"
             logger.warning(text, waiting.method.function.__qualname__, name, ADVICE)
@@ -209,6 +209,8 @@ class Turn:
     """How often the turn has got the object after a wait."""
     blocker: MethodSignature | None = None
     """The method behind which this call was when its client was told that it waits."""
+    blocking_connection: object = None
+    """The connection whose open transaction has made this call wait."""
     task: object = None
     """The task in which the method runs. `thread` is the same for a method with a stream."""
     thread: threading.Thread | None = None
@@ -315,20 +317,21 @@ class Turn:
 
     def has_open_transaction(self) -> bool:
         """Return whether the call's suspended code may be inside a transaction."""
-        if self.code is None:
+        code = self.code  # The garbage collector may end the pause during the search.
+        if code is None:
             return False
-        is_open = self.code.has_open_transaction()
+        is_open = code.has_open_transaction()
         if is_open and not self._is_poll_due:
             self._is_poll_due = True
             self._call_later(TRANSACTION_POLL_INTERVAL, self._poll)
-        if self.code.references > SLOW_REFERENCES and not self.queue.has_slow_search:
+        if code.references > SLOW_REFERENCES and not self.queue.has_slow_search:
             self.queue.has_slow_search = True
             logger.warning(
                 "each call that interrupts %s pauses the server, because liferaft searches the %d"
                 " values of the object and its modules for an open database transaction. To avoid"
                 " that, give the class @liferaft.concurrent and its own lock",
                 self.method.function.__qualname__,
-                self.code.references,
+                code.references,
             )
         return is_open
 
