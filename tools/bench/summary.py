@@ -46,9 +46,9 @@ TOPICS: Final = (
         "What a Python program gets",
         """
         Three nodes store values of 256 bytes, and sync each write on a majority before they answer.
-        **Both systems have a Python client**: liferaft its async stubs, and etcd `grpc.aio`. A call
-        is *in flight* until it is answered. TLS is the set-up of `liferaft init`, and mutual TLS
-        for etcd. All figures are calls per second.
+        **Both systems have a Python client**: liferaft its async stubs on uvloop, and etcd
+        `grpc.aio` on asyncio's own loop. A call is *in flight* until it is answered. TLS is the
+        set-up of `liferaft init`, and mutual TLS for etcd. All figures are calls per second.
         """,
         tuple(
             Row(label + tls, "python-clients", case + tls)
@@ -85,6 +85,7 @@ TOPICS: Final = (
         """
         The time without writes, with the default timeouts of each system. The address of a killed
         process refuses connections. A frozen process is silent, like a machine that has lost power.
+        liferaft's client must find the new leader, while etcd's client writes to a follower.
         """,
         (
             Row("The leader is killed, ms", "failover", "kill -9", "gap"),
@@ -212,6 +213,7 @@ TOPICS: Final = (
             Row("Put per second, one at a time", "etcd-api", "Put, 1 in flight"),
             Row("Put per second, 64 in flight", "etcd-api", "Put, 64 in flight"),
             Row("Txn per second, 64 in flight", "etcd-api", "Txn, 64 in flight"),
+            Row("Range per second, one at a time", "etcd-api", "Range, 1 in flight"),
             Row("Range per second, 64 in flight", "etcd-api", "Range, 64 in flight"),
         ),
         {"etcd": ("etcd",)},
