@@ -587,12 +587,71 @@ def test_the_log_names_no_transaction_that_ended_before_the_call_arrived(
     assert "behind Shop.export. The object" in caplog.text
 
 
-def test_a_pause_may_end_during_the_search() -> None:
+def test_the_log_names_no_transaction_of_another_method(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
+    stream, earlier = turns_of(shop)
+    later = Turn(earlier.queue, earlier.method)
+    shop._database.execute("BEGIN")
+    stream.pause(None)
+    earlier.hold("call")
+    later.hold("call")
+    stream.end_pause()
+
+    later.queue.warn(later, now=0)
+
+    assert "behind Shop.count. The object" in caplog.text
+
+
+def test_the_log_names_no_connection_for_a_transaction_of_django(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.rpc.runtime.transactions.is_in_transaction", lambda: True)
     stream, other = turns_of(object())
-    session = type("Session", (), {"execute": None, "in_transaction": lambda _: stream.end_pause()})
-    stream.pause(session())
+    stream.pause(None)
+    other.hold("call")
+
+    other.queue.warn(other, now=0)
+
+    assert "behind Shop.export. The object" in caplog.text
+
+
+class EndingSession:
+    """Ends a pause during a search, as the garbage collector does to an abandoned call."""
+
+    execute = None
+
+    def __init__(self, stream: Turn, searches: int) -> None:
+        self._stream = stream
+        self._searches = searches
+
+    def in_transaction(self) -> bool:
+        self._searches -= 1
+        if self._searches == 0:
+            self._stream.end_pause()
+        return True
+
+
+def test_a_call_runs_if_the_pause_ends_during_its_search() -> None:
+    stream, other = turns_of(object())
+    stream.pause([EndingSession(stream, searches=1), *[0] * SLOW_REFERENCES])
 
     assert other.hold("call")
+
+
+@pytest.mark.parametrize("searcher", ["call", "poll"])
+def test_only_one_call_runs_if_the_pause_ends_during_a_search(searcher: str) -> None:
+    stream, earlier = turns_of(object())
+    later = Turn(earlier.queue, earlier.method)
+    stream.pause(EndingSession(stream, searches=2))
+    assert not earlier.hold("call")
+    ((_, poll),) = timers_of(stream)
+
+    if searcher == "poll":
+        poll()
+
+    assert not later.hold("call")
+    assert earlier is earlier.queue.holder
 
 
 def test_each_search_counts_its_own_references() -> None:

@@ -149,23 +149,37 @@ class TurnQueue:
         return None if turn is None else turn.method
 
     def allows(self, turn: "Turn") -> bool:
-        """Return whether a turn may take the object when there is no holder."""
+        """Return whether a turn may take the object when there is no holder.
+
+        Check `holder` again afterwards. During a search, the garbage collector may close the paused
+        call, which passes the object on.
+        """
         if self.reader is not None and self.reader is not turn and not turn.gives_stream:
             return False
-        if (paused := self.paused) is not None and paused is not turn:
-            # Search only now, so that a stream pays nothing while it has the object to itself.
-            if paused.has_open_transaction():
-                turn.blocking_connection = None if paused.code is None else paused.code.connection
-                return False
-            self.paused = None
+        paused = self.paused
+        if paused is None or paused is turn:
+            return True
+        code = paused.code
+        # Search only now, so that a stream pays nothing while it has the object to itself.
+        is_open = paused.has_open_transaction()
+        if self.paused is not paused:
+            return True
+        if code is not None and is_open:
+            turn.blocking_transaction = (paused.method, code.connection)
+            return False
+        self.paused = None
         return True
 
     def pass_on(self) -> None:
         """Give the object to the first turn that may run."""
-        self.holder = next(filter(self.allows, self.waiting), None) if self.waiting else None
-        if self.holder is not None:
-            self.holder.wait_count += 1
-            for start in self.waiting.pop(self.holder).values():
+        previous = self.holder
+        turn = next(filter(self.allows, self.waiting), None) if self.waiting else None
+        if self.holder is not previous:
+            return
+        self.holder = turn
+        if turn is not None:
+            turn.wait_count += 1
+            for start in self.waiting.pop(turn).values():
                 start()
 
     def warn(self, waiting: "Turn", now: float) -> None:
@@ -176,8 +190,9 @@ class TurnQueue:
         name = method.function.__qualname__
         if now - self._warned_at.get(name, -math.inf) >= WARN_INTERVAL:
             self._warned_at[name] = now
-            if waiting.blocking_connection is not None:
-                cls = type(waiting.blocking_connection)
+            paused_method, connection = waiting.blocking_transaction
+            if paused_method is method and connection is not None:
+                cls = type(connection)
                 name += f", while a {cls.__module__}.{cls.__name__} had an open transaction"
             text = "a call of %s was given up after it had waited behind %s. %s"
             logger.warning(text, waiting.method.function.__qualname__, name, ADVICE)
@@ -209,8 +224,8 @@ class Turn:
     """How often the turn has got the object after a wait."""
     blocker: MethodSignature | None = None
     """The method behind which this call was when its client was told that it waits."""
-    blocking_connection: object = None
-    """The connection whose open transaction has made this call wait."""
+    blocking_transaction: tuple[MethodSignature | None, object] = (None, None)
+    """The paused method and the connection of the last transaction that made this call wait."""
     task: object = None
     """The task in which the method runs. `thread` is the same for a method with a stream."""
     thread: threading.Thread | None = None
@@ -244,7 +259,9 @@ class Turn:
         queue = self.queue
         with queue.lock:
             self._keys.add(key)
-            if queue.holder is None and (not (queue.reader or queue.paused) or queue.allows(self)):
+            is_free = queue.holder is None
+            may_run = is_free and (not (queue.reader or queue.paused) or queue.allows(self))
+            if may_run and queue.holder is None:
                 queue.holder = self
             if queue.holder is not self:
                 queue.waiting.setdefault(self, {})[key] = start or do_nothing
