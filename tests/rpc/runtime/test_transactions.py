@@ -671,6 +671,18 @@ def test_a_slow_search_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
         assert warnings == caplog.text.count("give the class @liferaft.concurrent")
 
 
+def test_a_call_does_not_search_while_the_stream_computes_an_item(shop: Shop) -> None:
+    stream, other = turns_of(shop)
+    stream.hold("item")
+    stream.pause(None)
+    assert not other.hold("call")
+    shop._database.execute("BEGIN")
+
+    stream.release("item")
+
+    assert other.is_waiting
+
+
 def test_the_poll_takes_the_object_from_no_call(shop: Shop) -> None:
     stream, other = turns_of(shop)
     shop._database.execute("BEGIN")
