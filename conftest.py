@@ -42,6 +42,9 @@ NEED_MORE_TOOLS = {
 BEYOND_THE_LIBRARY = {ROOT / "addons", ROOT / "tests" / "tools"}
 """`make test` neither covers nor installs these. All their tests count as slow."""
 
+FAST_SEEDS = 2
+"""A test with the parameter `seed` counts as slow from this seed on."""
+
 LONGEST = (
     "tests/docs/test_site.py",
     "tests/tools/sim/test_actors.py",
@@ -67,7 +70,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Without this mark, a test in such a module would run in neither target."""
+    """Mark the tests that count as slow. Those of such a module would otherwise never run."""
+    if hasattr(item, "callspec") and item.callspec.params.get("seed", 0) >= FAST_SEEDS:
+        item.add_marker(pytest.mark.slow)
     if is_left_to_slow_tests(item.path):
         if item.get_closest_marker("sample"):
             raise pytest.UsageError(f"`make test` never runs {item.nodeid}: remove the mark sample")

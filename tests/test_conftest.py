@@ -1,6 +1,7 @@
 """The options of the test suite."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -59,6 +60,19 @@ def test_the_slow_tests_include_the_fast_ones_of_add_ons_and_tools(
     done = collect(tmp_path, folder, "def test_it(): pass", "slow and not sample")
 
     assert f"{folder}/test_it.py::test_it" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("marks", "seeds"), [("not slow or sample", ["0", "1"]), ("slow and not sample", ["2", "3"])]
+)
+def test_the_later_seeds_of_a_test_are_slow(marks: str, seeds: list[str], tmp_path: Path) -> None:
+    source = "import pytest\n@pytest.mark.parametrize('seed', range(4))\ndef test_it(seed): pass"
+
+    done = collect(tmp_path, "tests/rpc", source, marks)
+
+    assert seeds == re.findall(r"test_it\[(\d)\]", done.stdout)
 
 
 @pytest.mark.slow

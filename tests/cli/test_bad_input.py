@@ -54,6 +54,7 @@ def assert_one_line(result: subprocess.CompletedProcess[str], status: int, said:
         (["demo", "extra"], "extra"),
     ],
 )
+@pytest.mark.slow
 def test_invalid_arguments(arguments: list[str], said: str) -> None:
     assert_one_line(liferaft(*arguments), 2, said)
 

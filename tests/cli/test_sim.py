@@ -81,6 +81,7 @@ def test_one_seed_prints_its_digest(capsys: pytest.CaptureFixture[str]) -> None:
     )
 
 
+@pytest.mark.slow
 def test_json_has_the_same_digest(capsys: pytest.CaptureFixture[str]) -> None:
     run(shlex.split(f"{BANK} --seed 3 --seconds 2"))
     printed = capsys.readouterr().out
@@ -135,6 +136,7 @@ def test_events_are_written_as_lines_of_json(tmp_path: Path) -> None:
     assert [line["time"] for line in lines] == sorted(line["time"] for line in lines)
 
 
+@pytest.mark.slow
 def test_recording_a_run_does_not_change_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

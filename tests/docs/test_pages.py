@@ -70,7 +70,6 @@ def test_the_readme_is_short_and_the_home_page_has_its_code() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.sample
 @pytest.mark.processes
 def test_the_client_of_the_tutorial_gets_each_ticket_once_when_the_leader_is_killed(
     tmp_path: Path,

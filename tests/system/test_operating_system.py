@@ -140,6 +140,7 @@ for module in pkgutil.walk_packages(liferaft.__path__, "liferaft."):
     assert "" == output_on(system, tmp_path, program)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_a_node_on_macos_keeps_its_state_and_syncs_to_the_drive(tmp_path: Path) -> None:
     noting_syncs = """

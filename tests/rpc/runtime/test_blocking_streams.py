@@ -92,6 +92,7 @@ def test_argument_streams_work_between_blocking_client_and_server(feed: Feed) ->
     assert [0, 2, 4] == list(feed.double(iter(range(3))))
 
 
+@pytest.mark.slow
 def test_a_blocking_stub_streams_to_and_from_async_methods(feed: Feed) -> None:
     assert [0, 1, 2] == list(itertools.islice(feed.upwards(), 3))
     assert 4950 == feed.sum_up(iter(range(100)))

@@ -160,6 +160,7 @@ def test_no_write_goes_to_a_deleted_file(
             assert new == read(tool, list(new))
 
 
+@pytest.mark.slow
 def test_any_damage_gives_no_wrong_value_and_can_be_repaired(
     tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
