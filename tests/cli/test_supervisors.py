@@ -61,6 +61,7 @@ def test_an_address_may_become_usable(
     assert is_restarted(option, "db.example:7400")
 
 
+@pytest.mark.slow
 def test_the_previous_process_may_release_its_socket_and_its_directory(
     is_restarted: IsRestarted,
 ) -> None:
@@ -90,6 +91,7 @@ def test_the_disk_may_be_mounted(
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
+@pytest.mark.slow
 def test_a_full_or_failing_disk_may_work_again(
     number: int, is_restarted: IsRestarted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +132,7 @@ def test_wrong_settings_keep_a_node_down(option: str, is_restarted: IsRestarted)
     assert not is_restarted(option)
 
 
+@pytest.mark.slow
 def test_a_node_with_a_new_disk_is_restarted_only_if_it_can_take_a_new_name(
     is_restarted: IsRestarted, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -241,6 +241,7 @@ def test_a_new_leader_appends_no_verdict_before_it_has_applied_the_earlier_one(
     assert [7, 7, 7] == firsts(cluster)
 
 
+@pytest.mark.slow
 def test_the_pause_between_two_copies_doubles_up_to_a_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

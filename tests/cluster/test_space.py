@@ -373,6 +373,7 @@ def test_one_follower_without_room_stops_nothing_but_two_do(three: Lab) -> None:
     assert three.can_grow()
 
 
+@pytest.mark.slow
 def test_the_room_of_an_unreachable_voter_does_not_count(three: Lab) -> None:
     low, down = three.followers
     three.cluster.crash(down)

@@ -154,6 +154,7 @@ def test_idle_time_counts_for_a_class_that_reads_log_time_without_timers() -> No
 
 
 @pytest.mark.parametrize("change", ["transfer", "priority", "stop", "stop of all"])
+@pytest.mark.slow
 def test_an_orderly_change_of_the_leader_loses_at_most_an_election_timeout(change: str) -> None:
     async def lead_elsewhere() -> None:
         node = cluster.world.nodes[leader]

@@ -65,6 +65,7 @@ async def test_a_single_node_loses_nothing_by_a_damaged_index(
 
 
 @pytest.mark.parametrize("is_deleted", [True, False], ids=["deleted", "damaged"])
+@pytest.mark.slow
 async def test_lost_values_come_back_from_a_file_with_the_number_0(
     cluster: NodeCluster, tmp_path: Path, is_deleted: bool
 ) -> None:

@@ -82,6 +82,7 @@ async def test_an_older_copy_does_not_vote_at_its_second_start(seed: int) -> Non
     ("exclude", "error", "name"),
     [(outdate, OutdatedDirectory, "outdated"), (remove, Removed, "removed")],
 )
+@pytest.mark.slow
 async def test_only_a_recovery_lets_an_excluded_directory_start(
     exclude: Callable[[NodeCluster], Awaitable[NodeId]], error: type[Exception], name: str
 ) -> None:

@@ -223,6 +223,7 @@ async def test_a_handler_that_returns_because_its_job_is_lost_has_not_done_it(
 
 
 @job_queue
+@pytest.mark.slow
 async def test_a_job_that_was_done_during_an_outage_does_not_run_again(
     cluster: SimulatedCluster,
 ) -> None:

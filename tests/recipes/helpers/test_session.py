@@ -181,6 +181,7 @@ async def test_a_lock_is_reentrant_only_on_request_and_for_its_task(
 
 
 @coordination
+@pytest.mark.slow
 async def test_a_deposed_leader_is_cancelled_and_leads_again_later(
     cluster: SimulatedCluster,
 ) -> None:

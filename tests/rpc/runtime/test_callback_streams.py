@@ -172,6 +172,7 @@ async def test_callbacks_support_result_streams_argument_streams_and_both() -> N
     assert not +here.is_open.count
 
 
+@pytest.mark.slow
 async def test_a_server_that_stops_reading_closes_the_stream_on_the_client() -> None:
     async with Scene() as here:
         assert [0, 1, 2] == await here.reader.first(here.feed, 3)
