@@ -11,6 +11,7 @@ export class Unreachable extends LiferaftError {}
 export class DeadlineExceeded extends LiferaftError {}
 export class OutcomeUnknown extends LiferaftError {}
 export class SessionExpired extends OutcomeUnknown {}
+export class StreamStalled extends OutcomeUnknown {}
 export class StubClosed extends LiferaftError {}
 export class ProtocolError extends LiferaftError {}
 export class InvalidArgument extends LiferaftError {}
@@ -56,6 +57,7 @@ const OURS = {
   DeadlineExceeded,
   OutcomeUnknown,
   SessionExpired,
+  StreamStalled,
 };
 
 export function ourError(name, message) {

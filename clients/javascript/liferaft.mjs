@@ -42,7 +42,7 @@ const BACKOFF_MAX_MS = 500;
 const WORKING_MS = 2_000;
 const QUEUED =
   ". It waited behind another call, which the server's log names. The object executes one call at" +
-  " a time, unless its class has @liferaft.concurrent";
+  " a time, except where a method or its class has @liferaft.concurrent";
 const TICK_MS = 50;
 const SILENCE_MAX_MS = 3_000;
 const IDLE_PING_MS = 5_000;

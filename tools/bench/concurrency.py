@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from liferaft.api import aclose, aconnect, connect, serve
-from liferaft.rpc.runtime.turns import concurrent
+from liferaft.rpc.runtime.object_lock import concurrent
 from tools.bench.builds import ROOT
 from tools.bench.rpc_service import HOST
 

@@ -31,8 +31,8 @@ from liferaft.node.log_format import log_to_stderr
 from liferaft.rpc.context.django import call_like_a_request, set_up_django
 from liferaft.rpc.context.user_code import failed_to_load
 from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.object_lock import is_concurrent
 from liferaft.rpc.runtime.threads import CallThread, ThreadPool
-from liferaft.rpc.runtime.turns import is_concurrent
 from liferaft.rpc.runtime.workers import runs_on_loop
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
@@ -62,7 +62,7 @@ def serve(
 ) -> int:
     """Serve one object until SIGTERM or Ctrl-C: `liferaft serve shop:Cart`.
 
-    It executes one call at a time, unless its class has `@liferaft.concurrent`.
+    It executes one call at a time, except where a method or its class has `@liferaft.concurrent`.
     Its state is lost when the process ends. After a signal, the server answers the running calls,
     and its clients move to other servers; a second signal interrupts that. The server uses the TLS
     settings of the connection options. See

@@ -26,8 +26,8 @@ How a call `todo.add("milk")` flows:
    the object's dispatcher.
 5. `runtime.object_dispatcher`: `ObjectDispatcher` looks the number up in the session
    (`protocol.incoming`). A call that was already answered gets the stored reply. A new call waits
-   for the object (`runtime.turns`), and `runtime.workers` executes it. Its reply is stored and
-   sent.
+   for the object (`runtime.object_lock`), and `runtime.workers` executes it. Its reply is stored
+   and sent.
 
 After a few blocking calls in a row, threads use the socket themselves: `client.thread_calls` in
 place of steps 2 and 3, and `server.direct_calls` in place of step 4.

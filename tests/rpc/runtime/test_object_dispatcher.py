@@ -21,7 +21,7 @@ from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.dispatch import EVERYTHING
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.runtime.turns import TurnQueue
+from liferaft.rpc.runtime.object_lock import ObjectLock
 from liferaft.rpc.schema.interface import Interface, raises
 from liferaft.rpc.transport.base import FRAME_BYTES_MAX
 from liferaft.rpc.transport.frames import joined
@@ -354,14 +354,14 @@ class Slow:
 @pytest.mark.parametrize(("has_queue", "most"), [(True, 1), (False, 5)])
 async def test_a_serial_object_takes_one_call_at_a_time(has_queue: bool, most: int) -> None:
     object_ = Slow()
-    dispatcher = await dispatcher_of(object_, Slow, queue=TurnQueue(object_) if has_queue else None)
+    dispatcher = await dispatcher_of(object_, Slow, lock=ObjectLock(object_) if has_queue else None)
     await asyncio.gather(*[ask(dispatcher, number, "step") for number in range(1, 6)])
 
     assert most == object_.most
 
 
 async def test_stopping_ends_running_and_queued_calls() -> None:
-    dispatcher = await dispatcher_of(slow := Slow(), Slow, queue=TurnQueue(slow))
+    dispatcher = await dispatcher_of(slow := Slow(), Slow, lock=ObjectLock(slow))
     requests = [FakeRequest(number, "step") for number in (1, 2)]
     for request in requests:
         dispatcher.dispatch(request)

@@ -12,7 +12,7 @@ import pytest
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.cancellation import cancelled
-from liferaft.rpc.runtime.turns import Turn, TurnQueue
+from liferaft.rpc.runtime.object_lock import ObjectLock, Ticket
 from liferaft.rpc.runtime.workers import Job, Workers
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
@@ -72,13 +72,13 @@ async def test_jobs_queued_behind_an_expired_job_still_run() -> None:
     async def note(number: int) -> None:
         begun.append(number)
 
-    queue = TurnQueue(object())
-    workers = Workers(threads=1, queue=queue)
+    lock = ObjectLock(object())
+    workers = Workers(threads=1, lock=lock)
     soon = asyncio.get_running_loop().time() + 1
     late = [RecordingJob(functools.partial(note, number), soon) for number in (1, 2)]
     last = RecordingJob(functools.partial(note, 3))
     for job in (RecordingJob(rest), *late, last):
-        job.turn = Turn(queue, METHOD)
+        job.ticket = Ticket(lock, METHOD)
         workers.start(job, is_async=True)
     await last.outcome
     await workers.stop()
@@ -94,8 +94,8 @@ async def test_a_method_that_returns_an_awaitable_too_late_counts_as_executed() 
         job.deadline = 0
         return asyncio.sleep(1)
 
-    queue = TurnQueue(object())
-    workers, job = Workers(threads=0, queue=queue), RecordingJob(begin, turn=Turn(queue, METHOD))
+    lock = ObjectLock(object())
+    workers, job = Workers(threads=0, lock=lock), RecordingJob(begin, ticket=Ticket(lock, METHOD))
     workers.start(job, is_async=False)
 
     assert "during the call" in str(await job.outcome)
@@ -103,8 +103,8 @@ async def test_a_method_that_returns_an_awaitable_too_late_counts_as_executed() 
 
 
 async def test_a_worker_stops_serving_one_client_when_another_server_wants_the_object() -> None:
-    queue = TurnQueue(object())
-    workers, other = Workers(threads=1, queue=queue), Turn(queue, METHOD)
+    lock = ObjectLock(object())
+    workers, other = Workers(threads=1, lock=lock), Ticket(lock, METHOD)
     replies: list[bytes] = []
 
     def exchange(job: Job, reply: bytes) -> contextvars.Context | None:
@@ -113,13 +113,13 @@ async def test_a_worker_stops_serving_one_client_when_another_server_wants_the_o
         return workers.renew(job) if len(replies) < 5 else None
 
     workers.exchange = exchange
-    job = RecordingJob(int, turn=Turn(queue, METHOD))
+    job = RecordingJob(int, ticket=Ticket(lock, METHOD))
     workers.start(job, is_async=False)
     await job.outcome
     await workers.stop()
 
     assert 1 == len(replies)
-    assert other is queue.holder
+    assert other is lock.holder
 
 
 @pytest.mark.parametrize("threads", [0, 1])

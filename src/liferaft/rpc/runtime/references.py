@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 
 from liferaft.errors import InvalidArgument, NoSuchObject, Overloaded
 from liferaft.rpc.context.call_chain import Chain
+from liferaft.rpc.runtime.object_lock import is_concurrent_method
 from liferaft.rpc.runtime.workers import runs_on_loop
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.reference_types import ReferenceTarget
@@ -57,6 +58,7 @@ class Target:
         self.interfaces: dict[str, str] = {}
         self.contexts: Final[dict[str, contextvars.Context]] = {}
         self._functions: dict[str, tuple[Callable[..., Any], bool]] = {}
+        self._is_concurrent: dict[str, bool] = {}
         self._is_function = False
         if interface is not None:
             self.offer(interface)
@@ -84,6 +86,12 @@ class Target:
             )
             known = self._functions[method.name] = function, is_async
         return known
+
+    def is_concurrent(self, name: str) -> bool:
+        """Return whether the object's method has `@liferaft.concurrent` itself."""
+        if name not in self._is_concurrent:
+            self._is_concurrent[name] = is_concurrent_method(self.value, name)
+        return self._is_concurrent[name]
 
     def context_for(self, chain: Chain) -> contextvars.Context | None:
         """Return the context for a call with this chain; None if it is unknown."""

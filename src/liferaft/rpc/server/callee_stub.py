@@ -20,9 +20,9 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.bridge import Bridge, LoopRunner, check_process
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.object_lock import lock_of
 from liferaft.rpc.runtime.references import is_stub
 from liferaft.rpc.runtime.threads import ThreadPool
-from liferaft.rpc.runtime.turns import queue_of
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.directory import serve_directory
@@ -56,8 +56,8 @@ class CalleeStub:
     `async with`. A stop waits for blocking methods that are running, and leaves no thread, task,
     socket or file descriptor open.
 
-    Connections are served concurrently. An object executes one call at a time, unless its class has
-    `@liferaft.concurrent`.
+    Connections are served concurrently. An object executes one call at a time, except where a
+    method or its class has `@liferaft.concurrent`.
 
     Args:
         implementation: the object whose methods are called.
@@ -69,8 +69,8 @@ class CalleeStub:
         insecure: allow an address that other machines can reach without `tls`.
         network: another transport, such as a `LeakyNetwork` for faults.
         name: the name under which clients connect; by default the name of the interface.
-        threads: number of threads for the `def` methods of a `concurrent` class, by default 8. Any
-            other class has one. With 0 these methods run on the event loop and block it.
+        threads: number of threads for the `def` methods that are `concurrent`, by default 8. The
+            others share one thread. With 0 all of them run on the event loop and block it.
         interceptors: called around each call, the first one outermost.
         callback_interceptors: called around the calls that this server makes to objects of its
             clients.
@@ -195,8 +195,8 @@ class CalleeStub:
             implementation: the object whose methods are called.
             interface: the class that declares these methods; by default the object's class.
             name: the name by which clients select the object; by default the name of the interface.
-            threads: number of threads for the `def` methods of a `concurrent` class, by default 8.
-                Any other class has one. With 0 these methods run on the event loop and block it.
+            threads: number of threads for the `def` methods that are `concurrent`, by default 8.
+                The others share one thread. With 0 all of them run on the event loop and block it.
             interceptors: called around each call, the first one outermost.
             callback_interceptors: called around the calls that this server makes to objects of its
                 clients.
@@ -225,7 +225,7 @@ class CalleeStub:
             implementation,
             interface,
             threads=threads,
-            queue=None if is_stub(implementation) else queue_of(implementation, interface.cls),
+            lock=None if is_stub(implementation) else lock_of(implementation, interface),
             pool=pool,
             memory=self._memory,
             name=name,

@@ -1,4 +1,4 @@
-"""An object executes one call at a time, unless its class is concurrent."""
+"""An object executes one call at a time, except where a method or its class is concurrent."""
 
 import asyncio
 import contextlib
@@ -6,19 +6,18 @@ import operator
 import sqlite3
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol
 
 import httpx
 import pytest
+from starlette.types import Message
 
 import liferaft
 from liferaft.http import Gateway
-from liferaft.rpc.runtime import streams
+from liferaft.rpc.runtime import workers
 from liferaft.rpc.runtime.interception import Invocation, Proceed
-from liferaft.rpc.runtime.turns import Turn, TurnQueue, is_concurrent, queue_of
+from liferaft.rpc.runtime.object_lock import ObjectLock, Ticket, is_concurrent, lock_of
 from liferaft.rpc.schema.interface import Interface
-from tests.docs.pages import wait_until
 from tools.memory_network import MemoryNetwork
 
 LOOPTIME = pytest.mark.looptime(noop_cycles=0)
@@ -124,11 +123,6 @@ class Table:
     def lookup(self, numbers: Iterator[int]) -> Iterator[int]:
         return map(self.echo, numbers)
 
-    def ticks(self) -> Iterator[int]:
-        for number in range(2):
-            self.hang()
-            yield number
-
     def finish(self) -> None:
         if self._database is not None:
             self._database.close()
@@ -214,7 +208,7 @@ async def test_calls_of_a_concurrent_class_and_of_its_subclasses_overlap() -> No
 
 
 @LOOPTIME
-async def test_a_reference_shares_the_queue_of_the_served_object() -> None:
+async def test_a_reference_shares_the_lock_of_the_served_object() -> None:
     desk = Desk()
     async with served(desk) as stub:
         drawer = await stub.drawer()
@@ -224,7 +218,7 @@ async def test_a_reference_shares_the_queue_of_the_served_object() -> None:
 
 
 @LOOPTIME
-async def test_a_reference_that_bypasses_the_queue_of_its_object_is_logged_once(
+async def test_a_reference_that_bypasses_the_lock_of_its_object_is_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     class Office:
@@ -249,7 +243,7 @@ async def test_a_reference_that_bypasses_the_queue_of_its_object_is_logged_once(
 
 
 @LOOPTIME
-async def test_two_servers_and_a_gateway_share_the_queue_of_one_object() -> None:
+async def test_two_servers_and_a_gateway_share_the_lock_of_one_object() -> None:
     desk = Desk()
     async with served(desk) as first, served(desk) as second, over_http(desk) as client:
         request = client.post("/work", json={"name": "x", "seconds": 1})
@@ -291,9 +285,9 @@ async def test_a_cancelled_method_keeps_the_object_until_its_thread_returns() ->
 
 def test_the_thread_that_releases_the_object_starts_the_next_call() -> None:
     """A detour through the event loop would triple the CPU time of a busy server."""
-    queue, method = TurnQueue(object()), Interface.of(Desk).methods["note"]
+    lock, method = ObjectLock(object()), Interface.of(Desk).methods["note"]
     work: list[Callable[[], object]] = []
-    futures = [Turn(queue, method).submit(work.append, int) for _ in range(3)]
+    futures = [Ticket(lock, method).submit(work.append, int) for _ in range(3)]
     while work:
         assert 1 == len(work)
         work.pop()()
@@ -338,15 +332,15 @@ class Noting(Protocol):
     def note(self, name: str) -> None: ...
 
 
-@pytest.mark.parametrize("decorated", [Noting, Desk.note, 8])
-def test_the_decorator_takes_only_the_class_of_an_object(decorated: Any) -> None:
+@pytest.mark.parametrize("decorated", [Noting, property(id), 8])
+def test_the_decorator_takes_only_a_class_or_a_method(decorated: Any) -> None:
     with pytest.raises(liferaft.InterfaceError, match="put it on the class of the served object"):
         liferaft.concurrent(decorated)
 
 
 def test_a_concurrent_interface_with_a_serial_object_is_refused() -> None:
     with pytest.raises(liferaft.InterfaceError, match="decorate Desk"):
-        queue_of(Desk(), OpenDesk)
+        lock_of(Desk(), Interface.of(OpenDesk))
 
 
 @LOOPTIME
@@ -411,7 +405,7 @@ async def test_a_request_that_times_out_behind_another_call_says_so(
 
 
 @LOOPTIME
-async def test_streams_and_calls_take_turns_item_by_item() -> None:
+async def test_a_stream_is_one_call() -> None:
     desk = Desk()
 
     async def read(stream: AsyncIterator[int]) -> list[int]:
@@ -423,11 +417,11 @@ async def test_streams_and_calls_take_turns_item_by_item() -> None:
         await stub.work("a", 1)
         assert [[0, 1], [0, 1]] == list(await reading)
 
-    assert "+0 -0 +0 -0 +a -a +1 -1 +1 -1" == " ".join(desk.events)
+    assert "+0 -0 +1 -1 +0 -0 +1 -1 +a -a" == " ".join(desk.events)
 
 
 @LOOPTIME
-async def test_an_async_generator_is_closed_in_its_own_turn() -> None:
+async def test_an_async_generator_is_closed_before_the_next_call() -> None:
     desk = Desk()
     async with served(desk) as stub:
         blocks = stub.blocks()
@@ -438,47 +432,28 @@ async def test_an_async_generator_is_closed_in_its_own_turn() -> None:
         await call
         await stub.work("b", 0)
 
-    assert ["+a", "-a", "closed", "+b", "-b"] == desk.events
+    assert ["closed", "+a", "-a", "+b", "-b"] == desk.events
 
 
-async def test_a_call_inside_a_loop_over_20_megabytes_runs_on_the_same_thread() -> None:
+async def test_a_call_inside_a_loop_over_a_short_stream_runs_on_the_same_thread() -> None:
     async with served(Table()) as stub:
-        sizes = [await stub.echo(len(block)) async for block in stub.blocks(200)]
+        sizes = [await stub.echo(len(block)) async for block in stub.blocks(9)]
 
-    assert 20_000_000 == sum(sizes)
+    assert 900_000 == sum(sizes)
 
 
-async def test_a_blocking_generator_is_closed_in_its_own_turn_on_the_same_thread() -> None:
+async def test_a_blocking_generator_is_closed_before_the_next_call_on_the_same_thread() -> None:
     table = Table()
     async with served(table) as stub:
         blocks = stub.blocks(1_000)
         await anext(blocks)
         call = asyncio.ensure_future(stub.hang())
-        await asyncio.to_thread(table.begun.wait)
         await blocks.aclose()
         table.gate.set()
         await call
         assert await asyncio.to_thread(table.closed.wait, 10)
 
-    assert ["hang", "closed"] == table.events
-
-
-async def test_a_slow_generator_lets_other_calls_run_after_each_item(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(streams, "READ_AHEAD_TIME", 0)
-    table = Table()
-    queue = queue_of(table, Table)
-    assert queue is not None
-    async with served(table) as stub:
-        ticks = stub.ticks()
-        await asyncio.to_thread(table.begun.wait)
-        turn = Turn(queue, Interface.of(Table).methods["echo"])
-        turn.submit(operator.call, lambda: table.events.append("other"))
-        table.gate.set()
-        assert [0, 1] == [number async for number in ticks]
-
-    assert ["hang", "other", "hang"] == table.events
+    assert ["closed", "hang"] == table.events
 
 
 @LOOPTIME
@@ -487,9 +462,9 @@ async def test_an_async_method_reads_streams_of_its_own_object() -> None:
         assert 20 == await stub.total(stub.double(stub.count(5, 1)))
 
 
-async def test_a_blocking_method_reads_large_streams_of_its_own_object() -> None:
+async def test_a_blocking_method_reads_short_streams_of_its_own_object() -> None:
     async with served(Table()) as stub:
-        assert 5_000_000 == await stub.size(stub.blocks(50))
+        assert 500_000 == await stub.size(stub.blocks(5))
         assert [1, 2] == [number async for number in stub.lookup(items_of(1, 2))]
 
 
@@ -519,15 +494,6 @@ async def test_a_reader_whose_client_cancels_and_then_leaves_logs_no_error(
     assert [] == caplog.messages
 
 
-async def test_a_second_reader_of_a_stream_gets_an_additional_thread() -> None:
-    class Plain(Table):
-        def echo(self, number: int) -> int:
-            return number
-
-    async with served(Plain()) as stub:
-        assert 5_000_000 == await stub.size(stub.copy(stub.copy(stub.blocks(50))))
-
-
 @LOOPTIME
 async def test_no_other_method_runs_in_the_middle_of_one_that_reads_a_stream() -> None:
     desk = Desk()
@@ -540,66 +506,17 @@ async def test_no_other_method_runs_in_the_middle_of_one_that_reads_a_stream() -
     assert ["total", "+a", "-a"] == desk.events
 
 
-@LOOPTIME
-@pytest.mark.parametrize("pause", [9, 1.5], ids=["waits for an item", "waits for the object"])
-async def test_a_cancelled_reader_continues_only_in_its_own_turn(pause: float) -> None:
-    desk = Desk()
-    async with served(desk) as stub:
-        total = asyncio.ensure_future(stub.total(items_of(1, pause=pause)))
-        await asyncio.sleep(1)
-        numbers = stub.count(1, 2)
-        await asyncio.sleep(1)
-        total.cancel()
-        assert [0] == [number async for number in numbers]
-
-    assert ["+0", "-0", "total"] == desk.events
-
-
-async def test_a_generator_that_waits_for_its_argument_lets_calls_run_and_can_be_closed(
+async def test_a_generator_that_waits_for_its_argument_can_be_closed(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     table = Table()
     async with served(table) as stub:
         copies = stub.copy(one_and_no_end())
         await anext(copies)
-        assert 1 == await stub.echo(1)
         await copies.aclose()
         assert await asyncio.to_thread(table.closed.wait, 10)
 
     assert [] == caplog.messages
-
-
-def test_a_generator_is_not_closed_while_its_thread_waits_for_an_argument() -> None:
-    turn = Turn(TurnQueue(object()), Interface.of(Table).methods["copy"])
-    work: list[Callable[[], object]] = []
-    turn.submit(work.append, int)
-    turn.submit(work.append, int)
-
-    assert 1 == len(work)
-    work.pop()()
-    assert 1 == len(work)
-
-
-@LOOPTIME
-async def test_a_method_keeps_the_object_while_another_task_reads_its_argument() -> None:
-    class Batching(Desk):
-        async def batches(self, numbers: AsyncIterator[int]) -> AsyncIterator[int]:
-            reading = asyncio.ensure_future(anext(numbers, None))
-            await self.work("flush", 2)
-            yield await reading or 0
-
-    async def late() -> AsyncIterator[int]:
-        await asyncio.sleep(5)
-        yield 1
-
-    desk = Batching()
-    async with served(desk) as stub:
-        batches = stub.batches(late())
-        await asyncio.sleep(1)
-        await stub.work("other", 0)
-        assert [1] == [each async for each in batches]
-
-    assert ["+flush", "-flush", "+other", "-other"] == desk.events
 
 
 @LOOPTIME
@@ -611,28 +528,6 @@ async def test_a_method_reads_its_own_stream_in_the_task_of_an_interceptor() -> 
         assert 3 == await stub.total(stub.count(3, 1))
 
 
-async def test_a_method_keeps_the_object_while_another_thread_reads_its_argument() -> None:
-    class Forwarding(Table):
-        def forward(self, numbers: Iterator[int]) -> int:
-            self.begun.set()
-            with ThreadPoolExecutor(1) as pool:
-                return pool.submit(sum, numbers).result()
-
-    async def numbers() -> AsyncIterator[int]:
-        await asyncio.to_thread(table.begun.wait)
-        blocks.append(stub.blocks(1))
-        queue = queue_of(table, Table)
-        assert queue is not None
-        await asyncio.to_thread(wait_until, lambda: bool(queue.waiting) or queue.reader is not None)
-        yield 1
-
-    table = Forwarding()
-    blocks: list[AsyncIterator[bytes]] = []
-    async with served(table) as stub, asyncio.timeout(60):
-        assert 1 == await stub.forward(numbers())
-        assert 1 == len([each async for each in blocks[0]])
-
-
 class Full(Exception):
     events: list[str]
 
@@ -641,14 +536,14 @@ async def test_an_exception_is_encoded_before_the_next_call_changes_it() -> None
     class Failing(Table):
         @liferaft.raises(Full)
         def fail(self) -> None:
-            queue = queue_of(self, Table)
-            assert queue is not None
+            lock = lock_of(self, Interface.of(Table))
+            assert lock is not None
             error = Full()
             error.events = ["a"]
-            Turn(queue, Interface.of(Table).methods["echo"]).submit(
+            Ticket(lock, Interface.of(Table).methods["echo"]).submit(
                 operator.call, error.events.clear
             )
-            Turn(queue, Interface.of(Table).methods["echo"]).submit(operator.call, self.closed.set)
+            Ticket(lock, Interface.of(Table).methods["echo"]).submit(operator.call, self.closed.set)
             # This times out, unless the next calls run before the loop has the exception.
             loop.call_soon_threadsafe(self.closed.wait, 0.1)
             raise error
@@ -664,9 +559,9 @@ async def test_an_exception_is_encoded_before_the_next_call_changes_it() -> None
 async def test_an_item_is_encoded_before_the_next_call_changes_it() -> None:
     class Shelf:
         async def books(self) -> AsyncIterator[list[str]]:
-            books, queue = ["a"], queue_of(self, Shelf)
-            assert queue is not None
-            Turn(queue, Interface.of(Table).methods["echo"]).submit(operator.call, books.clear)
+            books, lock = ["a"], lock_of(self, Interface.of(Shelf))
+            assert lock is not None
+            Ticket(lock, Interface.of(Table).methods["echo"]).submit(operator.call, books.clear)
             yield books
 
     async with served(Shelf()) as stub:
@@ -705,9 +600,9 @@ async def test_the_gateway_closes_a_stream_whose_first_item_cannot_be_sent() -> 
 async def test_the_gateway_encodes_a_result_before_the_next_call_changes_it() -> None:
     class Shelf:
         async def books(self) -> list[str]:
-            books, queue = ["a"], queue_of(self, Shelf)
-            assert queue is not None
-            Turn(queue, Interface.of(Shelf).methods["books"]).submit(operator.call, books.clear)
+            books, lock = ["a"], lock_of(self, Interface.of(Shelf))
+            assert lock is not None
+            Ticket(lock, Interface.of(Shelf).methods["books"]).submit(operator.call, books.clear)
             return books
 
     async with over_http(Shelf()) as client:
@@ -726,3 +621,302 @@ async def test_the_gateway_runs_a_serial_object_and_its_streams_on_one_thread() 
     assert [200] * 5 == [response.status_code for response in responses]
     assert 2 == len(responses[-1].text.splitlines())
     assert table.closed.is_set()
+
+
+# Uploads that wait for their first item.
+
+
+@LOOPTIME
+async def test_an_upload_lets_the_stream_that_it_reads_run_first() -> None:
+    async def begun_later() -> AsyncIterator[int]:
+        await asyncio.sleep(4)
+        async for number in stub.count(5):
+            yield number
+
+    async with served(Desk()) as stub:
+        assert 10 == await stub.total(begun_later())
+
+
+@LOOPTIME
+async def test_an_upload_without_an_item_begins_after_five_seconds() -> None:
+    class Timed:
+        async def began_at(self, numbers: AsyncIterator[int]) -> float:
+            return loop.time() - began
+
+    async def late() -> AsyncIterator[int]:
+        await asyncio.sleep(60)
+        yield 1
+
+    loop = asyncio.get_running_loop()
+    async with served(Timed()) as stub:
+        began = loop.time()
+        assert 0 == round(await stub.began_at(items_of()))
+        assert 5 == round(await stub.began_at(late()))
+
+
+# Clients that stall.
+
+
+@LOOPTIME
+async def test_a_stalled_stream_is_ended_only_when_another_call_waits(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    desk = Desk()
+    async with served(desk) as stub:
+        blocks = stub.blocks()
+        await asyncio.sleep(60)
+        assert [] == desk.events
+        await stub.work("a", 0)
+        with pytest.raises(liferaft.StreamStalled, match=r"list\(\.\.\.\).*@liferaft\.concurrent"):
+            _ = [each async for each in blocks]
+
+    assert ["closed", "+a", "-a"] == desk.events
+    (message,) = caplog.messages
+    assert "the server ended Desk.blocks" in message
+    assert "The client is memory:" in message
+
+
+@LOOPTIME
+async def test_a_stalled_upload_is_ended_after_five_seconds() -> None:
+    loop = asyncio.get_running_loop()
+    async with served(Desk()) as stub:
+        began = loop.time()
+        total = asyncio.ensure_future(stub.total(items_of(1, pause=60)))
+        await asyncio.sleep(1)
+        await stub.work("a", 0)
+
+        assert 5 == round(loop.time() - began)
+        with pytest.raises(liferaft.StreamStalled, match=r"Desk\.total"):
+            await total
+
+
+@LOOPTIME
+async def test_a_steady_upload_and_a_slow_generator_are_not_ended() -> None:
+    async with served(Desk()) as stub:
+        with liferaft.deadline(60):
+            total = asyncio.ensure_future(stub.total(items_of(1, 2, 3, pause=4)))
+            await asyncio.sleep(1)
+            numbers = stub.count(2, 9)
+            await stub.work("a", 0)
+
+        assert 6 == await total
+        assert [0, 1] == [number async for number in numbers]
+
+
+@LOOPTIME
+async def test_a_stalled_stream_fails_even_if_its_generator_catches_the_error() -> None:
+    class Careless(Desk):
+        async def copy(self, blocks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+            with contextlib.suppress(BaseException):
+                async for block in blocks:
+                    yield block
+
+    async with served(Careless()) as stub:
+        copies = stub.copy(one_and_no_end())
+        await anext(copies)
+        await stub.work("a", 0)
+        with pytest.raises(liferaft.StreamStalled):
+            await anext(copies)
+
+
+async def request_slowly(desk: Desk, method: str, *, pause: float) -> int:
+    """Request a stream over HTTP, read it after a pause, and return the number of its lines."""
+    gateway = Gateway()
+    gateway.host(desk, type(desk), name="o")
+    requests = asyncio.Queue[Message]()
+    requests.put_nowait({"type": "http.request"})
+    body = bytearray()
+
+    async def send(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            await asyncio.sleep(pause)
+        body.extend(message.get("body", b""))
+
+    scope = {
+        "type": "http",
+        "method": "POST",
+        "path": f"/o/{method}",
+        "headers": [(b"host", b"localhost")],
+        "client": ("127.0.0.1", 5000),
+    }
+    with contextlib.closing(gateway):
+        await gateway(scope, requests.get, send)
+    return body.count(b"\n")
+
+
+@LOOPTIME
+async def test_the_gateway_ends_a_stalled_stream(caplog: pytest.LogCaptureFixture) -> None:
+    desk = Desk()
+    async with served(desk) as stub:
+        request = asyncio.ensure_future(request_slowly(desk, "blocks", pause=60))
+        await asyncio.sleep(1)
+        await stub.work("a", 0)
+
+        assert ["closed", "+a", "-a"] == desk.events
+        assert "The client is 127.0.0.1:5000" in caplog.text
+        with pytest.raises(liferaft.StreamStalled):
+            await request
+
+
+@LOOPTIME
+async def test_a_short_stream_of_the_gateway_ends_without_its_reader() -> None:
+    class Short(Desk):
+        async def lines(self) -> AsyncIterator[str]:
+            for _ in range(9):
+                yield "\n" + "a" * 100_000
+
+    desk = Short()
+    async with served(desk) as stub:
+        request = asyncio.ensure_future(request_slowly(desk, "lines", pause=60))
+        await asyncio.sleep(1)
+        await stub.work("a", 0)
+
+        assert 9 == await request
+
+
+@LOOPTIME
+async def test_the_timeout_of_a_request_applies_only_to_its_first_item() -> None:
+    class Timed(Desk):
+        async def has_deadline(self) -> AsyncIterator[bool]:
+            for _ in range(2):
+                yield liferaft.time_left() is not None
+
+    async with over_http(Timed()) as client:
+        late = await client.post("/count", json={"stop": 1, "seconds": 999})
+        response = await client.post("/has_deadline")
+
+    assert 504 == late.status_code
+    assert "true\nfalse\n" == response.text
+
+
+# The decorator on a method.
+
+
+class Machine(Table):
+    def publish(self) -> None:
+        self.gate.set()
+
+    @liferaft.concurrent
+    def cancel(self) -> None:
+        self.gate.set()
+
+    @liferaft.concurrent
+    async def acancel(self) -> None:
+        self.gate.set()
+
+    @liferaft.oneway
+    @liferaft.concurrent
+    def cancel_oneway(self) -> None:
+        self.gate.set()
+
+    @liferaft.concurrent
+    def wait(self) -> None:
+        self.hang()
+
+    @liferaft.concurrent
+    def news(self) -> Iterator[int]:
+        self.hang()
+        yield 1
+
+    @property
+    @liferaft.concurrent
+    def concurrent_thread(self) -> int:
+        return threading.get_ident()
+
+    def serial_thread(self) -> int:
+        return threading.get_ident()
+
+
+WAITING_AND_WAKING = [
+    ("hang", "cancel"),
+    ("hang", "acancel"),
+    ("hang", "cancel_oneway"),
+    ("wait", "publish"),
+    ("wait", "cancel"),
+    ("news", "publish"),
+]
+
+
+@pytest.mark.parametrize(("waiting", "waking"), WAITING_AND_WAKING)
+@pytest.mark.parametrize("options", [{}, {"threads": 2, "interceptors": [passing]}])
+async def test_a_concurrent_method_neither_waits_for_the_object_nor_holds_it(
+    waiting: str, waking: str, options: dict[str, Any]
+) -> None:
+    machine = Machine()
+    async with served(machine, **options) as stub:
+        result = getattr(stub, waiting)()
+        call = asyncio.ensure_future(anext(result) if waiting == "news" else result)
+        await asyncio.to_thread(machine.begun.wait)
+        await getattr(stub, waking)()
+        await call
+
+    assert ["hang"] == machine.events
+
+
+@pytest.mark.parametrize(("waiting", "waking"), WAITING_AND_WAKING)
+async def test_the_gateway_runs_a_concurrent_method_beside_another_call(
+    waiting: str, waking: str
+) -> None:
+    machine = Machine()
+    async with over_http(machine) as client:
+        call = asyncio.ensure_future(client.post(f"/{waiting}"))
+        await asyncio.to_thread(machine.begun.wait)
+        response = await client.post(f"/{waking}")
+        machine.gate.set()
+
+        assert 200 == response.status_code
+        assert 200 == (await call).status_code
+
+
+def test_a_worker_with_the_socket_does_not_mix_serial_and_concurrent_calls() -> None:
+    serial: set[int] = set()
+    concurrent: set[int] = set()
+    with (
+        liferaft.serve(Machine(), "127.0.0.1:0") as server,
+        liferaft.CallerStubCreator(Machine).connect(server.address) as stub,
+    ):
+        for _ in range(2):
+            serial.update(stub.serial_thread() for _ in range(100))
+            concurrent.update(stub.concurrent_thread for _ in range(100))
+
+    assert 1 == len(serial)
+    assert serial.isdisjoint(concurrent)
+
+
+async def test_a_concurrent_method_that_calls_its_busy_object_is_no_deadlock(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Asking(Desk):
+        @liferaft.concurrent
+        def call(self, callback: Callable[[], None]) -> None:
+            callback()
+
+    async def hold() -> None:
+        is_held.set()
+        await is_queued.wait()
+        await asyncio.wait([outer], timeout=0.1)  # A refusal would arrive in this time.
+
+    async def call_back() -> None:
+        await is_held.wait()
+        is_queued.set()
+        await stub.note("nested")
+
+    monkeypatch.setattr(workers, "DEADLOCK_AFTER", 0)
+    is_held = asyncio.Event()
+    is_queued = asyncio.Event()
+    desk = Asking()
+    async with served(desk) as stub:
+        outer = asyncio.ensure_future(stub.call(call_back))
+        await stub.ask(hold)
+        await outer
+
+    assert ["nested"] == desk.events
+
+
+def test_a_method_that_is_concurrent_only_in_the_interface_is_refused() -> None:
+    class Derived(Machine):
+        def cancel(self) -> None:
+            pass
+
+    with pytest.raises(liferaft.InterfaceError, match=r"decorate Derived\.cancel$"):
+        liferaft.CalleeStub(Derived(), Machine, "127.0.0.1:0")
