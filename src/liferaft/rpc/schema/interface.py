@@ -106,6 +106,9 @@ def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
     The decorator may stand in the interface or in its implementation. The roles of a method replace
     those of its class, and an override inherits them. A client's token and certificate determine
     its roles. A server that checks neither allows every call, and must listen on a local address.
+
+    In a class whose methods have roles, each other decorator must use `functools.wraps`, or stand
+    below this one. A function outside of a class cannot have a role.
     """
     if not all(isinstance(each, str) for each in names):
         raise InterfaceError('role takes the names of roles: write @liferaft.role("a", "b")')

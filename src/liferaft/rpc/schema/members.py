@@ -291,7 +291,7 @@ def _kind_of(name: str, member: object) -> str:
     """Return "method", "data", or the key of `LEFT_OUT_REASONS` for a member of a class."""
     if isinstance(member, LeftOut):
         return member.kind
-    if _is_data(member):
+    if is_data(member):
         return "data"
     if name in OPERATORS:
         return "operator"
@@ -307,7 +307,7 @@ def _kind_of(name: str, member: object) -> str:
     return "static method" if is_static or isinstance(member, staticmethod) else "method"
 
 
-def _is_data(member: object) -> bool:
+def is_data(member: object) -> bool:
     """Return whether a member is a constant, a nested class, a type alias or a slot."""
     if isinstance(member, type | types.MemberDescriptorType | typing.NewType):
         return True
