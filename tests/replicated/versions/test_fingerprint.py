@@ -103,6 +103,15 @@ def fingerprint(folder: Path, shop: str, rules: str) -> str:
     return done.stdout
 
 
+def fingerprint_in_this_process(folder: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Return the fingerprint of the class `Shop` in the folder's `indirect.py`."""
+    monkeypatch.syspath_prepend(folder)
+    for cached in (_tree_of, _definitions, _statements):
+        cached.cache_clear()
+    with mock.patch.dict(sys.modules):
+        return class_fingerprint(importlib.import_module("indirect").Shop)
+
+
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> str:
     return fingerprint(tmp_path_factory.mktemp("original"), SHOP, RULES)
@@ -177,6 +186,9 @@ def test_a_change_in_another_module_of_the_application_counts(
         ("@functools.singledispatch\ndef f(x): ...\n@f.register\ndef _(x: int): return $", "f(0)"),
         ("", "import late_rules; return late_rules.FEE"),
         ("", "from late_rules import FEE; return FEE"),
+        ("import late_rules", "return getattr(late_rules, self.kind)"),
+        ("import late_rules\nMODULES = [late_rules]", "return MODULES[0].FEE"),
+        ("", "import late_rules; return vars(late_rules)[self.kind]"),
     ],
 )
 def test_an_indirect_change_counts(
@@ -189,13 +201,35 @@ def test_an_indirect_change_counts(
         folder.mkdir()
         (folder / "indirect.py").write_text(source.replace("$", number))
         (folder / "late_rules.py").write_text(f"FEE = {number}")
-        monkeypatch.syspath_prepend(folder)
-        for cached in (_tree_of, _definitions, _statements):
-            cached.cache_clear()
-        with mock.patch.dict(sys.modules):
-            found.append(class_fingerprint(importlib.import_module("indirect").Shop))
+        found.append(fingerprint_in_this_process(folder, monkeypatch))
 
     assert found[0] == found[1] != found[2]
+
+
+@pytest.mark.parametrize(
+    ("expression", "edited", "counts"),
+    [
+        ("getattr(prices, kind)()", "__init__", True),
+        ("getattr(prices, kind).fee()", "books", True),
+        ("getattr(prices, kind)()", "loaded_elsewhere", False),
+        ("prices.books.fee()", "__init__", False),
+    ],
+)
+def test_a_package_counts_whole_only_if_it_is_used_as_a_value(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expression: str, edited: str, counts: bool
+) -> None:
+    source = f"import prices.loaded_elsewhere\nclass Shop:\n def buy(self, kind): {expression}"
+    found: set[str] = set()
+    for fee in ("10", "999"):
+        folder = tmp_path / fee
+        (folder / "prices").mkdir(parents=True)
+        (folder / "indirect.py").write_text(source)
+        for name in ("__init__", "books", "loaded_elsewhere"):
+            text = f"from . import books\ndef fee(): return {fee if name == edited else 0}"
+            (folder / "prices" / f"{name}.py").write_text(text)
+        found.add(fingerprint_in_this_process(folder, monkeypatch))
+
+    assert counts == (len(found) == 2)
 
 
 def test_names_and_classes_of_served_objects_count() -> None:

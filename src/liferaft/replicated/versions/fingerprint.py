@@ -9,7 +9,8 @@ recursively, as far as they belong to the application: to the top-level package 
 modules outside of the standard library and site-packages. For a constant, the fingerprint covers
 the code that computes it, because its value may differ between nodes (`HOST =
 os.environ["HOSTNAME"]`) or between starts (`STARTED = time.time()`). Docstrings, comments and
-formatting are ignored.
+formatting are ignored. A module that is used as a value, as in `getattr(rules, name)`, is covered
+whole.
 
 If it is unclear whether a statement affects the class, the fingerprint includes it. A needless
 change of the fingerprint only causes a pause during an upgrade. A code change that the fingerprint
@@ -204,10 +205,27 @@ class Walk:
 
     def _follow(self, tree: ast.AST, scope: "Scope") -> None:
         """Find the classes, functions and variables that the names in `tree` refer to."""
+        before_dots = {each.value for each in ast.walk(tree) if isinstance(each, ast.Attribute)}
         for node in ast.walk(tree):
             path = dotted(node)
             for used in () if path is None else scope.resolve(path):
                 self._describe_variable(used)
+                if isinstance(used.value, types.ModuleType) and node not in before_dots:
+                    self._describe_module(used.value)
+
+    def _describe_module(self, module: types.ModuleType) -> None:
+        """Describe all of a module that is used as a value, as in `getattr(rules, name)`."""
+        if not self.is_covered(module.__name__):
+            return
+        for name, value in list(vars(module).items()):
+            if isinstance(value, types.ModuleType):
+                # A submodule counts only if its package imports it. Whether any other one is loaded
+                # differs between processes.
+                is_submodule = value.__name__.startswith(f"{module.__name__}.")
+                if is_submodule and name in _statements(module.__name__):
+                    self._describe_module(value)
+            elif not name.startswith("__"):  # `__file__` differs between nodes.
+                self._describe_variable(Used(module.__name__, name, value))
 
     def _describe_variable(self, used: "Used") -> None:
         """Describe a variable by the statements that assign or change it.
