@@ -29,6 +29,7 @@ import liferaft
 from liferaft.errors import ConfigurationError, InvalidArgument
 from liferaft.rpc.wire.codec import ArgumentsCodec, encode
 from liferaft.rpc.wire.custom import CODECS, CustomCodec
+from liferaft.rpc.wire.values import ValueCodec
 from tests.rpc.values import (
     Account,
     Circle,
@@ -364,3 +365,39 @@ def test_a_field_that_refuses_its_own_value_is_named(hint: Any, text: Any) -> No
 
     with pytest.raises(InvalidArgument, match=r"(?s)Form.parsed.*must accept its own value"):
         transfer(cls, cls(first=1, parsed=text))
+
+
+def test_acceptance_does_not_depend_on_the_text_of_an_error(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def refuse(_data: bytes) -> None:
+        raise msgspec.ValidationError("the words of another release")
+
+    codec = ValueCodec(list[int])
+    monkeypatch.setattr(codec, "_decode_directly", refuse)
+
+    assert [True] == codec.decode(encode([True]))
+
+
+@dataclasses.dataclass
+class Stock:
+    count: int
+
+    def __post_init__(self) -> None:
+        if self.count < 0:
+            raise ValueError("got `bool` or less")
+
+
+@pytest.mark.parametrize(
+    ("counts", "text"),
+    [
+        ([1, "x"], "Expected `int`, got `str` - at `$[1].count`"),
+        ([True, "x"], "Expected `bool | int`, got `str` - at `$[1].count`"),
+        ([1, -1], "got `bool` or less - at `$[1]`"),
+    ],
+)
+def test_the_receiver_names_the_path_of_an_invalid_part(counts: list[object], text: str) -> None:
+    with pytest.raises(msgspec.ValidationError) as raised:
+        ValueCodec(list[Stock]).decode(encode([{"count": each} for each in counts]))
+
+    assert text == str(raised.value)
