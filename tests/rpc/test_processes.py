@@ -133,6 +133,21 @@ def test_an_atexit_function_can_call_but_cannot_connect() -> None:
     assert output_of(START, program).startswith("2\ncannot connect or serve while the interpreter")
 
 
+def test_an_atexit_function_cannot_connect_in_the_background_of_its_own_loop() -> None:
+    program = """
+        import asyncio
+
+        @atexit.register
+        def end():
+            try:
+                creator = liferaft.CallerStubCreator(Adder)
+                asyncio.run(creator.aconnect_in_background(server.address))
+            except liferaft.UsageError as error:
+                print(error)
+    """
+    assert output_of(START, program).startswith("cannot connect or serve while the interpreter")
+
+
 def test_a_destructor_at_the_exit_does_not_wait_for_the_ended_loop() -> None:
     program = """
         import gc

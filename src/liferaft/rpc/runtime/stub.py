@@ -81,7 +81,7 @@ class StubCore:
         cls, new_connection: Callable[[], Connection], *, is_async: bool
     ) -> "StubCore":
         """Start to connect, on the running loop if `is_async`. Calls wait for the connection."""
-        replica.check_outside()
+        check_process()
         connection = new_connection()
         runner = LoopRunner(asyncio.get_running_loop()) if is_async else Bridge.acquire()
         core = cls(connection, runner, new_connection)
@@ -123,13 +123,11 @@ class StubCore:
     async def aclose(self) -> None:
         """Close the stub, and wait until its socket is closed."""
         runner = self.runner
-        is_own_loop = runner.loop is asyncio.get_running_loop()
-        if not is_own_loop and not isinstance(runner, Bridge):
+        if runner.loop is not asyncio.get_running_loop() and not isinstance(runner, Bridge):
             self.close()
         elif self._begin_closing():
             try:
-                closing = self.connection.aclose()
-                await (closing if is_own_loop else asyncio.wrap_future(runner.submit(closing)))
+                await runner.arun(self.connection.aclose())
             finally:
                 runner.release()
 
