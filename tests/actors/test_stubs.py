@@ -136,3 +136,19 @@ async def test_failing_timers_and_messages_are_visible(cluster: SimulatedCluster
     await asyncio.sleep(3)
     status = await probes.astatus()
     assert (0, []) == (status.classes[0].retrying, status.failing)
+
+
+async def test_both_blocks_of_a_worker_refuse_an_invalid_setting_before_they_begin(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("LIFERAFT_TIMEOUT", "soon")
+    worker = liferaft.Worker([TodoList])
+    begun = []
+
+    with pytest.raises(liferaft.ConfigurationError), worker:
+        begun.append("with")
+    with pytest.raises(liferaft.ConfigurationError):
+        async with worker:
+            begun.append("async with")
+
+    assert [] == begun

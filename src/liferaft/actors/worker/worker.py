@@ -111,6 +111,7 @@ class Worker:
             life_cycle.stop()
 
     def __enter__(self) -> None:
+        client_of(self._cluster)  # An invalid setting must raise now, not at the end of the block.
         self._is_stopped = False
         self._ended = Future[None]()
         self._ended.add_done_callback(_log_failure)
