@@ -480,23 +480,40 @@ def test_only_the_end_of_a_long_chain_is_passed_on() -> None:
     assert len(",".join(chain)) <= call_chain.CHARACTERS_MAX
 
 
-def test_a_method_can_stop_its_own_server_and_reply() -> None:
+@pytest.mark.parametrize("method", ["stop", "astop"])
+def test_a_method_can_stop_its_own_server_and_reply(method: str) -> None:
     class Stopper:
         def stop(self) -> str:
             server.stop()
+            return "bye"
+
+        async def astop(self) -> str:
+            await server.astop()
             return "bye"
 
     before = set(threading.enumerate())
     server = liferaft.serve(Stopper(), Stopper, "127.0.0.1:0")
     stub = liferaft.connect(Stopper, server.address)
     with ThreadPoolExecutor(1) as pool:
-        reply = pool.submit(stub.stop)
+        reply = pool.submit(getattr(stub, method))
         server.wait()
         assert (False, "bye") == (server.is_running, reply.result())
     liferaft.close(stub)
     for thread in set(threading.enumerate()) - before:
         thread.join()
     assert not server.is_running
+
+
+async def test_a_blocking_method_can_stop_a_server_on_the_loop_of_the_application() -> None:
+    class Stopper:
+        def stop(self) -> bool:
+            server.stop()
+            return server.is_running
+
+    async with await liferaft.aserve(Stopper(), "127.0.0.1:0") as server:
+        stub = await liferaft.aconnect(Stopper, server.address)
+        assert not await liferaft.acall(stub.stop)
+        await liferaft.aclose(stub)
 
 
 def test_an_exception_that_cannot_be_formatted_is_sent_and_logged(

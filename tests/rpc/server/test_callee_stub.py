@@ -175,6 +175,48 @@ async def test_cancelling_a_drain_stops_the_server() -> None:
     await liferaft.aclose(stub)
 
 
+class Stopper:
+    """Stops its server, and replies a second later."""
+
+    server: CalleeStub
+
+    async def stop(self) -> str:
+        await self.server.astop()
+        await asyncio.sleep(1)
+        return "bye"
+
+    async def stop_in_two_tasks(self) -> str:
+        return (await asyncio.gather(self.stop(), self.stop()))[0]
+
+    async def stop_in_stream(self) -> AsyncIterator[str]:
+        yield await self.stop()
+
+
+@liferaft.concurrent
+class ConcurrentStopper(Stopper):
+    pass
+
+
+@pytest.mark.parametrize("cls", [Stopper, ConcurrentStopper])
+@pytest.mark.parametrize("method", ["stop", "stop_in_two_tasks", "stop_in_stream"])
+async def test_a_method_that_stops_its_server_replies_before_the_block_of_the_server_ends(
+    cls: type[Stopper], method: str
+) -> None:
+    network = MemoryNetwork()
+    stopper = cls()
+    stopper.server = await liferaft.aserve(stopper, "memory:a", network=network)
+    stub = await liferaft.aconnect(cls, "memory:a", network=network)
+
+    async with stopper.server:
+        call = getattr(stub, method)()
+        reply = asyncio.ensure_future(anext(call) if method == "stop_in_stream" else call)
+        await asyncio.sleep(0.1)
+        assert not stopper.server.is_running
+
+    assert "bye" == reply.result()
+    await liferaft.aclose(stub)
+
+
 async def test_a_draining_server_admits_no_new_client() -> None:
     network = MemoryNetwork()
     slow = SlowObject()

@@ -27,6 +27,12 @@ def executing(call: Interruptible | None) -> None:
     _current.set(None if call is None else weakref.ref(call))
 
 
+def current_call() -> Interruptible | None:
+    """Return the call that is executed in this context."""
+    current = _current.get()
+    return None if current is None else current()
+
+
 def cancelled() -> bool:
     """Return whether the result of the call that this thread executes is no longer needed.
 
@@ -34,8 +40,7 @@ def cancelled() -> bool:
     passed, or the server stops. A long blocking method should call this function regularly and stop
     if it returns True, because the result would be dropped. Returns False outside of a call.
     """
-    current = _current.get()
-    call = None if current is None else current()
+    call = current_call()
     if call is not None and call.interruption is not None:
         return True
     left = ambient.time_left()

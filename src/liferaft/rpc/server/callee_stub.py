@@ -9,7 +9,7 @@ import contextvars
 import functools
 import random as random_module
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Final, NamedTuple, Self
 
@@ -143,6 +143,8 @@ class CalleeStub:
         self._server: Server | None = None
         # The event loop of the running server.
         self._runner: LoopRunner | None = None
+        # The stop that a method has begun, if the server runs on the application's loop.
+        self._stopping: asyncio.Task[None] | None = None
         self.host(
             implementation,
             declared,
@@ -282,30 +284,56 @@ class CalleeStub:
 
     async def astop(self, *, drain: float = 0.0) -> None:
         """Do the same as `stop` on an event loop. A cancellation closes the connections at once."""
+        loop = asyncio.get_running_loop()
+        if self._is_own_call():
+            self._stop_after_reply(drain)
+        elif runner := self._begin_stop(loop):
+            try:
+                await runner.arun(self._stop(drain))
+            finally:
+                runner.release()
+        elif (task := self._stopping) and not task.done() and task.get_loop() is loop:
+            await task  # The loop must not end before the reply is sent.
+
+    def _is_own_call(self) -> bool:
+        return any(each.workers.is_own_call for each in self._dispatchers.values())
+
+    def _begin_stop(self, loop: asyncio.AbstractEventLoop | None) -> LoopRunner | None:
+        """Mark the server as stopped and return its runner, or None if it does not run.
+
+        `loop` is the event loop that awaits the stop, or None if this thread blocks for it.
+        """
         runner = self._runner
         if runner is None or runner.is_gone:
-            return
-        is_own_loop = runner.loop is asyncio.get_running_loop()
-        if not is_own_loop and not isinstance(runner, Bridge):
-            raise self._wrong_loop()
-        if not self._take(runner):
-            return
-        try:
-            stopping = self._stop(drain)
-            await (stopping if is_own_loop else asyncio.wrap_future(runner.submit(stopping)))
-        finally:
-            runner.release()
+            return None
+        if runner.loop is not loop:
+            if not isinstance(runner, Bridge):
+                raise ConfigurationError(
+                    f"{self!r} was started on an event loop: stop it with `await astop()` on that"
+                    " loop"
+                )
+            runner.check()
+        with self._lock:  # Only one of several threads gets the runner.
+            runner, self._runner = self._runner, None
+        return runner
 
-    def _take(self, runner: LoopRunner) -> bool:
-        """Mark the server as stopped; return False if another thread has just done that."""
-        with self._lock:
-            previous, self._runner = self._runner, None
-        return previous is runner
+    def _stop_after_reply(self, drain: float) -> None:
+        """Begin to stop without waiting, because the stop waits for the current method."""
+        runner = self._runner
+        if runner is None or not self._begin_stop(runner.loop):
+            return
+        stopping = self._stop(drain or OWN_CALL_DRAIN)
+        context = contextvars.Context()  # The stop is not a part of the call.
 
-    def _wrong_loop(self) -> ConfigurationError:
-        return ConfigurationError(
-            f"{self!r} was started on an event loop: stop it with `await astop()` on that loop"
-        )
+        def start_task() -> None:
+            self._stopping = runner.loop.create_task(stopping, context=context)
+
+        if isinstance(runner, Bridge):
+            # Use a non-daemon thread, so that the process does not exit before the reply is sent.
+            arguments = (_run_and_release, runner, stopping)
+            threading.Thread(target=context.run, args=arguments, daemon=False).start()
+        else:
+            runner.do(start_task)
 
     async def _stop(self, drain: float) -> None:
         server, self._server = self._server, None
@@ -343,8 +371,8 @@ class CalleeStub:
     def stop(self, *, drain: float = 0.0) -> None:
         """Stop the server; may be called again.
 
-        If a served method calls `stop` on its own server, `stop` returns at once, and the server
-        stops after the method has sent its reply.
+        If a served method calls `stop` or `astop` on its own server, that call returns at once, and
+        the server stops after the method has sent its reply.
 
         Args:
             drain: seconds to wait for the connected clients to leave, before all connections are
@@ -354,23 +382,10 @@ class CalleeStub:
         Raises:
             ConfigurationError: if `astart` has started the server. Await `astop` on that loop.
         """
-        runner = self._runner
-        if runner is None or runner.is_gone:
-            return
-        if not isinstance(runner, Bridge):
-            raise self._wrong_loop()
-        runner.check()
-        if any(each.workers.is_own_call for each in self._dispatchers.values()):
-            stop = functools.partial(self.stop, drain=drain or OWN_CALL_DRAIN)
-            # Use a non-daemon thread, so that the process does not exit before the reply is sent.
-            threading.Thread(target=contextvars.Context().run, args=(stop,), daemon=False).start()
-            return
-        if not self._take(runner):
-            return
-        try:
-            runner.run(self._stop(drain))
-        finally:
-            runner.release()
+        if self._is_own_call():
+            self._stop_after_reply(drain)
+        elif runner := self._begin_stop(None):
+            _run_and_release(runner, self._stop(drain))
 
     def wait(self) -> None:
         """Block until another thread or a method stops the server, or until Ctrl-C is pressed."""
@@ -391,6 +406,13 @@ class CalleeStub:
 
     async def __aexit__(self, *_: object) -> None:
         await self.astop()
+
+
+def _run_and_release(runner: LoopRunner, work: Coroutine[None, None, None]) -> None:
+    try:
+        runner.run(work)
+    finally:
+        runner.release()
 
 
 def running_methods(server: CalleeStub) -> list[str]:
