@@ -10,7 +10,7 @@ from liferaft.errors import LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.testing.sim.environment.fault_log import FaultLog
 from liferaft.testing.sim.faults.schedule import ALL_KINDS, KINDS, FaultInjector
-from liferaft.testing.sim.report.events import TurnObserver
+from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.run import (
     Simulation,
     SimulationResult,
@@ -48,7 +48,7 @@ class OwnSimulation(Simulation[OwnWorld]):
         seed: int,
         options: OwnOptions,
         workload: Workload,
-        observers: Sequence[TurnObserver] = (),
+        observers: Sequence[CycleObserver] = (),
         fault_log: FaultLog | None = None,
     ) -> None:
         super().__init__(seed, options, workload, observers, fault_log, more_marks=BLOB_MARKS)
@@ -155,7 +155,7 @@ def simulate(
     options: OwnOptions,
     *,
     workload: Callable[[], Workload] = BuiltinWorkload,
-    observers: Sequence[TurnObserver] = (),
+    observers: Sequence[CycleObserver] = (),
     fault_log: FaultLog | None = None,
 ) -> SimulationResult:
     """Run one cluster with the workload of `options.recipe`, or else with `workload`.

@@ -11,7 +11,7 @@ from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import NodeId
 from liferaft.testing.sim.environment.fault_log import FaultLog
-from liferaft.testing.sim.report.events import TurnObserver
+from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.world import DATA, MakeMachine, World
 from tools.sim.checks.blobs import BlobChecker
 from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases
@@ -29,7 +29,7 @@ class OwnWorld(World):
         seed: int,
         node_count: int,
         objects: Callable[[], Mapping[str, object]],
-        observers: Sequence[TurnObserver],
+        observers: Sequence[CycleObserver],
         fault_log: FaultLog,
         *,
         timing: RaftConfig,

@@ -6,7 +6,7 @@ them. `engine.driver.Driver` runs the Raft core.
 A command passes through the package in these steps:
 
 1. A dispatcher (`replicated.serving.dispatcher`) passes the command to `Driver.propose`.
-2. `engine.pending.Proposals` keeps it until the next turn of the driver. The driver then passes all
+2. `engine.pending.Proposals` keeps it until the driver's next cycle. The driver then passes all
    waiting commands to the core as one event, and carries out the resulting effects.
 3. `peers.Peers` sends the entries to the other nodes, where `peers.Mailbox` and `inbox.Inbox` check
    them and pass them to the driver. Meanwhile the log writes the leader's copy, on the event loop

@@ -97,7 +97,7 @@ class Shutdown:
         driver.record_time()
         # Refuse commands even on a follower, because it may become the leader while it shuts down.
         driver.refuse_commands("shutdown", is_active=True)
-        await asyncio.sleep(0)  # The driver's next turn appends the commands that it has accepted.
+        await asyncio.sleep(0)  # The driver's next cycle appends the commands that it has accepted.
         if driver.applied_index < driver.core.last_index and driver.halt is None:
             # A node that has just started applies its log only after an election.
             await driver.wait_leader(seconds)

@@ -15,7 +15,7 @@
 
 All numbers are big-endian. A frame is copied into the entry as the client sent it.
 
-An entry of kind 2 has the small commands that all connections have sent between two turns of the
+An entry of kind 2 has the small commands that all connections have sent between two cycles of the
 driver. They share the header, and the work of Raft and of the log. So an index alone does not
 identify a command: see `command_name`.
 """

@@ -13,7 +13,7 @@ def test_a_late_report_of_an_earlier_write_holds_no_message_back() -> None:
     executor = Executor(core, Mock(), deliver=deliver, on_role=Mock(), handlers={})
     executor.stored(2)
     executor.stored(1)
-    executor.run_turn(0.0)
+    executor.run_cycle(0.0)
     executor.flush()
 
     deliver.assert_called_once_with("n2", (message,))

@@ -65,7 +65,7 @@ async def test_entries_wait_on_the_disk_of_a_node_that_applies_slowly(
     slow = next(node for node in cluster.nodes.values() if node is not leader).driver
     with monkeypatch.context() as patch:
         patch.setattr(slow, "_apply_slice", lambda: None)
-        # Virtual time would stand still while one turn schedules the next.
+        # Virtual time would stand still while one cycle schedules the next.
         loop, schedule = asyncio.get_running_loop(), slow._schedule
         patch.setattr(slow, "_schedule", lambda: loop.call_later(0.01, schedule))
         for _ in range(40):
@@ -81,7 +81,7 @@ async def test_entries_wait_on_the_disk_of_a_node_that_applies_slowly(
     assert tail_bytes < 40_000
 
 
-async def test_a_turn_that_empties_a_full_queue_schedules_another_one(
+async def test_a_cycle_that_empties_a_full_queue_schedules_another_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = NodeCluster(1, policy=SnapshotPolicy())
@@ -90,12 +90,12 @@ async def test_a_turn_that_empties_a_full_queue_schedules_another_one(
     await cluster.write(1)
     driver = cluster.nodes["n1"].driver
     await asyncio.sleep(1)
-    turns: list[None] = []
+    cycles: list[None] = []
     with monkeypatch.context() as patch:
-        patch.setattr(driver, "_schedule", lambda: turns.append(None))
+        patch.setattr(driver, "_schedule", lambda: cycles.append(None))
         patch.setattr(driver.applying, "_apply", lambda *_: None)
         driver.applying.take([Entry(1, 1, COMMAND, LARGE)])
-        driver._take_turn()
+        driver._run_cycle()
     await cluster.stop()
 
-    assert turns
+    assert cycles

@@ -344,11 +344,11 @@ async def test_no_snapshot_is_taken_without_a_configuration() -> None:
         position=lambda: Position(10, 1, members[0]),
         event_log=EventLog("n1"),
     )
-    snapshots.after_turn(10, 10, 1000)
+    snapshots.after_cycle(10, 10, 1000)
     await asyncio.sleep(1)
     before = store.newest
     members[0] = Configuration(("n1",))
-    snapshots.after_turn(10, 10, 1000)
+    snapshots.after_cycle(10, 10, 1000)
     await asyncio.sleep(1)
     await snapshots.stop()
 

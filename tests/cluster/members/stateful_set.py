@@ -19,7 +19,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.startup import with_auto_join
-from liferaft.cluster.status.observer import DriverTurn, Observation
+from liferaft.cluster.status.observer import DriverCycle, Observation
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import (
     DiskFailed,
@@ -54,7 +54,7 @@ _IDENTITY = f"{DATA}/identity"
 
 
 class History:
-    """Checks the turns of the nodes of one cluster, and tracks its committed members."""
+    """Checks the cycles of the nodes of one cluster, and tracks its committed members."""
 
     def __init__(self, *, has_whole_log: bool) -> None:
         self.committed = Configuration(())
@@ -249,10 +249,14 @@ class StatefulSet(World):
     def _make_node(self, node_id: str) -> ClusterNode:
         (config, random), machine = self._chosen.pop(node_id), self.machines[node_id]
 
-        def observe(turn: Observation) -> None:
-            if type(turn) is DriverTurn and self.nodes.get(node_id) is node and node.is_in_cluster:
-                self._check_turn(node, node.driver, turn.events, turn.effects)
-                self.triggers.turn(node_id, turn.events, turn.effects)
+        def observe(cycle: Observation) -> None:
+            if (
+                type(cycle) is DriverCycle
+                and self.nodes.get(node_id) is node
+                and node.is_in_cluster
+            ):
+                self._check_cycle(node, node.driver, cycle.events, cycle.effects)
+                self.triggers.cycle(node_id, cycle.events, cycle.effects)
 
         node = self.nodes[node_id] = replicated_node(
             config,
@@ -267,7 +271,7 @@ class StatefulSet(World):
         node.observers.append(observe)
         return node
 
-    def _check_turn(
+    def _check_cycle(
         self, node: ClusterNode, driver: Driver, events: Sequence[Event], effects: Sequence[Effect]
     ) -> None:
         cluster = node.member_table.cluster

@@ -17,7 +17,7 @@ import pytest
 from liferaft.raft.configuration import members
 from liferaft.testing.sim.environment.loop import run_simulated
 from liferaft.testing.sim.faults import network, process
-from liferaft.testing.sim.triggers import CHANGE_MOMENTS, Trigger, turns_after
+from liferaft.testing.sim.triggers import CHANGE_MOMENTS, Trigger, cycles_after
 from liferaft.testing.sim.workloads import WorkloadClient
 from tests.cluster.members.stateful_set import FIRST_PODS, StatefulSet, stateful_set
 from tests.replicated.schedules.harness import FIRST_SEED, SEEDS
@@ -128,7 +128,7 @@ class Schedule:
             return
         newest = pods.node_ids[-1] if draw.random() < 0.7 else draw.choice(pods.node_ids)
         moment = CHANGE_MOMENTS[draw.choice(("begins a change", "learns of members"))]
-        trigger = Trigger(turns_after(moment, draw.choice((0, 0, 2, 10))), lambda _: None)
+        trigger = Trigger(cycles_after(moment, draw.choice((0, 0, 2, 10))), lambda _: None)
         pods.triggers.arm(leader, trigger)
         with suppress(TimeoutError):
             async with asyncio.timeout(6.0):

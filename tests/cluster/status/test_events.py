@@ -9,7 +9,7 @@ import pytest
 
 from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.status.events import BURST, INTERVAL, EventLog
-from liferaft.cluster.status.observer import DriverTurn, Observation
+from liferaft.cluster.status.observer import DriverCycle, Observation
 from liferaft.cluster.status.report import NodeEvent
 from liferaft.errors import DiskFailed, DiskFull
 from liferaft.raft.effects import ConfigurationChanged, RoleChanged
@@ -137,11 +137,11 @@ async def test_elections_without_end_do_not_fill_the_log(lines: Lines) -> None:
     for _ in range(60):
         cores.elect("b" if cores["b"].role != "leader" else "c")
         log.role_changed()
-        log.turn_ended(cores["a"])
+        log.cycle_ended(cores["a"])
         await asyncio.sleep(0.2)
     shown = lines.take()
     await asyncio.sleep(INTERVAL)
-    log.turn_ended(cores["a"])
+    log.cycle_ended(cores["a"])
     last = lines.take()
 
     assert BURST <= len(shown) <= BURST + 1
@@ -188,7 +188,7 @@ async def test_a_slow_disk_is_logged_and_a_hung_disk_is_logged_while_it_hangs(li
     log.write_began(3)
     for _ in range(7):
         await asyncio.sleep(1)
-        log.turn_ended(core)
+        log.cycle_ended(core)
     log.write_ended(3)
 
     hangs, slow = lines.take()
@@ -203,7 +203,7 @@ async def test_a_full_disk_is_not_called_slow(lines: Lines) -> None:
     log.write_began(1)
     log.disk_full(DiskFull("no space is left"))
     await asyncio.sleep(60)
-    log.turn_ended(core)
+    log.cycle_ended(core)
     log.disk_full(None)
     log.write_ended(1)
 
@@ -227,7 +227,7 @@ async def test_lines_that_were_left_out_are_counted(lines: Lines) -> None:
     assert lines.take()[0].endswith("(5 lines about this were left out before)")
 
 
-def test_an_observer_gets_each_turn_each_new_role_and_each_event_with_its_facts(
+def test_an_observer_gets_each_cycle_each_new_role_and_each_event_with_its_facts(
     cluster: SimulatedCluster,
 ) -> None:
     old, seen = str(cluster.leader), list[Observation]()
@@ -236,6 +236,6 @@ def test_an_observer_gets_each_turn_each_new_role_and_each_event_with_its_facts(
     cluster.sleep(1)
     [event] = [each for each in seen if isinstance(each, NodeEvent)]
 
-    assert {DriverTurn, RoleChanged, NodeEvent} == set(map(type, seen))
+    assert {DriverCycle, RoleChanged, NodeEvent} == set(map(type, seen))
     assert "leader_found" == event.kind
     assert {"leader": cluster.leader, "term": 2, "has_handed_over": True} == event.facts

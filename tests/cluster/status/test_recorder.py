@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.cluster.status.recorder import Recorder
 from liferaft.cluster.status.report import Histogram, NodeStatus
 from liferaft.raft.effects import Accepted, Effect, RoleChanged
@@ -14,13 +14,13 @@ from tests.admin.reports import leader
 def test_each_appended_command_counts_as_pending_and_then_as_applied_or_lost() -> None:
     recorder = Recorder()
 
-    def turn(applied_index: int, *effects: Effect, commands: int = 0) -> NodeStatus:
-        recorder(DriverTurn(Mock(), [], effects, applied_index, 0.001, [commands]))
+    def cycle(applied_index: int, *effects: Effect, commands: int = 0) -> NodeStatus:
+        recorder(DriverCycle(Mock(), [], effects, applied_index, 0.001, [commands]))
         return recorder.complete(leader())
 
-    turn(0, RoleChanged("leader", 1, "n1"), Accepted(1, 3, 1), commands=3)
-    leading = turn(3, Accepted(1, 4, 1), commands=2)
-    deposed = turn(9, RoleChanged("follower", 2, "n2"))
+    cycle(0, RoleChanged("leader", 1, "n1"), Accepted(1, 3, 1), commands=3)
+    leading = cycle(3, Accepted(1, 4, 1), commands=2)
+    deposed = cycle(9, RoleChanged("follower", 2, "n2"))
 
     assert (3, 2, 0) == (leading.commands, leading.commands_pending, leading.leader_changes)
     assert (3, 0, 2) == (deposed.commands, deposed.commands_pending, deposed.commands_failed)

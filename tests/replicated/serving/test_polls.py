@@ -85,7 +85,7 @@ def test_a_halted_leader_redirects_a_poll() -> None:
 
 
 @pytest.mark.parametrize("is_poll", [False, True])
-def test_only_a_poll_is_evaluated_inside_the_turn_that_wakes_it(
+def test_only_a_poll_is_evaluated_inside_the_cycle_that_wakes_it(
     cluster: SimulatedCluster, board: Any, *, is_poll: bool
 ) -> None:
     (call,) = start(cluster, poll(board, "b") if is_poll else board.text("b"))

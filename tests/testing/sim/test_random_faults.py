@@ -1,6 +1,6 @@
 """Simulations of whole clusters under random faults.
 
-Raft's safety properties are checked after every turn of every node. Exactly-once execution,
+Raft's safety properties are checked after every cycle of every node. Exactly-once execution,
 linearizability and progress are checked at the end. A failure prints the command that repeats it.
 """
 

@@ -13,7 +13,7 @@ from random import Random
 from typing import Final
 
 from liferaft.cluster.node import ClusterNode
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.errors import StorageError
 from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
@@ -114,7 +114,7 @@ class BlobChecker:
         self._hit("a query waits for a blob")
         request(blob)
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
         """Check that a fault explains each blob that a node misses."""
         del now
         node = self._nodes[node_id]
@@ -124,7 +124,7 @@ class BlobChecker:
         if memory.unwritten_bytes > memory.limits.unwritten_bytes_max:
             self._hit("applying pauses for unwritten blobs")
         if missing := node.blobs.memory.missing.ids.keys():
-            if turn.core.role == "follower":
+            if cycle.core.role == "follower":
                 self._hit("a follower finds a damaged blob")
             if not self._disks[node_id].failures:  # An unreadable blob also counts as missing.
                 self._forbid("durable blobs", f"{node_id} misses", missing - self.damaged.keys())

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.errors import ConfigurationError
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Apply
@@ -61,7 +61,7 @@ class Writes:
         self._terms: dict[int, int] = {}
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
-        """See `TurnObserver`."""
+        """See `CycleObserver`."""
         del core, now
         machine = self._world.nodes[node_id].machine
         assert isinstance(machine, ReplicatedMachine)
@@ -78,10 +78,10 @@ class Writes:
 
         hosted.execute = counted  # type: ignore[method-assign] # the engine has no hook for this
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
-        """See `TurnObserver`."""
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
+        """See `CycleObserver`."""
         del node_id, now
-        for effect in turn.effects:
+        for effect in cycle.effects:
             if type(effect) is Apply:
                 for entry in effect.entries:
                     self._terms[entry.index] = max(entry.term, self._terms.get(entry.index, 0))

@@ -8,7 +8,7 @@ from typing import Final, Literal
 import msgspec
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Persist
 from liferaft.raft.log import RaftLog
@@ -74,7 +74,7 @@ class _Life:
 
 
 class Logs:
-    """Observes the turns of the nodes, and lists their entries, also while a node is down."""
+    """Observes the cycles of the nodes, and lists their entries, also while a node is down."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -82,14 +82,14 @@ class Logs:
         self._nodes: dict[NodeId, _Life] = {}
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
-        """See `TurnObserver`."""
+        """See `CycleObserver`."""
         del core, now
         self._nodes[node_id] = _Life(self._world.nodes[node_id].driver)
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
-        """See `TurnObserver`."""
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
+        """See `CycleObserver`."""
         del now
-        for effect in turn.effects:
+        for effect in cycle.effects:
             if type(effect) is Persist and effect.entries:
                 for entry in effect.entries:
                     if (entry.index, entry.term) not in self._labels:
@@ -107,7 +107,7 @@ class Logs:
     def synced_index(self, node_id: NodeId) -> int:
         """Return the index through which a node's log is on its disk."""
         # `RaftLog.stable_index` is too old here: a follower acknowledges a write at once, but tells
-        # its core only in the next turn.
+        # its core only in the next cycle.
         driver, unsynced = self._nodes[node_id].driver, self._nodes[node_id].unsynced
         while unsynced and unsynced[0][0] <= driver.stored_mark:
             unsynced.popleft()

@@ -232,7 +232,7 @@ class Simulation:
             for node, core in self.world.cores().items():
                 core.state.now = self.world.machines[node].clock.read(self.now)
                 core.state.restart_election_timer()
-                # The driver sets its timer again after the turn for this event.
+                # The driver sets its timer again after the cycle for this event.
                 post, context = (
                     self.world.nodes[node].driver.post,
                     self.world.machines[node].context,

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Apply, Persist, RestoreSnapshot, RoleChanged, Send
 from liferaft.raft.election import has_live_leader
@@ -31,7 +31,7 @@ class Line(msgspec.Struct, frozen=True):
 
 
 class Story:
-    """Observes the turns of the nodes. `count` is the number of events, `lines` has the latest.
+    """Observes the cycles of the nodes. `count` is the number of events, `lines` has the latest.
 
     `elections` counts the candidacies, and `roles` has the changes of role for the timeline.
     `ballots` has the answers to each node's latest candidacy, which a leader no longer keeps.
@@ -44,7 +44,7 @@ class Story:
         self.count = 0
         self.elections = 0
         self._logs = logs
-        # The role, term and last index that each node had after its previous turn.
+        # The role, term and last index that each node had after its previous cycle.
         self._before: dict[NodeId, tuple[str, int, int]] = {}
 
     def tell(self, text: str, source: str = "") -> None:
@@ -53,24 +53,24 @@ class Story:
         self.lines.append(Line(self.count, running_loop().true_time, text, source))
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
-        """See `TurnObserver`."""
+        """See `CycleObserver`."""
         if node_id in self._before:
             self.tell(f"{node_id} starts as a follower, with its stored term and log.", "Figure 2")
         self._before[node_id] = (core.role, core.current_term, core.last_index)
         self._note_role("Restart", node_id, now(), core)
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
-        """See `TurnObserver`."""
-        core = turn.core
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
+        """See `CycleObserver`."""
+        core = cycle.core
         role, term, last_index = self._before.get(node_id, ("follower", 0, 0))
-        for event in turn.events:
+        for event in cycle.events:
             if type(event) is SnapshotStored:
                 index = event.snapshot.index
                 self.tell(f"{node_id} saves its state at entry {index} as a snapshot.", "§7")
-        for effect in turn.effects:
+        for effect in cycle.effects:
             if type(effect) is Send:
                 if type(effect.message) is RequestVoteReply:
-                    self._tell_vote(core, turn.events, effect.message)
+                    self._tell_vote(core, cycle.events, effect.message)
             elif type(effect) is RoleChanged:
                 self._tell_role(node_id, effect, role, term)
             elif type(effect) is Persist and effect.entries:

@@ -14,7 +14,7 @@ from liferaft.raft.log import entry_bytes
 from liferaft.raft.types import Entry
 
 SLICE: Final = 0.005
-"""Seconds that one turn may spend applying entries. This is well below the shortest heartbeat
+"""Seconds that one cycle may spend applying entries. This is well below the shortest heartbeat
 interval of `raft.config.PROFILES`."""
 
 
@@ -32,7 +32,7 @@ class Halt(msgspec.Struct, frozen=True):
 class ApplyQueue:
     """Committed entries that are not applied yet.
 
-    They are applied in their order, and for at most `SLICE` seconds per turn. Thousands of entries
+    They are applied in their order, and for at most `SLICE` seconds per cycle. Thousands of entries
     can be committed at once; applied without a break, they would delay the heartbeats until the
     followers elect another leader. For the same reason a slice can end between two steps of one
     entry (`EntryUnfinished`).

@@ -300,7 +300,7 @@ class Snapshots:
 
     # Taking a snapshot.
 
-    def after_turn(self, applied_index: int, commands: int, log_bytes: int) -> None:
+    def after_cycle(self, applied_index: int, commands: int, log_bytes: int) -> None:
         """Start to take a snapshot if the policy requires one.
 
         `commands` and `log_bytes` count the commands and the bytes of the entries applied so

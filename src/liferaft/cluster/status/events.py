@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
-from liferaft.cluster.status.observer import DriverTurn, Observation, Observer
+from liferaft.cluster.status.observer import DriverCycle, Observation, Observer
 from liferaft.cluster.status.problems import ProblemKind, fill
 from liferaft.cluster.status.report import Fact, NodeEvent
 from liferaft.errors import DiskFull
@@ -285,7 +285,7 @@ class EventLog:
     # The leader.
 
     def role_changed(self) -> None:
-        """Record that the role, the term or the leader changed; `turn_ended` logs it."""
+        """Record that the role, the term or the leader changed; `cycle_ended` logs it."""
         self._has_role_changed = True
 
     def transfer_ended(self, effect: TransferEnded) -> None:
@@ -293,8 +293,8 @@ class EventLog:
         if effect.problem is None:
             self._handed_over_to = effect.target
 
-    def turn_ended(self, core: RaftCore) -> None:
-        """Log a new leader, a missing leader or a stalled disk; called after each turn."""
+    def cycle_ended(self, core: RaftCore) -> None:
+        """Log a new leader, a missing leader or a stalled disk; called after each driver cycle."""
         if self._has_role_changed:
             self._check_leader(core)
         if (
@@ -321,7 +321,7 @@ class EventLog:
             return
         if term != shown_term or leader != shown_leader or self._is_absence_logged:
             if not self._limit(EventKind.LEADER_FOUND).take(now):
-                # The rate limit is reached. Try to log the leader in the driver's next turn.
+                # The rate limit is reached. Try to log the leader in the driver's next cycle.
                 return
             self._leader_found(term, leader, now)
         self._has_role_changed = False
@@ -464,14 +464,14 @@ class ElectionLog:
         # A node without a majority times out again and again. Only the first time is logged.
         self._has_timed_out = False
 
-    def __call__(self, turn: Observation) -> None:
-        """Log the steps of an election that a turn contains."""
-        if type(turn) is not DriverTurn:
+    def __call__(self, cycle: Observation) -> None:
+        """Log the steps of an election that a cycle of the driver contains."""
+        if type(cycle) is not DriverCycle:
             return
-        for event in turn.events:
+        for event in cycle.events:
             if type(event) is Received and type(vote := event.message) is RequestVoteReply:
                 self._vote(vote, EventKind.VOTE_RECEIVED, EventKind.VOTE_DENIED, vote.source)
-        for effect in turn.effects:
+        for effect in cycle.effects:
             if type(effect) is RoleChanged:
                 self._role_changed(effect)
             elif type(effect) is Send and type(vote := effect.message) is RequestVoteReply:

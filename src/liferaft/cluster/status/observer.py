@@ -15,7 +15,7 @@ from liferaft.raft.effects import Effect, RoleChanged
 from liferaft.raft.events import Event
 
 
-class DriverTurn(msgspec.Struct, frozen=True):
+class DriverCycle(msgspec.Struct, frozen=True):
     """The driver has passed `events` to the Raft core, and carried out its `effects`.
 
     `apply_seconds` is the time for which the node last applied entries without a break.
@@ -30,5 +30,5 @@ class DriverTurn(msgspec.Struct, frozen=True):
     command_counts: Sequence[int] = ()
 
 
-Observation: TypeAlias = DriverTurn | RoleChanged | NodeEvent
+Observation: TypeAlias = DriverCycle | RoleChanged | NodeEvent
 Observer: TypeAlias = Callable[[Observation], None]

@@ -1,4 +1,4 @@
-"""Counts and times the work of a node, once for each turn of its driver."""
+"""Counts and times the work of a node, once for each cycle of its driver."""
 
 import asyncio
 import time
@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from liferaft.cluster.status.observer import DriverTurn, Observation
+from liferaft.cluster.status.observer import DriverCycle, Observation
 from liferaft.cluster.status.report import Histogram, NodeEvent, NodeStatus
 from liferaft.raft.effects import Accepted, RoleChanged
 
@@ -39,10 +39,10 @@ class Recorder:
         self._batches: deque[tuple[int, int, float]] = deque()
 
     def __call__(self, observation: Observation) -> None:
-        """Count the work of a turn, or keep an event."""
+        """Count the work of a cycle, or keep an event."""
         if type(observation) is NodeEvent:
             self._events.append(observation)
-        if type(observation) is not DriverTurn:
+        if type(observation) is not DriverCycle:
             return
         batches = self._batches
         counts = iter(observation.command_counts)

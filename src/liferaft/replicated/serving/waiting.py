@@ -279,7 +279,7 @@ class WaitingQueries:
     # Waking the queries whose result may have changed.
 
     def _activate(self) -> None:
-        """Start to look for changes in each turn of the driver, as long as queries wait."""
+        """Start to look for changes in each cycle of the driver, as long as queries wait."""
         self._driver.after_applying = self._wake
         self._applied_index = self._driver.applied_index
         self._machine.wakeups.wakes_all = False
@@ -322,7 +322,7 @@ class WaitingQueries:
                 self._answers.extend((waiter, None) for waiter in self._waiters.values())
             elif self._needing_leader and driver.core.role != "leader":
                 self._answers.extend((waiter, None) for waiter in self._needing_leader)
-        # A user's query may be slow, so the replies and the write of this turn go first.
+        # A user's query may be slow, so the replies and the write of this cycle go first.
         if self._answers or not all(map(_is_of_polls, self._woken)):
             self._queue.run_later(self._run_slice)
         elif self._woken:

@@ -8,7 +8,7 @@ How a run works:
 1. A `run.Simulation` checks the options, draws a schedule of faults from the seed, builds the
    cluster (`World`), and starts clients that execute a `Workload`.
 2. While clients make calls, the schedule crashes nodes, partitions the network, damages disks and
-   changes members. After each turn of a node (one batch of events that its Raft core processes),
+   changes members. After each cycle of a node (one batch of events that its Raft core processes),
    `SafetyChecker` checks the properties of Raft.
 3. At the end all faults are undone. The cluster must work again, the workload's checks must pass,
    and all replicas must be equal.

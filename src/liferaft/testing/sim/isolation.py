@@ -16,7 +16,7 @@ from liferaft.errors import LiferaftError
 from liferaft.system.operating_system import CAN_FORK, without_fork_warning
 from liferaft.testing.sim.environment.fault_log import FaultLog
 from liferaft.testing.sim.options import UserOptions
-from liferaft.testing.sim.report.events import TurnObserver
+from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.run import SimulationFailed, SimulationResult, run_seed
 from liferaft.testing.sim.workloads import user_workload
 
@@ -29,7 +29,7 @@ def run_isolated(
     seed: int,
     options: UserOptions,
     *,
-    observers: Sequence[TurnObserver] = (),
+    observers: Sequence[CycleObserver] = (),
     fault_log: FaultLog | None = None,
 ) -> SimulationResult:
     """Like `run_seed`, but in a new process; a failure that does not repeat has no `command`.

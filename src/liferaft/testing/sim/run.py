@@ -18,7 +18,7 @@ from typing import Final, Generic
 import msgspec
 from typing_extensions import override
 
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.errors import InvariantViolated, LiferaftError, Removed
 from liferaft.raft.config import PROFILES, RaftConfig
 from liferaft.raft.core import RaftCore
@@ -32,7 +32,7 @@ from liferaft.testing.sim.faults.membership import draw_changes
 from liferaft.testing.sim.faults.schedule import ALL_KINDS, FaultInjector, WorldT, draw_schedule
 from liferaft.testing.sim.faults.upgrades import draw_upgrades
 from liferaft.testing.sim.options import FaultStep, SimulationOptions, UserOptions, check_options
-from liferaft.testing.sim.report.events import TurnObserver
+from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.workloads import (
     Workload,
     WorkloadClient,
@@ -102,9 +102,9 @@ class TraceDigest:
         del now
         self.add((node_id, core.current_term, core.last_index))
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
         """Add a batch of events that a node processed, and its effects, to the digest."""
-        self.add((now, node_id, turn.core.state.role.name, turn.events, turn.effects))
+        self.add((now, node_id, cycle.core.state.role.name, cycle.events, cycle.effects))
 
     def add(self, fact: object) -> None:
         """Add a value to the digest. msgspec must be able to encode it."""
@@ -179,7 +179,7 @@ class Simulation(ABC, Generic[WorldT]):
         seed: int,
         options: SimulationOptions,
         workload: Workload,
-        observers: Sequence[TurnObserver] = (),
+        observers: Sequence[CycleObserver] = (),
         fault_log: FaultLog | None = None,
         *,
         more_marks: Sequence[str] = (),
@@ -190,7 +190,7 @@ class Simulation(ABC, Generic[WorldT]):
         self._workload = workload
         self._digest = TraceDigest()
         self._marks = Coverage(more_marks)
-        self._observers: tuple[TurnObserver, ...] = (self._digest, self._marks, *observers)
+        self._observers: tuple[CycleObserver, ...] = (self._digest, self._marks, *observers)
         self._fault_log = fault_log or FaultLog()
         self._is_over = False
         self._world: WorldT | None = None
@@ -459,7 +459,7 @@ def run_seed(
     seed: int,
     options: UserOptions,
     *,
-    observers: Sequence[TurnObserver] = (),
+    observers: Sequence[CycleObserver] = (),
     fault_log: FaultLog | None = None,
 ) -> SimulationResult:
     """Simulate a cluster that hosts a user's class; `fault_log` records the faults.

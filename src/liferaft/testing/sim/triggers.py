@@ -1,6 +1,6 @@
 """Actions at an exact moment of a run, such as a crash right after a node commits an entry.
 
-A `Trigger` has a condition (a `Moment`) and an action. The condition is checked at each turn of a
+A `Trigger` has a condition (a `Moment`) and an action. The condition is checked in each cycle of a
 node, that is, for each batch of events. If it holds, the action runs right after the node has
 processed the events, before the effects are executed.
 """
@@ -22,7 +22,7 @@ from liferaft.raft.events import Event, SnapshotStored
 from liferaft.raft.types import NodeId
 
 Moment = Callable[[Sequence[Event], Sequence[Effect]], bool]
-"""A predicate on the events and effects of a turn, which selects when a trigger fires."""
+"""A predicate on the events and effects of a cycle, which selects when a trigger fires."""
 
 CHANGE_MOMENTS: Final[dict[str, Moment]] = {
     "begins a change": lambda _, effects: _has(effects, ChangeAccepted),
@@ -47,14 +47,14 @@ def _has(effects: Sequence[Effect], kind: type[Effect]) -> bool:
     return any(isinstance(effect, kind) for effect in effects)
 
 
-def turns_after(moment: Moment, turns: int) -> Moment:
-    """Return a condition like `moment`, but delayed by `turns` batches of events."""
+def cycles_after(moment: Moment, cycles: int) -> Moment:
+    """Return a condition like `moment`, but delayed by `cycles` batches of events."""
     left: int | None = None
 
     def happens(events: Sequence[Event], effects: Sequence[Effect]) -> bool:
         nonlocal left
         if moment(events, effects):
-            left = turns
+            left = cycles
         elif left is not None:
             left -= 1
         return left == 0
@@ -112,7 +112,7 @@ class Triggers:
         if trigger is not None:
             trigger.fired.set()
 
-    def turn(self, node_id: NodeId, events: Sequence[Event], effects: Sequence[Effect]) -> None:
+    def cycle(self, node_id: NodeId, events: Sequence[Event], effects: Sequence[Effect]) -> None:
         """Fire the node's trigger if its condition holds for these events and effects."""
         trigger = self._waiting.get(node_id)
         if trigger is not None and trigger.is_due(events, effects):

@@ -26,7 +26,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.cluster.members.exclusion import exclusion_for, exclusion_path
 from liferaft.cluster.node import ClusterNode
-from liferaft.cluster.status.observer import DriverTurn, Observation
+from liferaft.cluster.status.observer import DriverCycle, Observation
 from liferaft.errors import (
     DataDirectoryError,
     DiskFailed,
@@ -59,7 +59,7 @@ from liferaft.testing.sim.environment.fault_log import FaultLog, note
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from liferaft.testing.sim.environment.loop import Clock, SimulatedMachine, VirtualLoop, running_loop
 from liferaft.testing.sim.environment.network import SimulatedNetwork
-from liferaft.testing.sim.report.events import TurnObserver
+from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.triggers import Trigger, Triggers
 
 SEGMENT_BYTES: Final = 32 * 1024
@@ -167,7 +167,7 @@ class World:
         seed: int,
         node_count: int,
         objects: Callable[[], Mapping[str, object]],
-        observers: Sequence[TurnObserver] = (),
+        observers: Sequence[CycleObserver] = (),
         fault_log: FaultLog | None = None,
         *,
         settings: Settings | None = None,
@@ -203,7 +203,7 @@ class World:
         """`NodeConfig.former_names` for the nodes that start from now on."""
         self.marks = Coverage()
         self.observers: Final = list(observers)
-        """They see each start and each turn of a node."""
+        """They see each start and each cycle of a node."""
         self.programs: Final = Programs(self._hit)
         self._start_counts: Counter[NodeId] = Counter()
         self._supervisors: dict[NodeId, asyncio.Task[None]] = {}
@@ -318,7 +318,7 @@ class World:
         return True
 
     def _introduce(self, node_id: NodeId, core: RaftCore) -> None:
-        """Tell the observers of a start, once. The first turn can come before `start` returns."""
+        """Tell the observers of a start, once. The first cycle can come before `start` returns."""
         if self._introduced.get(node_id) is not core:
             self._introduced[node_id] = core
             for observer in self.observers:
@@ -584,7 +584,7 @@ class World:
         kind: str,
         is_due: Callable[[Sequence[Event], Sequence[Effect]], bool],
     ) -> None:
-        """Cut a node's power right after the first turn for which `is_due` returns true."""
+        """Cut a node's power right after the first cycle for which `is_due` returns true."""
 
         def crash(node_id: NodeId) -> None:
             self.counts[kind] += 1
@@ -653,13 +653,13 @@ class World:
         loop: VirtualLoop,
         node_id: NodeId,
         life: int,
-        turn: Observation,
+        cycle: Observation,
     ) -> None:
-        if type(turn) is not DriverTurn:
+        if type(cycle) is not DriverCycle:
             return
         if self._start_counts[node_id] != life or node_id not in self.nodes:
             return  # ignore a task that is left over from before the node crashed
-        core, events, effects = turn.core, turn.events, turn.effects
+        core, events, effects = cycle.core, cycle.events, cycle.effects
         try:
             if type(core.state.role) is Leader and self.safety.has_new_commit(node_id, core):
                 self._report_writes()
@@ -673,8 +673,8 @@ class World:
                 raise
         self._introduce(node_id, core)
         for observer in self.observers:
-            observer.turn(node_id, loop.true_time, turn)
-        self.triggers.turn(node_id, events, effects)
+            observer.cycle(node_id, loop.true_time, cycle)
+        self.triggers.cycle(node_id, events, effects)
 
     def _report_writes(self) -> None:
         """Tell the `SafetyChecker` which writes are complete.

@@ -79,7 +79,7 @@ def test_election_safety() -> None:
         elect(checker, leader_of("b", term=2))
 
 
-def test_election_safety_of_a_leader_that_was_deposed_within_its_first_turn() -> None:
+def test_election_safety_of_a_leader_that_was_deposed_within_its_first_cycle() -> None:
     checker = SafetyChecker()
     elect(checker, leader_of("a", term=2))
     deposed = core_of(node_id="b", hard_state=HardState(3))
@@ -382,7 +382,7 @@ def test_a_follower_may_write_only_entries_of_its_leader() -> None:
         checker.observe("b", other, [], [Persist(2, None, entries_of([1], first=3))])
 
 
-def test_a_follower_may_write_entries_of_the_previous_leader_within_one_turn() -> None:
+def test_a_follower_may_write_entries_of_the_previous_leader_within_one_cycle() -> None:
     checker = SafetyChecker()
     elect(checker, leader_of("a", term=2, terms=[1, 1]))
     elect(checker, leader_of("c", term=3, terms=[1]))
@@ -394,7 +394,7 @@ def test_a_follower_may_write_entries_of_the_previous_leader_within_one_turn() -
         checker.observe("b", after, [], [Persist(2, None, entries_of([1], first=2))])
 
 
-def test_a_leader_may_write_its_own_entries_in_the_turn_in_which_it_steps_down() -> None:
+def test_a_leader_may_write_its_own_entries_in_the_cycle_in_which_it_steps_down() -> None:
     checker = SafetyChecker()
     leader = leader_of("a", term=2, terms=[1])
     elect(checker, leader, [written(leader, [1, 2])])

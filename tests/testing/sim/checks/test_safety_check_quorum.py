@@ -25,8 +25,8 @@ class Leader:
         self.checker = SafetyChecker()
         self.checker.observe("a", self.core, voted(self.core), [])
 
-    def turn(self, timeouts: float, *events: Event) -> None:
-        """Run one turn at the time `timeouts`, in units of the checker's check-quorum limit."""
+    def cycle(self, timeouts: float, *events: Event) -> None:
+        """Run one cycle at the time `timeouts`, in units of the checker's check-quorum limit."""
         self.core.state.now = timeouts * self.timeout
         self.checker.observe("a", self.core, events, [])
 
@@ -40,16 +40,16 @@ def test_a_leader_may_stay_while_a_quorum_keeps_answering() -> None:
     leader = Leader()
     for number in range(1, 20):
         one, other = ("bc", "cd", "de")[number % 3]
-        leader.turn(number * 0.6, answer(one), answer(other))
+        leader.cycle(number * 0.6, answer(one), answer(other))
 
 
 def test_a_leader_must_step_down_an_election_timeout_after_it_last_reached_a_quorum() -> None:
     leader = Leader()
-    leader.turn(0.5, answer("b"), answer("c"))
-    leader.turn(1.4, answer("b"), TimePassed())
+    leader.cycle(0.5, answer("b"), answer("c"))
+    leader.cycle(1.4, answer("b"), TimePassed())
 
     with pytest.raises(InvariantViolated, match=r"check-quorum: a leads term 2 at 0\.\d+ s of its"):
-        leader.turn(1.6, answer("b"), TimePassed())
+        leader.cycle(1.6, answer("b"), TimePassed())
 
 
 def test_reelection_restarts_the_timeout() -> None:
@@ -58,26 +58,26 @@ def test_reelection_restarts_the_timeout() -> None:
     leader.core.state.hard_state = HardState(3, "a")
     become_leader(leader.core.state)
     leader.checker.observe("a", leader.core, voted(leader.core), [])
-    leader.turn(9.9, TimePassed())
+    leader.cycle(9.9, TimePassed())
 
     with pytest.raises(InvariantViolated, match="check-quorum"):
-        leader.turn(10.0, TimePassed())
+        leader.cycle(10.0, TimePassed())
 
 
 def test_replies_of_an_earlier_term_do_not_count() -> None:
     leader = Leader()
-    leader.turn(0.5, answer("b", term=1), answer("c", term=1))
+    leader.cycle(0.5, answer("b", term=1), answer("c", term=1))
 
     with pytest.raises(InvariantViolated, match="check-quorum"):
-        leader.turn(1.0, TimePassed())
+        leader.cycle(1.0, TimePassed())
 
 
 def test_new_members_have_an_election_timeout_to_answer() -> None:
     leader = Leader()
-    leader.turn(0.9, answer("b"), answer("c"))
+    leader.cycle(0.9, answer("b"), answer("c"))
     leader.core.state.configurations.latest = Configuration(voters=("a", "x", "y"))
-    leader.turn(1.0, TimePassed())
-    leader.turn(1.9, TimePassed())
+    leader.cycle(1.0, TimePassed())
+    leader.cycle(1.9, TimePassed())
 
     with pytest.raises(InvariantViolated, match="check-quorum"):
-        leader.turn(2.0, TimePassed())
+        leader.cycle(2.0, TimePassed())

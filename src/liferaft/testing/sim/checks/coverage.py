@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import (
     Accepted,
@@ -233,17 +233,17 @@ class Coverage:
         if before.last_term < before.term and before.last_index:
             self.hit("a node starts with entries of an earlier term")
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
         """Count the coverage marks that a node hit while it processed one batch of events."""
         del now
-        core = turn.core
+        core = cycle.core
         before = self._before[node_id]
-        for event in turn.events:
+        for event in cycle.events:
             seen = event.message if type(event) is Received else event
             look = _EVENTS.get(type(seen))
             if look is not None:
                 look(self, before, core, seen)
-        for effect in turn.effects:
+        for effect in cycle.effects:
             look = _EFFECTS.get(type(effect))
             if look is not None:
                 look(self, before, core, effect)
@@ -393,7 +393,7 @@ class Coverage:
         else:
             self.hit("a read is rejected by a follower")
 
-    # Comparison of the states before and after a turn.
+    # Comparison of the states before and after a cycle.
 
     def _compare(self, node_id: NodeId, before: _Before, after: _Before, core: RaftCore) -> None:
         if after.term > before.term + 1:

@@ -1,6 +1,6 @@
-"""Checks Raft's safety properties across all nodes, after every turn of every node.
+"""Checks Raft's safety properties across all nodes, after every cycle of every node.
 
-A turn is one batch of events that a node processes. `SafetyChecker` compares what the nodes do with
+In a cycle, a node processes one batch of events. `SafetyChecker` compares what the nodes do with
 the rules below. The message of the `InvariantViolated` that it raises begins with the name of the
 rule. Rules that concern one node alone are in tools/exhaustive/invariants.py.
 
@@ -247,7 +247,7 @@ class NodeHistory:
 def note_events(node: NodeHistory, events: Sequence[Event], committed_index: int) -> bool:
     """Record votes, reads and completed writes; return whether a write has completed.
 
-    `committed_index` is the highest index that any node knew as committed before this turn.
+    `committed_index` is the highest index that any node knew as committed before this cycle.
     """
     has_stored = False
     for event in events:
@@ -509,9 +509,9 @@ def check_counted(
     node: NodeHistory,
     nodes: Mapping[NodeId, NodeHistory],
 ) -> None:
-    """Check that a quorum stores the entries that a leader has committed in this turn.
+    """Check that a quorum stores the entries that a leader has committed in this cycle.
 
-    If the configuration changed during the turn, the leader may have used the quorum of the old or
+    If the configuration changed during the cycle, the leader may have used the quorum of the old or
     of the new configuration. The new quorum is valid only if the old quorum stores the entry of the
     old configuration.
     """
@@ -587,7 +587,7 @@ def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) ->
 
 
 class SafetyChecker:
-    """Checks every turn of every node, and raises `InvariantViolated` if a rule is broken.
+    """Checks every cycle of every node, and raises `InvariantViolated` if a rule is broken.
 
     `events` is the number of processed events, `elections` the number of terms that had a leader.
     `configuration` is the initial configuration of the cluster; with None, each node's own initial
@@ -735,7 +735,7 @@ class SafetyChecker:
     ) -> None:
         """Compare a follower's new entries with its leader's log; record those of a leader.
 
-        In one turn a node may process messages of several terms, and write entries of any of them.
+        In one cycle a node may process messages of several terms and write entries of any of them.
         """
         first, last = entries[0].index, entries[-1].index
         terms = [entry.term for entry in entries]
@@ -757,7 +757,7 @@ class SafetyChecker:
             )
 
     def _note_last_own(self, node: NodeHistory, entries: Sequence[Entry]) -> None:
-        """Record the entries that a leader appended in the turn in which it stepped down."""
+        """Record the entries that a leader appended in the cycle in which it stepped down."""
         led_log = self._led_logs[node.led_term]
         for entry in entries:
             if entry.term == node.led_term and entry.index == len(led_log) + 1:

@@ -27,7 +27,7 @@ from liferaft.rpc.transport.address import Address, parse_address
 from liferaft.testing.sim.environment.fault_log import note
 from liferaft.testing.sim.environment.network import Undo
 from liferaft.testing.sim.options import FaultStep, SimulationOptions
-from liferaft.testing.sim.triggers import CHANGE_MOMENTS, Trigger, turns_after
+from liferaft.testing.sim.triggers import CHANGE_MOMENTS, Trigger, cycles_after
 from liferaft.testing.sim.world import World
 
 ASK_SECONDS: Final = 0.5
@@ -287,7 +287,7 @@ async def _crash_in_joint_phase(world: World, draw: Random) -> None:
     if leader is None:
         return
     is_joint = CHANGE_MOMENTS["is in a joint phase"]
-    is_due = turns_after(is_joint, draw.choice((0, 0, 1, 2, 3, 5)))
+    is_due = cycles_after(is_joint, draw.choice((0, 0, 1, 2, 3, 5)))
     await asyncio.gather(
         world.crash_when(leader, "crash in a joint phase", is_due), _change_voters(world, draw)
     )

@@ -22,7 +22,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from liferaft.cluster.status.observer import DriverTurn
+from liferaft.cluster.status.observer import DriverCycle
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Persist, Send
 from liferaft.raft.events import Event, Proposed, ReadAsked, Received, Stored, TimePassed
@@ -40,18 +40,18 @@ from liferaft.raft.messages import (
 from liferaft.raft.types import NodeId
 
 
-class TurnObserver(Protocol):
+class CycleObserver(Protocol):
     """An observer that is called each time a node has processed a batch of events.
 
-    A turn is one call of the node's driver: the node processes a batch of events and returns
+    A cycle is one pass of the node's driver: the node processes a batch of events and returns
     effects, such as messages to send.
     """
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Observe the start of a node, before its first event. `now` reads the loop's clock."""
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
-        """Observe one turn of a node, after the safety checks.
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
+        """Observe one cycle of a node, after the safety checks.
 
         `now` is the time in seconds on the event loop's clock, not on the node's clock.
         """
@@ -105,15 +105,15 @@ class TransitionRecorder:
         self._write(name, node_id, core)
         core.on_step = lambda event: self._stepped(node_id, core, event)
 
-    def turn(self, node_id: NodeId, now: float, turn: DriverTurn) -> None:
+    def cycle(self, node_id: NodeId, now: float, cycle: DriverCycle) -> None:
         """Record the messages and entries that a node sends or persists after a batch of events."""
         del now
-        for effect in turn.effects:
+        for effect in cycle.effects:
             if isinstance(effect, Send):
                 message = traced_message(effect.message)
-                self._write(f"Send{message.type}", node_id, turn.core, message)
+                self._write(f"Send{message.type}", node_id, cycle.core, message)
             elif isinstance(effect, Persist):
-                self._write("Persist", node_id, turn.core)
+                self._write("Persist", node_id, cycle.core)
 
     def _stepped(self, node_id: NodeId, core: RaftCore, event: Event) -> None:
         if isinstance(event, Received):

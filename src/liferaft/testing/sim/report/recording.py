@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from liferaft.testing.sim.environment.fault_log import FaultLog
-from liferaft.testing.sim.report.events import Transition, TransitionRecorder, TurnObserver
+from liferaft.testing.sim.report.events import CycleObserver, Transition, TransitionRecorder
 from liferaft.testing.sim.report.timeline import RunSummary, render_page
 
 
@@ -26,7 +26,7 @@ class Recording:
                 path.open("ab").close()
 
     @property
-    def observers(self) -> tuple[TurnObserver, ...]:
+    def observers(self) -> tuple[CycleObserver, ...]:
         """The observers to pass to the run. The tuple is empty if no file was requested."""
         if self._events is None and self._page is None:
             return ()
