@@ -157,7 +157,7 @@ class MemoryTransport:
         """Do nothing, because `send` does not gather frames."""
 
     def prefer(self) -> None:
-        """Do nothing, because received frames never wait for a turn."""
+        """Do nothing, because received frames never wait for a scheduler."""
 
     def flush(self) -> None:
         """Do nothing, because `send` does not gather frames."""

@@ -7,7 +7,7 @@ import pytest
 from liferaft.errors import AddressError, ConnectionLost, Unreachable
 from liferaft.rpc.transport.address import Address, parse_address
 from liferaft.rpc.transport.base import HIGH_WATER_BYTES
-from tests.rpc.transport.recorder import Acceptor, Recorder, make_pair, pass_turns
+from tests.rpc.transport.recorder import Acceptor, Recorder, make_pair, yield_to_loop
 from tools.memory_network import MemoryNetwork
 
 HERE = Address(kind="memory", host="here")
@@ -16,11 +16,11 @@ HERE = Address(kind="memory", host="here")
 async def test_frames_of_one_loop_iteration_arrive_together() -> None:
     connecting, accepted, _ = await make_pair(MemoryNetwork(), HERE)
     there = Recorder(accepted)
-    await pass_turns()
-    for turn in ([b"a", b"b"], [b"c"]):
-        for frame in turn:
+    await yield_to_loop()
+    for batch in ([b"a", b"b"], [b"c"]):
+        for frame in batch:
             connecting.send(frame)
-        await pass_turns(2)
+        await yield_to_loop(2)
 
     assert [[b"a", b"b"], [b"c"]] == there.batches
 
@@ -28,7 +28,7 @@ async def test_frames_of_one_loop_iteration_arrive_together() -> None:
 async def test_nothing_is_delivered_from_inside_send() -> None:
     connecting, accepted, _ = await make_pair(MemoryNetwork(), HERE)
     there = Recorder(accepted)
-    await pass_turns()
+    await yield_to_loop()
     connecting.send(b"later")
 
     assert [] == there.frames
@@ -37,7 +37,7 @@ async def test_nothing_is_delivered_from_inside_send() -> None:
 async def test_an_aborted_connection_loses_what_was_not_delivered() -> None:
     connecting, accepted, _ = await make_pair(MemoryNetwork(), HERE)
     there = Recorder(accepted)
-    await pass_turns()
+    await yield_to_loop()
     connecting.send(b"lost")
     connecting.abort()
     await there.wait_end()
@@ -49,11 +49,11 @@ async def test_a_pause_that_is_already_over_is_not_reported() -> None:
     """If the peer takes the frames in the next iteration, there is nothing to react to."""
     connecting, accepted, _ = await make_pair(MemoryNetwork(), HERE)
     here, there = Recorder(connecting), Recorder(accepted)
-    await pass_turns()
+    await yield_to_loop()
     connecting.send(b"x" * HIGH_WATER_BYTES)
     connecting.send(b"above")
     await there.wait_frames(2)
-    await pass_turns()
+    await yield_to_loop()
 
     assert [] == here.pressure
 
@@ -63,10 +63,10 @@ async def test_a_pause_from_before_the_start_is_reported_once() -> None:
     for _ in range(3):
         connecting.send(b"x" * HIGH_WATER_BYTES)
     here = Recorder(connecting)
-    await pass_turns()
+    await yield_to_loop()
     told_before_reading = list(here.pressure)
     Recorder(accepted)
-    await pass_turns()
+    await yield_to_loop()
 
     assert ["paused"] == told_before_reading
     assert ["paused", "resumed"] == here.pressure

@@ -149,7 +149,7 @@ async def _write(store: Any, scenario: Scenario) -> None:
 
 
 async def _advance_clock() -> None:
-    """Let each iteration take time. A connection that polls for its turn would otherwise hang."""
+    """Let each iteration take time. The polling of `FairScheduler` would otherwise hang."""
     while True:
         running_loop().true_time += ITERATION
         await asyncio.sleep(0)

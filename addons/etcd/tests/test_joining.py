@@ -38,7 +38,7 @@ class Lab:
         return [type(each) if isinstance(each, Exception) else each for each in found]
 
 
-async def test_the_items_of_a_turn_share_calls_and_keep_their_errors() -> None:
+async def test_the_items_of_an_iteration_share_calls_and_keep_their_errors() -> None:
     lab = Lab()
 
     assert [10, ValueError, 30, 40] == await lab.outcomes(1, -2, 3, 4)

@@ -30,7 +30,7 @@ from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
 from liferaft.system.operating_system import dump_stacks_at, set_cpu_timer
 
 STUCK_AFTER: Final = 5.0
-"""Seconds without a turn of the event loop after which the node reports it."""
+"""Seconds without an iteration of the event loop after which the node reports it."""
 
 _CHECKS: Final = 10
 """The number of checks within `STUCK_AFTER`."""
@@ -49,7 +49,7 @@ class Watchdog:
 
     def __init__(self) -> None:
         self.is_stuck = False
-        self._has_turned = threading.Event()
+        self._heartbeat = threading.Event()
         self._is_over = threading.Event()
 
     @contextlib.contextmanager
@@ -58,7 +58,7 @@ class Watchdog:
         thread = threading.Thread(
             target=self._watch, args=[threading.get_ident()], name="liferaft-watchdog", daemon=True
         )
-        self._turn()
+        self._beat()
         dump_stacks_at("SIGVTALRM", _STDERR)
         set_cpu_timer(STUCK_AFTER)
         thread.start()
@@ -70,10 +70,10 @@ class Watchdog:
             thread.join()
             set_cpu_timer(0)
 
-    def _turn(self) -> None:
+    def _beat(self) -> None:
         self.is_stuck = False
-        self._has_turned.set()
-        self._timer = asyncio.get_running_loop().call_later(STUCK_AFTER / _CHECKS, self._turn)
+        self._heartbeat.set()
+        self._timer = asyncio.get_running_loop().call_later(STUCK_AFTER / _CHECKS, self._beat)
 
     def _watch(self, thread_id: int) -> None:
         # Count checks instead of reading the clock, which also advances while the whole process is
@@ -82,8 +82,8 @@ class Watchdog:
         while not self._is_over.wait(STUCK_AFTER / _CHECKS):
             # Postpone the timer, so that it expires only if this thread cannot get the GIL.
             set_cpu_timer(STUCK_AFTER)
-            missed = 0 if self._has_turned.is_set() else missed + 1
-            self._has_turned.clear()
+            missed = 0 if self._heartbeat.is_set() else missed + 1
+            self._heartbeat.clear()
             # Not `>=`: one report is enough for each time that the loop is stuck.
             if missed == _CHECKS:
                 self.is_stuck = True

@@ -370,15 +370,15 @@ async def test_a_voter_with_a_full_disk_is_no_spare() -> None:
     assert ("behind", "disk_full", 0) == (member.state, member.problem.kind, listed.spare)
 
 
-@pytest.mark.parametrize("turns", [1, 2], ids=["queued", "appended"])
-async def test_a_change_waits_for_the_previous_one_and_keeps_its_result(turns: int) -> None:
+@pytest.mark.parametrize("iterations", [1, 2], ids=["queued", "appended"])
+async def test_a_change_waits_for_the_previous_one_and_keeps_its_result(iterations: int) -> None:
     cluster = NodeCluster()
     await cluster.start()
     await cluster.write(1)
     leader = await cluster.leader()
     service = AdminService(leader, reach=leader.reach_admin)
     first = asyncio.create_task(service.revoke("web"))
-    for _ in range(turns):
+    for _ in range(iterations):
         await asyncio.sleep(0)
     await service.revoke("batch")
     await first

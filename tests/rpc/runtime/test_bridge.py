@@ -70,7 +70,7 @@ def test_running_tasks_are_cancelled_when_the_last_user_releases_the_bridge() ->
             ended.set()
 
     future = bridge.submit(linger())
-    bridge.run(thread_name())  # one turn of the loop, so that it has begun
+    bridge.run(thread_name())  # one iteration of the loop, so that it has begun
     bridge.release()
 
     assert (True, True) == (ended.is_set(), future.cancelled())

@@ -117,7 +117,7 @@ async def end_all(*transports: Transport) -> None:
         await transport.wait_closed()
 
 
-async def pass_turns(count: int = 4) -> None:
+async def yield_to_loop(count: int = 4) -> None:
     """Run the event loop `count` times, which is enough for memory connections to deliver."""
     for _ in range(count):
         await asyncio.sleep(0)

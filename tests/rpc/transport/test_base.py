@@ -11,7 +11,7 @@ from liferaft.rpc.transport.base import HIGH_WATER_BYTES, Network, Transport
 from liferaft.rpc.transport.leaky import LeakyNetwork
 from liferaft.rpc.transport.system import SystemNetwork
 from tests.certificates import Files
-from tests.rpc.transport.recorder import Acceptor, Recorder, end_all, make_pair, pass_turns
+from tests.rpc.transport.recorder import Acceptor, Recorder, end_all, make_pair, yield_to_loop
 from tools.memory_network import MemoryNetwork
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
@@ -79,9 +79,9 @@ class TestFrames:
     ) -> None:
         connecting, accepted = pair
         connecting.send(b"one")
-        await pass_turns()
+        await yield_to_loop()
         connecting.send(b"two")
-        await pass_turns()
+        await yield_to_loop()
         there = Recorder(accepted)
 
         assert [b"one", b"two"] == await there.wait_frames(2)
@@ -91,7 +91,7 @@ class TestFrames:
     ) -> None:
         connecting, accepted = pair
         connecting.send(b"early")
-        await pass_turns()
+        await yield_to_loop()
         there = Recorder(accepted)
         at_once = list(there.frames)
         await there.wait_frames(1)
@@ -127,7 +127,7 @@ class TestEnd:
         self, pair: tuple[Transport, Transport], way: str
     ) -> None:
         here, there = map(Recorder, pair)
-        await pass_turns()
+        await yield_to_loop()
         getattr(here.transport, way)()
         ends_at_once = list(here.ends)
         getattr(here.transport, way)()
@@ -137,7 +137,7 @@ class TestEnd:
         there.transport.close()
         await here.transport.wait_closed()
         await there.transport.wait_closed()
-        await pass_turns()
+        await yield_to_loop()
 
         assert [] == ends_at_once
         assert [None] == here.ends
@@ -161,7 +161,7 @@ class TestEnd:
         here.transport.send(b"after")
         await there.wait_end()
         there.transport.send(b"to nobody")
-        await pass_turns()
+        await yield_to_loop()
 
         assert [b"before"] == there.frames
         assert [] == here.frames
@@ -170,7 +170,7 @@ class TestEnd:
         self, pair: tuple[Transport, Transport]
     ) -> None:
         here, there = map(Recorder, pair)
-        await pass_turns()
+        await yield_to_loop()
         there.transport.send(b"too late")
         here.transport.close()
         await here.wait_end()

@@ -9,15 +9,15 @@ from liferaft.rpc.transport.fairness import (
     ALONE_AFTER,
     FRAMES_AT_ONCE_MAX,
     FRAMES_OF_ALL_MAX,
-    FRAMES_PER_TURN_MAX,
+    FRAMES_PER_ROUND_MAX,
     FRAMES_TOGETHER,
     Budget,
-    Turns,
+    FairScheduler,
 )
 
 
 class Flood:
-    """A connection with more frames than it gets turns for."""
+    """A connection with more frames than the scheduler lets it deliver."""
 
     def __init__(self, count: int = 1_000_000) -> None:
         self.left = count
@@ -44,116 +44,116 @@ class Clock:
         return self.now
 
 
-def turns_by(clock: Clock) -> Turns:
-    turns = Turns()
-    turns._loop = clock  # type: ignore[assignment] # it has the methods that Turns uses
-    turns._clock = clock.time
-    return turns
+def scheduler_with(clock: Clock) -> FairScheduler:
+    scheduler = FairScheduler()
+    scheduler._loop = clock  # type: ignore[assignment] # it has the methods that are used
+    scheduler._clock = clock.time
+    return scheduler
 
 
 async def test_few_frames_are_served_at_once_and_many_are_not() -> None:
-    turns = Turns()
+    scheduler = FairScheduler()
 
-    assert turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
-    assert not turns.is_served_at_once(FRAMES_AT_ONCE_MAX + 1)
+    assert scheduler.is_served_at_once(FRAMES_AT_ONCE_MAX)
+    assert not scheduler.is_served_at_once(FRAMES_AT_ONCE_MAX + 1)
 
 
-async def test_while_no_other_client_is_active_each_turn_is_full() -> None:
-    turns, flood = Turns(), Flood(10 * FRAMES_PER_TURN_MAX)
-    turns.wait(flood)
+async def test_while_no_other_client_is_active_each_round_is_full() -> None:
+    scheduler, flood = FairScheduler(), Flood(10 * FRAMES_PER_ROUND_MAX)
+    scheduler.wait(flood)
     for _ in range(20):
         await asyncio.sleep(0)
 
-    assert [FRAMES_PER_TURN_MAX] * 10 == flood.shares
+    assert [FRAMES_PER_ROUND_MAX] * 10 == flood.shares
 
 
 @pytest.mark.parametrize("floods", [1, 4])
-@pytest.mark.parametrize("served_each_turn", [16, 40])
+@pytest.mark.parametrize("served_each_round", [16, 40])
 async def test_waiting_connections_get_half_as_many_frames_as_were_served_at_once(
-    floods: int, served_each_turn: int
+    floods: int, served_each_round: int
 ) -> None:
-    turns, waiting = turns_by(Clock()), [Flood() for _ in range(floods)]
+    scheduler, waiting = scheduler_with(Clock()), [Flood() for _ in range(floods)]
     for flood in waiting:
-        turns.wait(flood)
+        scheduler.wait(flood)
     served = 0
     for _ in range(200):
-        for _ in range(served_each_turn // FRAMES_AT_ONCE_MAX):
-            assert turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+        for _ in range(served_each_round // FRAMES_AT_ONCE_MAX):
+            assert scheduler.is_served_at_once(FRAMES_AT_ONCE_MAX)
             served += FRAMES_AT_ONCE_MAX
         await asyncio.sleep(0)
     delivered = sum(flood.delivered for flood in waiting)
-    first_turns = floods * FRAMES_PER_TURN_MAX * 2
+    first_rounds = floods * FRAMES_PER_ROUND_MAX * 2
 
-    assert delivered <= served / 2 + first_turns
+    assert delivered <= served / 2 + first_rounds
     assert all(flood.delivered > 0 for flood in waiting)
 
 
-async def test_while_another_client_sends_little_a_turn_has_the_smallest_useful_size() -> None:
-    turns, flood = turns_by(Clock()), Flood()
-    turns.is_served_at_once(2)
-    turns.wait(flood)
+async def test_while_another_client_sends_little_a_round_has_the_smallest_useful_size() -> None:
+    scheduler, flood = scheduler_with(Clock()), Flood()
+    scheduler.is_served_at_once(2)
+    scheduler.wait(flood)
     for _ in range(100):
-        turns.is_served_at_once(2)
+        scheduler.is_served_at_once(2)
         await asyncio.sleep(0)
 
     assert FRAMES_TOGETHER == flood.shares[-1]
 
 
 async def test_waiting_connections_get_twice_the_time_of_other_work() -> None:
-    """In each turn, commands ran for ten milliseconds and one frame of a peer arrived."""
+    """In each iteration, commands ran for ten milliseconds and one frame of a peer arrived."""
     clock = Clock()
-    turns, flood = turns_by(clock), Flood()
-    turns.is_served_at_once(1)
-    turns.wait(flood)
+    scheduler, flood = scheduler_with(clock), Flood()
+    scheduler.is_served_at_once(1)
+    scheduler.wait(flood)
     for _ in range(10):
-        turns.is_served_at_once(1)
+        scheduler.is_served_at_once(1)
         clock.now += 0.01
         await asyncio.sleep(0)
 
-    assert [FRAMES_PER_TURN_MAX] * 9 == flood.shares[-9:]
+    assert [FRAMES_PER_ROUND_MAX] * 9 == flood.shares[-9:]
 
 
-async def test_a_turn_is_limited_for_all_connections_together_and_the_rest_follow_next() -> None:
-    turns, floods = Turns(), [Flood() for _ in range(12)]
+async def test_a_round_is_limited_for_all_connections_together_and_the_rest_follow_next() -> None:
+    scheduler, floods = FairScheduler(), [Flood() for _ in range(12)]
     for flood in floods:
-        turns.wait(flood)
-    per_turn = FRAMES_OF_ALL_MAX // FRAMES_PER_TURN_MAX
+        scheduler.wait(flood)
+    per_round = FRAMES_OF_ALL_MAX // FRAMES_PER_ROUND_MAX
     await asyncio.sleep(0)
     first = [len(flood.shares) for flood in floods]
     await asyncio.sleep(0)
 
-    assert [1] * per_turn + [0] * (12 - per_turn) == first
+    assert [1] * per_round + [0] * (12 - per_round) == first
     assert [1] * 12 == [len(flood.shares) for flood in floods]
 
 
-async def test_turns_are_full_again_when_the_other_clients_have_stopped() -> None:
+async def test_rounds_are_full_again_when_the_other_clients_have_stopped() -> None:
     clock = Clock()
-    turns, flood = turns_by(clock), Flood()
-    turns.wait(flood)
+    scheduler, flood = scheduler_with(clock), Flood()
+    scheduler.wait(flood)
     for _ in range(50):
-        turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+        scheduler.is_served_at_once(FRAMES_AT_ONCE_MAX)
         await asyncio.sleep(0)
-    assert flood.shares[-1] < FRAMES_PER_TURN_MAX
+    assert flood.shares[-1] < FRAMES_PER_ROUND_MAX
     clock.now += 2 * ALONE_AFTER
     for _ in range(2):
         await asyncio.sleep(0)
 
-    assert FRAMES_PER_TURN_MAX == flood.shares[-1]
+    assert FRAMES_PER_ROUND_MAX == flood.shares[-1]
 
 
-async def test_an_exception_in_one_connection_does_not_cost_the_others_their_turns() -> None:
+async def test_an_exception_in_one_connection_does_not_stop_the_others() -> None:
     class Broken:
         def deliver_next(self, count: int) -> bool:
             raise ZeroDivisionError
 
-    turns, broken, flood = Turns(), Broken(), Flood(100)
+    scheduler, broken, flood = FairScheduler(), Broken(), Flood(100)
     failures: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
-    turns.wait(broken)
-    turns.wait(flood)
+    scheduler.wait(broken)
+    scheduler.wait(flood)
     for _ in range(5):
         await asyncio.sleep(0)
-    turns.forget(broken)
+    scheduler.forget(broken)
     for _ in range(5):
         await asyncio.sleep(0)
 
@@ -225,12 +225,12 @@ def test_a_holder_that_has_ended_does_not_count() -> None:
     assert 0 == budget.total_bytes
 
 
-async def test_batches_do_not_wait_for_credit_but_share_the_limit_of_a_turn() -> None:
+async def test_batches_do_not_wait_for_credit_but_share_the_limit_of_a_round() -> None:
     size = FRAMES_OF_ALL_MAX // 2
-    turns, clients = turns_by(Clock()), [Flood(size) for _ in range(3)]
+    scheduler, clients = scheduler_with(Clock()), [Flood(size) for _ in range(3)]
     for client in clients:
-        turns.wait(client, batch=size)
-    turns.is_served_at_once(1)
+        scheduler.wait(client, batch=size)
+    scheduler.is_served_at_once(1)
     await asyncio.sleep(0)
 
     assert [[size], [size], []] == [client.shares for client in clients]
@@ -239,13 +239,13 @@ async def test_batches_do_not_wait_for_credit_but_share_the_limit_of_a_turn() ->
 
 
 @pytest.mark.parametrize("count", [100, 500])
-async def test_many_waiting_connections_all_get_turns_while_another_is_active(count: int) -> None:
-    turns, floods = turns_by(Clock()), [Flood() for _ in range(count)]
+async def test_many_waiting_connections_are_all_served_while_another_is_active(count: int) -> None:
+    scheduler, floods = scheduler_with(Clock()), [Flood() for _ in range(count)]
     for flood in floods:
-        turns.wait(flood)
+        scheduler.wait(flood)
     rounds = 10 * count
     for _ in range(rounds):
-        turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+        scheduler.is_served_at_once(FRAMES_AT_ONCE_MAX)
         await asyncio.sleep(0)
 
     assert all(flood.delivered for flood in floods)

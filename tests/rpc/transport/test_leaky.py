@@ -10,7 +10,7 @@ from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.base import HIGH_WATER_BYTES, Receiver, Transport
 from liferaft.rpc.transport.frames import Gathered, Sendable
 from liferaft.rpc.transport.leaky import Leak, LeakCounts, LeakySocket, LeakyStatistics
-from tests.rpc.transport.recorder import Recorder, make_pair, pass_turns
+from tests.rpc.transport.recorder import Recorder, make_pair, yield_to_loop
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime
@@ -34,7 +34,7 @@ async def leaky_pair(
     connecting, accepted, _ = await make_pair(MemoryNetwork(), Address("memory", "here"))
     leaky = LeakySocket(connecting, Random(seed), outgoing=outgoing, incoming=incoming)
     pair = Pair(leaky, accepted)
-    await pass_turns()
+    await yield_to_loop()
     return pair
 
 
@@ -180,7 +180,7 @@ class TestCut:
         pair.leaky.close()
         ends_inside_close = list(pair.here.ends)
         await pair.leaky.wait_closed()
-        await pass_turns()
+        await yield_to_loop()
 
         assert [] == ends_inside_close
         assert [None] == pair.here.ends
@@ -239,7 +239,7 @@ class TestEnds:
         is_closed_at_once = pair.leaky.is_closed
         await pair.there.wait_end()
         await pair.leaky.wait_closed()
-        await pass_turns()
+        await yield_to_loop()
 
         assert is_closed_at_once
         assert [b"farewell"] == pair.there.frames
@@ -251,7 +251,7 @@ class TestEnds:
         pair.leaky.close()
         pair.leaky.cut()
         await pair.leaky.wait_closed()
-        await pass_turns()
+        await yield_to_loop()
 
         assert [] == pair.there.frames
         assert [None] == pair.here.ends
@@ -261,7 +261,7 @@ class TestEnds:
         pair = await leaky_pair(outgoing=SLOW, incoming=SLOW)
         pair.leaky.send(b"lost")
         pair.there.transport.send(b"lost")
-        await pass_turns()
+        await yield_to_loop()
         getattr(pair.leaky, way)()
         await asyncio.sleep(5)
 
@@ -283,7 +283,7 @@ class TestEnds:
         pair = await leaky_pair(outgoing=SLOW, incoming=SLOW)
         pair.leaky.send(b"keeps the connection open for a second")
         pair.there.transport.send(b"held")
-        await pass_turns()
+        await yield_to_loop()
         pair.leaky.close()
         pair.there.transport.send(b"late")
         await asyncio.sleep(5)
@@ -295,7 +295,7 @@ class TestEnds:
         pair = await leaky_pair(outgoing=SLOW, incoming=SLOW)
         pair.leaky.send(b"held")
         pair.there.transport.send(b"held")
-        await pass_turns()
+        await yield_to_loop()
         pair.leaky.abort()
         await pair.here.wait_end()
 
@@ -360,7 +360,7 @@ class TestInside:
         here = Recorder(leaky)
         inside.receiver.sending_paused()
         leaky.send(b"x" * (HIGH_WATER_BYTES + 1))
-        await pass_turns()
+        await yield_to_loop()
         inside.receiver.sending_resumed()
         reported_while_delayed = list(here.pressure)
         await asyncio.sleep(2)
@@ -374,7 +374,7 @@ class TestInside:
         here = Recorder(leaky)
         leaky.close()
         inside.receiver.sending_paused()
-        await pass_turns()
+        await yield_to_loop()
 
         assert [] == here.pressure
 
@@ -386,7 +386,7 @@ class TestInside:
         leaky.abort()
         inside.receiver.connection_closed(None)
         leaky.close()
-        await pass_turns()
+        await yield_to_loop()
 
         assert [leaky] == ended
 

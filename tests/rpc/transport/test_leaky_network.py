@@ -8,7 +8,7 @@ from liferaft.errors import ConnectionLost
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.base import Transport
 from liferaft.rpc.transport.leaky import Leak, LeakCounts, LeakyNetwork
-from tests.rpc.transport.recorder import Acceptor, Recorder, end_all, make_pair, pass_turns
+from tests.rpc.transport.recorder import Acceptor, Recorder, end_all, make_pair, yield_to_loop
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime
@@ -135,7 +135,7 @@ class TestCut:
         accepted_while_cut = acceptor.waiting
         network.heal(A)
         transport = await connecting
-        await pass_turns()
+        await yield_to_loop()
 
         assert 0 == accepted_while_cut
         assert "memory:a" == transport.peer
@@ -150,7 +150,7 @@ class TestCut:
             async with asyncio.timeout(5):
                 await network.connect(A)
         network.heal_all()
-        await pass_turns()
+        await yield_to_loop()
 
         assert 0 == acceptor.waiting
         assert () == network.transports
@@ -170,7 +170,7 @@ class TestEnds:
         connecting, accepted, _ = await make_pair(network, A)
         here, there = Recorder(connecting), Recorder(accepted)
         connecting.send(b"counted")
-        await pass_turns()
+        await yield_to_loop()
         before = network.statistics()
         connecting.close()
         await there.wait_end()
@@ -191,7 +191,7 @@ class TestEnds:
         network = LeakyNetwork(MemoryNetwork(), seed=1)
         connecting, accepted, _ = await make_pair(network, A)
         here, there = Recorder(connecting), Recorder(accepted)
-        await pass_turns()
+        await yield_to_loop()
         network.cut(A)
         there.transport.close()
         await asyncio.sleep(100)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from liferaft.errors import ConnectionLost, LiferaftError, ProtocolError
-from liferaft.rpc.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX
+from liferaft.rpc.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_ROUND_MAX
 from liferaft.rpc.transport.stream import (
     JOINED_BYTES_MAX,
     SPARE_BYTES,
@@ -13,7 +13,7 @@ from liferaft.rpc.transport.stream import (
     StreamTransport,
 )
 from tests.frames import encode_frame
-from tests.rpc.transport.recorder import Recorder, pass_turns
+from tests.rpc.transport.recorder import Recorder, yield_to_loop
 
 FRAME_BYTES_MAX = 2**30
 FRAME_TIMEOUT = 10.0
@@ -88,14 +88,14 @@ class TestWriting:
         for frame in frames:
             transport.send(frame)
         written_inside_send = list(stream.writes)
-        await pass_turns(1)
-        transport.send(b"next turn")
-        await pass_turns(1)
+        await yield_to_loop(1)
+        transport.send(b"next iteration")
+        await yield_to_loop(1)
 
         assert [] == written_inside_send
         assert [
             b"".join(encode_frame(frame, FRAME_BYTES_MAX) for frame in frames),
-            encode_frame(b"next turn", FRAME_BYTES_MAX),
+            encode_frame(b"next iteration", FRAME_BYTES_MAX),
         ] == stream.writes
 
     async def test_a_frame_is_written_at_once_if_the_sender_waits_for_each_reply(
@@ -104,10 +104,10 @@ class TestWriting:
         transport = make_transport()
         stream = FakeTransport(transport)
         transport.start(Ignore())
-        await pass_turns(1)
+        await yield_to_loop(1)
         answer = encode_frame(b"answer", FRAME_BYTES_MAX)
         transport.send(b"call 1")
-        await pass_turns(1)
+        await yield_to_loop(1)
         transport.data_received(answer)
         transport.send(b"call 2")
         written_at_once = list(stream.writes)
@@ -115,7 +115,7 @@ class TestWriting:
         written_with_it = list(stream.writes)
         transport.data_received(answer)
         transport.send(b"call 4")
-        await pass_turns(1)
+        await yield_to_loop(1)
         calls = [encode_frame(b"call %d" % number, FRAME_BYTES_MAX) for number in range(1, 5)]
 
         assert calls[:2] == written_at_once == written_with_it
@@ -125,11 +125,11 @@ class TestWriting:
         transport = make_transport()
         stream = FakeTransport(transport)
         transport.start(Ignore())
-        await pass_turns(1)
+        await yield_to_loop(1)
         transport.send(b"one")
         transport.data_received(encode_frame(b"answer", FRAME_BYTES_MAX))
         transport.send(b"two")
-        await pass_turns(1)
+        await yield_to_loop(1)
 
         assert [
             encode_frame(b"one", FRAME_BYTES_MAX) + encode_frame(b"two", FRAME_BYTES_MAX)
@@ -149,7 +149,7 @@ class TestWriting:
         large = bytes(JOINED_BYTES_MAX + 1)
         for frame in (b"small", large, large, b"small"):
             transport.send(frame)
-        await pass_turns(1)
+        await yield_to_loop(1)
 
         assert [False, True, False, True, False] == identical
         assert b"".join(stream.writes) == b"".join(
@@ -171,7 +171,7 @@ class TestWriting:
         transport.send(b"farewell")
         transport.abort()
         await transport.wait_closed()
-        await pass_turns()
+        await yield_to_loop()
 
         assert [] == stream.writes
 
@@ -183,7 +183,7 @@ class TestReading:
         transport.data_received(encode_frame(b"early", FRAME_BYTES_MAX))
         was_paused = stream.is_reading_paused
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
 
         assert was_paused
         assert not stream.is_reading_paused
@@ -194,9 +194,9 @@ class TestReading:
         FakeTransport(transport)
         transport.data_received(encode_frame(b"early", FRAME_BYTES_MAX) + b"\x00")
         transport.eof_received()
-        await pass_turns()
+        await yield_to_loop()
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
 
         assert [b"early"] == there.frames
         assert [ConnectionLost] == [type(end) for end in there.ends]
@@ -222,10 +222,10 @@ class TestReading:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"\x00\x00\x00\x05abc")
         transport.eof_received()
-        await pass_turns()
+        await yield_to_loop()
 
         assert "the peer closed the connection in the middle of a frame" == str(there.ends[0])
 
@@ -233,7 +233,7 @@ class TestReading:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         cause = ConnectionResetError("reset by peer")
         transport.connection_lost(cause)
         reason = there.ends[0]
@@ -256,7 +256,7 @@ class TestReading:
         transport.data_received(encode_frame(b"early", FRAME_BYTES_MAX))
         transport.connection_lost(None)
         there = Failing(transport)
-        await pass_turns()
+        await yield_to_loop()
 
         assert [LookupError] == [type(fault) for fault in faults]
         assert 1 == len(there.ends)
@@ -266,15 +266,15 @@ def numbered(count: int) -> list[bytes]:
     return [number.to_bytes(4, "big") for number in range(count)]
 
 
-class TestTurns:
+class TestFairness:
     """A peer that sends thousands of small frames must not block the event loop for others."""
 
-    async def test_frames_are_delivered_in_turns_and_in_their_order(self) -> None:
+    async def test_frames_are_delivered_in_rounds_and_in_their_order(self) -> None:
         transport = make_transport()
         stream = FakeTransport(transport)
         recorder = Recorder(transport)
-        await pass_turns()
-        frames = numbered(3 * FRAMES_PER_TURN_MAX + 1)
+        await yield_to_loop()
+        frames = numbered(3 * FRAMES_PER_ROUND_MAX + 1)
         transport.data_received(b"".join(encode_frame(frame, 100) for frame in frames[:-1]))
         is_held = stream.is_reading_paused
         transport.data_received(encode_frame(frames[-1], 100))
@@ -283,35 +283,37 @@ class TestTurns:
 
         assert (True, []) == (is_held, at_once)
         assert frames == recorder.frames
-        assert [FRAMES_PER_TURN_MAX] * 3 + [1] == [len(batch) for batch in recorder.batches]
+        assert [FRAMES_PER_ROUND_MAX] * 3 + [1] == [len(batch) for batch in recorder.batches]
         assert not stream.is_reading_paused
 
     @pytest.mark.parametrize(
         ("count", "first"),
-        [(FRAMES_OF_ALL_MAX, FRAMES_OF_ALL_MAX), (FRAMES_OF_ALL_MAX + 1, FRAMES_PER_TURN_MAX)],
+        [(FRAMES_OF_ALL_MAX, FRAMES_OF_ALL_MAX), (FRAMES_OF_ALL_MAX + 1, FRAMES_PER_ROUND_MAX)],
     )
-    async def test_a_batch_is_split_only_if_it_exceeds_a_turn(self, count: int, first: int) -> None:
+    async def test_a_batch_is_split_only_if_it_exceeds_a_round(
+        self, count: int, first: int
+    ) -> None:
         transport = make_transport()
         FakeTransport(transport)
         recorder = Recorder(transport)
         transport.use_large_batches()
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"".join(encode_frame(frame, 100) for frame in numbered(count)))
-        await pass_turns()
+        await yield_to_loop()
 
         assert first == len(recorder.batches[0])
 
     @pytest.mark.parametrize(
-        ("count", "at_once"), [(FRAMES_PER_TURN_MAX, FRAMES_PER_TURN_MAX), (FRAMES_OF_ALL_MAX, 0)]
+        ("count", "at_once"), [(FRAMES_PER_ROUND_MAX, FRAMES_PER_ROUND_MAX), (FRAMES_OF_ALL_MAX, 0)]
     )
-    async def test_a_preferred_connection_waits_only_with_more_frames_than_a_turn_has(
+    async def test_a_preferred_connection_waits_only_with_more_frames_than_a_round_has(
         self, count: int, at_once: int
     ) -> None:
         transport = make_transport()
         FakeTransport(transport)
         recorder = Recorder(transport)
         transport.prefer()
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"".join(encode_frame(frame, 100) for frame in numbered(count)))
 
         assert at_once == len(recorder.frames)
@@ -325,9 +327,9 @@ class TestTurns:
         if is_early:
             transport.data_received(data)
             transport.eof_received()
-            await pass_turns()
+            await yield_to_loop()
         recorder = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         if not is_early:
             transport.data_received(data)
             transport.eof_received()
@@ -340,7 +342,7 @@ class TestTurns:
         transport = make_transport()
         FakeTransport(transport)
         recorder = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"".join(encode_frame(frame, 100) for frame in numbered(1000)))
         transport.close()
         await recorder.wait_end()
@@ -358,7 +360,7 @@ class TestRestricted:
             transport.restrict(100)
             transport.start(Ignore())
         granted.limit_frames(1000)
-        await pass_turns()
+        await yield_to_loop()
         for transport in (stranger, granted):
             transport.data_received((101).to_bytes(4))
 
@@ -377,7 +379,7 @@ class TestRestricted:
                 transport.close()
 
         transport.start(Closing())
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(encode_frame(b"tiny", 100) * 30_000)
 
         assert [512] == counts
@@ -393,7 +395,7 @@ class TestRestricted:
                 super().frames_received(frames)
 
         recorder = Granting(transport)
-        await pass_turns()
+        await yield_to_loop()
         frames = [*numbered(2_000), bytes(1000)]
         transport.data_received(b"".join(encode_frame(frame, 1000) for frame in frames))
 
@@ -406,7 +408,7 @@ class TestRestricted:
         for transport in transports:
             FakeTransport(transport)
             transport.start(Ignore())
-        await pass_turns()
+        await yield_to_loop()
         granted.data_received((2**20).to_bytes(4) + bytes(100_000))
         for transport in strangers:
             transport.restrict(2**20)
@@ -426,7 +428,7 @@ class TestPressure:
             transport = make_transport(is_accepted=is_accepted)
             stream = FakeTransport(transport, unsent_bytes=2_000_000)
             Recorder(transport)
-            await pass_turns()
+            await yield_to_loop()
             transport.pause_writing()
             paused = stream.is_reading_paused
             transport.resume_writing()
@@ -442,7 +444,7 @@ class TestPressure:
         transport = make_transport(is_accepted=is_accepted)
         stream = FakeTransport(transport, unsent_bytes=2_000_000)
         recorder = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.pause_writing()
         for _ in range(3):  # the peer has time as long as it accepts some data
             stream.unsent_bytes -= 1
@@ -459,7 +461,7 @@ class TestPressure:
         transport = make_transport()
         FakeTransport(transport, unsent_bytes=2_000_000)
         Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.pause_writing()
         for _ in range(60):
             transport.data_received(encode_frame(b"still receiving", 100))
@@ -475,7 +477,7 @@ class TestPressure:
             FakeTransport(transport, unsent_bytes=unsent_bytes * 100_000)
             transport.start(Ignore())
             transport.send(b"frame")
-        await pass_turns()
+        await yield_to_loop()
 
         assert [False, False, True] == [transport.is_closed for transport in transports]
 
@@ -487,7 +489,7 @@ class TestPressure:
         for transport in transports:
             FakeTransport(transport)
             transport.start(Ignore())
-        await pass_turns()
+        await yield_to_loop()
         for transport, share in zip(transports, (20, 50, 50), strict=True):
             # The first frame has taken longest when the last one arrives, and is the shortest.
             transport.data_received((10_000_000).to_bytes(4, "big") + bytes(share * 100_000))
@@ -513,7 +515,7 @@ class TestHalfFrames:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         began = now()
         transport.data_received(b"\x00\x00")
         reason = await end_of(there)
@@ -526,7 +528,7 @@ class TestHalfFrames:
         transport = make_transport()
         FakeTransport(transport)
         recorder = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         frame = encode_frame(bytes(100), FRAME_BYTES_MAX)
         for at in range(0, len(frame), 52):
             transport.data_received(frame[at : at + 52])
@@ -537,7 +539,7 @@ class TestHalfFrames:
         transport = make_transport()
         stream = FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         began = now()
         transport.data_received(b"\x00\x00\x00\x64")
         while not stream.is_closing():
@@ -554,7 +556,7 @@ class TestHalfFrames:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         frame = encode_frame(bytes(100_000), FRAME_BYTES_MAX)
         for at in range(0, len(frame), 5 * rate):
             if not transport.is_closed:
@@ -567,7 +569,7 @@ class TestHalfFrames:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         began = now()
         transport.data_received((60_000_000).to_bytes(4, "big"))
         await end_of(there)
@@ -578,7 +580,7 @@ class TestHalfFrames:
         transport = make_transport(is_accepted=True)
         FakeTransport(transport, unsent_bytes=2_000_000)
         Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"\x00\x00")
         transport.pause_writing()
         await asyncio.sleep(3 * FRAME_TIMEOUT)
@@ -589,7 +591,7 @@ class TestHalfFrames:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received((1_000_000).to_bytes(4, "big") + bytes(500_000))
         await asyncio.sleep(1)
         at_first = there.slow_frames
@@ -604,7 +606,7 @@ class TestHalfFrames:
         transport = make_transport()
         FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"\x00")
         for _ in range(100):
             await asyncio.sleep(0.01)
@@ -617,7 +619,7 @@ class TestHalfFrames:
         transport = make_transport()
         stream = FakeTransport(transport)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"\x00")
         for _ in range(10):
             await asyncio.sleep(FRAME_TIMEOUT * 0.8)
@@ -633,7 +635,7 @@ class TestHalfFrames:
         transport = make_transport()
         stream = FakeTransport(transport)
         Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         transport.data_received(b"\x00")
         transport.data_received(b"\x00\x00\x01x")
         await asyncio.sleep(100 * FRAME_TIMEOUT)
@@ -647,7 +649,7 @@ class TestClosing:
         transport = make_transport()
         FakeTransport(transport, unsent_bytes=1000)
         there = Recorder(transport)
-        await pass_turns()
+        await yield_to_loop()
         began = now()
         transport.close()
         reason = await end_of(there)

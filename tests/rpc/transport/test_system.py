@@ -129,9 +129,9 @@ def test_the_frame_timeout_must_be_positive_and_finite(frame_timeout: float) -> 
 
 
 @pytest.mark.parametrize("kind", ["tcp", "unix"])
-@pytest.mark.parametrize("turns", range(5))
+@pytest.mark.parametrize("iterations", range(5))
 async def test_a_client_that_connects_while_the_listener_closes_is_not_left_waiting(
-    kind: str, turns: int, socket_path: Path
+    kind: str, iterations: int, socket_path: Path
 ) -> None:
     loop = asyncio.get_running_loop()
     loop.set_debug(True)  # otherwise asyncio does not report a transport that it failed to create
@@ -145,7 +145,7 @@ async def test_a_client_that_connects_while_the_listener_closes_is_not_left_wait
     with closing(socket.socket(socket.AF_INET if kind == "tcp" else socket.AF_UNIX)) as peer:
         peer.setblocking(False)
         peer.connect_ex((bound.host, bound.port) if kind == "tcp" else bound.host)
-        for _ in range(turns):
+        for _ in range(iterations):
             await asyncio.sleep(0)
         await listener.close()
         try:

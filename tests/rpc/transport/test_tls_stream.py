@@ -21,7 +21,14 @@ from liferaft.rpc.transport.tls import Credentials
 from liferaft.rpc.transport.tls_session import TlsSession
 from tests.certificates import Files
 from tests.frames import encode_frame
-from tests.rpc.transport.recorder import TIMEOUT, Acceptor, Recorder, end_all, make_pair, pass_turns
+from tests.rpc.transport.recorder import (
+    TIMEOUT,
+    Acceptor,
+    Recorder,
+    end_all,
+    make_pair,
+    yield_to_loop,
+)
 
 ANY_PORT = Address("tcp", "127.0.0.1", 0)
 HANDSHAKE_TIMEOUT = "liferaft.rpc.transport.tls_stream.HANDSHAKE_TIMEOUT"
@@ -92,7 +99,7 @@ async def scene(files: Files, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
         await listener.close()
         assert isinstance(transport, StreamTransport)
         made = Scene(peer, transport)
-        await pass_turns()
+        await yield_to_loop()
         yield made
         await end_all(transport)
 
@@ -198,7 +205,7 @@ class TestHandshake:
     ) -> None:
         listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, Acceptor())
         peers = [Peer(files, listener.address) for _ in range(60)]
-        await pass_turns(50)
+        await yield_to_loop(50)
         for peer in peers:
             peer.session.continue_handshake(b"")
             peer.socket.sendall(peer.session.take_records())
@@ -227,16 +234,16 @@ class TestHandshake:
             assert b"" == await peer.read()
         await listener.close()
 
-    @pytest.mark.parametrize("turns", range(5))
+    @pytest.mark.parametrize("iterations", range(5))
     async def test_a_listener_closes_its_unfinished_handshakes(
-        self, files: Files, monkeypatch: pytest.MonkeyPatch, turns: int
+        self, files: Files, monkeypatch: pytest.MonkeyPatch, iterations: int
     ) -> None:
         monkeypatch.setattr(HANDSHAKE_TIMEOUT, 1000.0)
         listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, Acceptor())
         stalled = Peer(files, listener.address)
         await stalled.begin_handshake()
         late = Peer(files, listener.address)
-        await pass_turns(turns)
+        await yield_to_loop(iterations)
         await listener.close()
 
         for peer in (stalled, late):
@@ -341,7 +348,7 @@ class TestRecords:
 
 
 class TestLoan:
-    async def test_the_thread_and_the_loop_take_turns(self, scene: Scene) -> None:
+    async def test_the_thread_and_the_loop_alternate(self, scene: Scene) -> None:
         loan = scene.lend()
         assert b"one" == scene.peek(loan, scene.peer.record(b"one"))
         loan.consume(b"one")
@@ -370,7 +377,7 @@ class TestLoan:
         stream.data_received(scene.peer.record(b"two"))  # uvloop may read before its callbacks
         later = scene.lend()
         scene.peek(later, scene.peer.record(b"three"))
-        await pass_turns()
+        await yield_to_loop()
 
         assert [b"one", b"two"] == scene.recorder.frames
         assert b"three" == later.peek()
@@ -378,7 +385,7 @@ class TestLoan:
     async def test_left_over_data_waits_until_the_client_reads(self, scene: Scene) -> None:
         scene.peek(scene.lend(), scene.peer.record(b"call"))
         scene.transport.send(bytes(4_000_000), is_urgent=True)
-        await pass_turns()
+        await yield_to_loop()
         assert ["paused"] == scene.recorder.pressure
         assert [] == scene.recorder.frames
 

@@ -22,7 +22,7 @@ from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.leaky import Leak, LeakySocket
 from liferaft.testing.sim.environment.loop import VirtualLoop
 from tests.profiles import machine_settings
-from tests.rpc.transport.recorder import Recorder, make_pair, pass_turns
+from tests.rpc.transport.recorder import Recorder, make_pair, yield_to_loop
 from tools.memory_network import MemoryNetwork
 
 CHANCE = st.sampled_from((0.0, 0.0, 0.3, 1.0))
@@ -119,7 +119,7 @@ class TransportMachine(RuleBasedStateMachine):
         self.leaky = LeakySocket(connecting, Random(seed))
         self.plain = accepted
         self.here, self.there = Recorder(self.leaky), Recorder(accepted)
-        await pass_turns()
+        await yield_to_loop()
 
     def run(self, work: Any) -> None:
         self.loop.run_until_complete(work)
@@ -148,7 +148,7 @@ class TransportMachine(RuleBasedStateMachine):
     def leak(self, *, is_outgoing: bool, leak: Leak) -> None:
         # Frames that are still in the memory connection get the faults of the time when they
         # arrive.
-        self.run(pass_turns())
+        self.run(yield_to_loop())
         if is_outgoing:
             self.do(lambda: setattr(self.leaky, "outgoing", leak))
         else:
@@ -163,7 +163,7 @@ class TransportMachine(RuleBasedStateMachine):
 
     @rule(seconds=st.sampled_from((0.0, 0.01, 0.1, 1.0)))
     def pass_time(self, seconds: float) -> None:
-        self.run(pass_turns())
+        self.run(yield_to_loop())
         self.run(asyncio.sleep(seconds))
 
     @precondition(lambda self: self.ended_by is None)
@@ -172,7 +172,7 @@ class TransportMachine(RuleBasedStateMachine):
         """Close one end. `is_meant` makes this rare, because little happens afterwards."""
         if not is_meant:
             return
-        self.run(pass_turns())
+        self.run(yield_to_loop())
         self.ended_by = "here" if is_here else "there"
         self.was_cut_at_end = self.incoming.leak.is_cut
         # This end receives nothing more. Its sent frames still arrive, unless it aborts.

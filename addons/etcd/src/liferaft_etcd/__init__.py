@@ -15,7 +15,7 @@ forwards each request to the leader. The README describes the command; no Python
     leases     the methods of the service Lease
     locks      the services Lock and Election
     members    MemberList, Status and Alarm
-    joining    one call of the cluster for the requests of one turn of the event loop
+    joining    one call of the cluster for the requests of one iteration of the event loop
     backend    the stubs of the cluster, and its last known state
     metrics    the figures of /metrics
     messages   the message types of etcd, and their JSON form

@@ -1,4 +1,4 @@
-"""`Joiner`: sends the requests of one turn of the event loop to the cluster as one call.
+"""`Joiner`: sends the requests of one iteration of the event loop to the cluster as one call.
 
 A call of the cluster costs several times as much as one further item of it. The number of calls in
 flight is limited too, so a flood of requests waits in the front, and not in the leader's queue

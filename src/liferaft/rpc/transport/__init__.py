@@ -18,7 +18,7 @@ does not know which transport is in use: a `Network` makes the connections, from
     stream       StreamTransport: one connected socket. Batches writes, limits memory and time
     loan         SocketLoan: the event loop lends an idle socket to a thread
     frames       the length prefix of a frame, and FrameSplitter
-    fairness     Turns and Budget: no client may take all time or memory of a server
+    fairness     FairScheduler and Budget: no client may take all time or memory of a server
     leaky        LeakySocket, LeakyNetwork: drop, delay, duplicate and reorder frames on purpose
     descriptors  the limit on open files; closing sockets in forked processes
 """

@@ -16,7 +16,7 @@ Limits for the peer:
   kernel's buffers are full.
 - A frame that has begun must arrive at `KEPT_BYTES_PER_SECOND` or faster; otherwise the connection
   is closed.
-- If many frames arrive at once, most of them wait for a turn (`fairness.Turns`), and the socket is
+- If many frames arrive at once, most of them wait for `fairness.FairScheduler`, and the socket is
   not read until they have been delivered.
 - A server stops reading from a client that does not read its replies. If the client reads more
   slowly than that rate, the connection is closed. A client keeps reading even if its own write
@@ -47,7 +47,12 @@ from liferaft.rpc.transport.base import (
     Transport,
 )
 from liferaft.rpc.transport.descriptors import close_on_fork
-from liferaft.rpc.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX, Budget, Turns
+from liferaft.rpc.transport.fairness import (
+    FRAMES_OF_ALL_MAX,
+    FRAMES_PER_ROUND_MAX,
+    Budget,
+    FairScheduler,
+)
 from liferaft.rpc.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
 from liferaft.rpc.transport.loan import SocketLoan
 from liferaft.rpc.transport.tls import Certificate, certificate_of
@@ -111,10 +116,10 @@ additional system call."""
 
 
 class StreamShares:
-    """The turns and the memory budgets that the connections of one listener share."""
+    """The scheduler and the memory budgets that the connections of one listener share."""
 
     def __init__(self) -> None:
-        self.turns = Turns()
+        self.scheduler = FairScheduler()
         bytes_max = LARGE_FRAMES_MAX * FRAME_BYTES_MAX + SPARE_BYTES
         # If incomplete frames exceed the budget, close the connection of the slowest sender first,
         # so that faster senders can complete their frames.
@@ -147,7 +152,7 @@ class StreamTransport(asyncio.Protocol):
 
     `describe` returns the name of the other end when the socket is connected. On the listening
     side, `accept` is called with this transport once it is connected, and `shares` holds the
-    listener's turns and memory budgets.
+    listener's scheduler and memory budgets.
     """
 
     def __init__(
@@ -184,7 +189,7 @@ class StreamTransport(asyncio.Protocol):
         self._reason: LiferaftError | None = None
         self._lost = asyncio.Event()
         self._is_sending_paused = False
-        # Complete frames that wait for a turn, in reverse order.
+        # Complete frames that wait for the scheduler, in reverse order.
         self._backlog: list[bytes] = []
         self._is_backlog_long = False
         self._written_bytes = 0
@@ -320,7 +325,7 @@ class StreamTransport(asyncio.Protocol):
     def prefer(self) -> None:
         """See `Transport`."""
         if not self._lost.is_set():
-            self._shares.turns.preferred.add(self)
+            self._shares.scheduler.preferred.add(self)
 
     def flush(self) -> None:
         """Write all frames that `send` has queued to the socket."""
@@ -413,9 +418,9 @@ class StreamTransport(asyncio.Protocol):
             self._receiver.bytes_received()
             return
         if self._is_restricted:
-            self._receiver.frames_received(frames)  # Frames that wait for a turn take memory.
-        elif self._backlog or not self._shares.turns.is_served_at_once(len(frames), self):
-            self._queue_for_turns(frames)
+            self._receiver.frames_received(frames)  # Frames in the backlog take memory.
+        elif self._backlog or not self._shares.scheduler.is_served_at_once(len(frames), self):
+            self._add_to_backlog(frames)
         else:
             self._receiver.frames_received(frames)
 
@@ -456,8 +461,8 @@ class StreamTransport(asyncio.Protocol):
         self._splitter.drop()
         self._lost.set()
         shares = self._shares
-        shares.turns.forget(self)
-        shares.turns.preferred.discard(self)
+        shares.scheduler.forget(self)
+        shares.scheduler.preferred.discard(self)
         shares.receiving.forget(self)
         shares.restricted.forget(self)
         shares.sending.forget(self)
@@ -479,7 +484,7 @@ class StreamTransport(asyncio.Protocol):
                 self._resume_reading()
 
     def _report_end(self, receiver: Receiver) -> None:
-        """Deliver the frames that still wait for a turn, and report the end."""
+        """Deliver the frames that are still in the backlog, and report the end."""
         backlog = self._backlog[::-1]
         self._backlog = []
         try:
@@ -506,22 +511,22 @@ class StreamTransport(asyncio.Protocol):
             self.data_received(data[start:stop])
             start = stop
 
-    def _queue_for_turns(self, frames: list[bytes]) -> None:
-        """Queue the frames after those that already wait for a turn."""
+    def _add_to_backlog(self, frames: list[bytes]) -> None:
+        """Queue the frames after those that already wait for the scheduler."""
         self._backlog = frames[::-1] + self._backlog
         has_large_batches = self._buffers_max == 2 * LARGE_BATCH_FRAMES
         if has_large_batches and len(self._backlog) <= FRAMES_OF_ALL_MAX:
-            self._shares.turns.wait(self, batch=len(self._backlog))
+            self._shares.scheduler.wait(self, batch=len(self._backlog))
             return
-        self._shares.turns.wait(self)
-        if len(self._backlog) > FRAMES_PER_TURN_MAX:
+        self._shares.scheduler.wait(self)
+        if len(self._backlog) > FRAMES_PER_ROUND_MAX:
             self._is_backlog_long = True
             self._pause_reading()
 
     def deliver_next(self, count: int) -> bool:
         """Deliver up to `count` frames to the receiver; return whether more are waiting.
 
-        `fairness.Turns` calls this when it is this connection's turn.
+        `fairness.FairScheduler` calls this at most once per round.
         """
         if self._is_closed or self._receiver is None:
             # If the peer closed the connection, `_report_end` delivers the remaining frames.

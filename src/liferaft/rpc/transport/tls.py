@@ -181,7 +181,7 @@ def _handshake(context: ssl.SSLContext, tls: Tls, host: str | None) -> ssl.SSLOb
     )
     # In TLS 1.3, the client has the certificate after one round trip.
     for end in (client, server, client):
-        with suppress(ssl.SSLWantReadError):  # It is the turn of the other end.
+        with suppress(ssl.SSLWantReadError):  # The other end must send next.
             end.do_handshake()
     return client
 

@@ -155,7 +155,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
                 self._inner.data_received(b"")
             else:
                 self._deliver()
-        elif self._handshakes is None or self._handshakes.take_turn(self):
+        elif self._handshakes is None or self._handshakes.admit(self):
             self._continue_handshake(data)
         elif self.handshake_bytes + len(data) > HANDSHAKE_BYTES_MAX:
             self.abort()
@@ -164,7 +164,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._handshakes.wait(self, data)
 
     def resume_handshake(self, data: bytes) -> None:
-        """Process the bytes that have waited for their turn."""
+        """Process the bytes that have waited since an earlier iteration of the event loop."""
         if not self._socket.is_closing():
             self._socket.resume_reading()
             self._continue_handshake(data)
@@ -267,7 +267,7 @@ class Handshakes:
         # Both have the oldest first. The second has those on which nothing has arrived.
         self._running: dict[TlsStream, None] = {}
         self._silent: dict[TlsStream, None] = {}
-        # Received bytes that wait for their turn. While there are any, `_steps` is above zero.
+        # Received bytes that wait to be processed. While there are any, `_steps` is above zero.
         self._waiting: dict[TlsStream, bytes] = {}
         self._steps = 0
         # These stay here until their sockets are closed.
@@ -285,7 +285,7 @@ class Handshakes:
             is_mostly_silent = 2 * len(self._silent) > count
             self._drop(next(iter(self._silent if is_mostly_silent else self._running)))
 
-    def take_turn(self, stream: TlsStream) -> bool:
+    def admit(self, stream: TlsStream) -> bool:
         """Record that a client has sent something, and return whether to process it now."""
         self._silent.pop(stream, None)
         return not self._waiting and self._take_step()

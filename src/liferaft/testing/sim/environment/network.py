@@ -401,7 +401,7 @@ class _SimulatedTransport:
         """Do nothing, because `send` does not gather frames."""
 
     def prefer(self) -> None:
-        """Do nothing, because received frames never wait for a turn."""
+        """Do nothing, because received frames never wait for a scheduler."""
 
     def flush(self) -> None:
         """Let the frames leave during the machine's `work`. Otherwise they leave at once anyway."""
