@@ -18,7 +18,7 @@ from liferaft.actors.status import ActorCode
 from tests.actors.store_bench import Bench, Hand, kinds, mail, methods, report
 
 
-def test_idle_workers_take_turns(bench: Bench) -> None:
+def test_idle_workers_alternate(bench: Bench) -> None:
     workers = [Hand(bench) for _ in range(3)]
 
     for worker in 2 * workers:

@@ -25,7 +25,7 @@ import liferaft
 from liferaft.recipes import Jobs, Store
 from liferaft.testing import LocalActors, django
 
-django.TURN_WAIT = 600  # No thread may need this limit.
+django.DATABASE_LOCK_WAIT = 600  # No thread may need this limit.
 
 class Club:
     def found(self) -> None:

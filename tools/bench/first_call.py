@@ -134,7 +134,9 @@ async def first_call(options: Options) -> AsyncIterator[Sample]:
         ports = {each: await stack.enter_async_context(_server(*each)) for each in plain + secure}
         for case, load in LOADS.items():
             seconds = options.seconds * (PAUSES_FACTOR if load.pause else 1)
-            for system, certificates in options.turns(plain if load.pause else plain + secure):
+            for system, certificates in options.interleaved(
+                plain if load.pause else plain + secure
+            ):
                 port = ports[system, certificates]
                 rate = await asyncio.to_thread(_rate, system, port, certificates, load, seconds)
                 yield Sample(case + ", TLS" * bool(certificates), system, {"rate": rate})

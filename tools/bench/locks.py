@@ -39,22 +39,22 @@ async def handovers(options: Options) -> AsyncIterator[Sample]:
         worker = Worker(await stack.enter_async_context(running(worker_command(WORKING_TREE))))
         ours = LocalCluster(objects=["liferaft.recipes.coordination:Coordination"])
         await stack.enter_async_context(ours)
-        turns: list[tuple[str, Clients, str]] = [("liferaft", _liferaft_clients, ours.address)]
+        contenders: list[tuple[str, Clients, str]] = [("liferaft", _liferaft_clients, ours.address)]
         if "etcd" not in options.without and etcd.is_installed():
             store = await stack.enter_async_context(etcd.Etcd())
-            turns.append(("etcd", _etcd_clients, store.address_of(await store.leader())))
+            contenders.append(("etcd", _etcd_clients, store.address_of(await store.leader())))
         has_zookeeper = ZOOKEEPER_JAR.exists() and importlib.util.find_spec("kazoo")
         if "zookeeper" not in options.without and has_zookeeper:
             address = await stack.enter_async_context(_zookeeper())
             await worker.run(_kazoo_clients, address, JVM_WARM_UP_ROUNDS * options.seconds)
-            turns.append(("ZooKeeper", _kazoo_clients, address))
-        for system, clients, address in options.turns(turns):
+            contenders.append(("ZooKeeper", _kazoo_clients, address))
+        for system, clients, address in options.interleaved(contenders):
             calls = await worker.run(clients, address, seconds)
             measured = measurement_of(system, calls, CLIENTS, 0, options.seconds)
             yield Sample.of_load(f"{CLIENTS} clients", system, measured)
 
 
-async def _hold_in_turns(holders: list[Callable[[], Awaitable[None]]], seconds: float) -> Calls:
+async def _contend(holders: list[Callable[[], Awaitable[None]]], seconds: float) -> Calls:
     async def hold(_number: int) -> None:
         holder = holders.pop()
         try:
@@ -72,7 +72,7 @@ async def _liferaft_clients(address: str, seconds: float) -> Calls:
 
     async with AsyncExitStack() as stack:
         sessions = [await stack.enter_async_context(AsyncSession(address)) for _ in range(CLIENTS)]
-        return await _hold_in_turns([partial(hold, each) for each in sessions], seconds)
+        return await _contend([partial(hold, each) for each in sessions], seconds)
 
 
 async def _etcd_clients(address: str, seconds: float) -> Calls:
@@ -91,7 +91,7 @@ async def _etcd_clients(address: str, seconds: float) -> Calls:
     async def run() -> Calls:
         async with AsyncExitStack() as stack:
             holders = [await holder_on(await open_channel(stack, address)) for _ in range(CLIENTS)]
-            return await _hold_in_turns(holders, seconds)
+            return await _contend(holders, seconds)
 
     return await on_plain_loop(run())
 

@@ -84,7 +84,7 @@ async def remote_calls(options: Options) -> AsyncIterator[Sample]:
     """Measure all installed libraries and all builds of liferaft in turns."""
     left_out = {*map(str.lower, missing_packages()), *options.without}
     for in_flight in options.in_flight or (1, 64):
-        turns = [
+        contenders = [
             (library, build)
             for library in LIBRARIES
             if library.package.lower() not in left_out and in_flight <= library.in_flight_max
@@ -93,7 +93,7 @@ async def remote_calls(options: Options) -> AsyncIterator[Sample]:
         async with AsyncExitStack() as stack:
             if in_flight == 1:
                 stack.enter_context(one_core())
-            servers = dict.fromkeys((library.server_kind, build) for library, build in turns)
+            servers = dict.fromkeys((library.server_kind, build) for library, build in contenders)
             ports = {each: stack.enter_context(server_process(*each)) for each in servers}
             clients = {
                 build: Worker(await stack.enter_async_context(running(worker_command(build))))
@@ -101,7 +101,7 @@ async def remote_calls(options: Options) -> AsyncIterator[Sample]:
             }
             for size_bytes in SIZES:
                 case = f"{size_text(size_bytes)}, {in_flight} in flight"
-                for library, build in options.turns(turns):
+                for library, build in options.interleaved(contenders):
                     # Short rounds are enough, because no disk is involved.
                     load = Load(in_flight, options.seconds / 4, size_bytes)
                     port = ports[library.server_kind, build]

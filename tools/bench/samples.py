@@ -122,13 +122,13 @@ class Options(msgspec.Struct, frozen=True):
     nodes: int = 3
     recorder: Recorder = msgspec.field(default_factory=Recorder)
 
-    def turns(self, items: Sequence[Item]) -> Iterator[Item]:
-        """Yield each item once per round as `in_turns` does, and again after too much steal."""
-        for item in in_turns(items, self.rounds):
+    def interleaved(self, items: Sequence[Item]) -> Iterator[Item]:
+        """Yield each item once per round as `interleave` does, and again after too much steal."""
+        for item in interleave(items, self.rounds):
             yield from self.recorder.repeat(item)
 
 
-def in_turns(items: Sequence[Item], rounds: int) -> Iterator[Item]:
+def interleave(items: Sequence[Item], rounds: int) -> Iterator[Item]:
     """Yield each item once per round, because the speed of a machine varies over time.
 
     Every second round has the reverse order, so that no system always runs after the same one.

@@ -50,7 +50,7 @@ class Shop(Protocol):
 async def upgrade(options: Options) -> AsyncIterator[Sample]:
     """Measure the longest time between two writes during a rolling restart."""
     for count in RECORD_COUNTS:
-        for build in options.turns(options.builds):
+        for build in options.interleaved(options.builds):
             with tempfile.TemporaryDirectory(prefix="liferaft-upgrade-") as directory:
                 pause = await _longest_pause(build, Path(directory), count)
             yield Sample(f"{count:,} records", build.name, {"pause": pause})

@@ -187,7 +187,7 @@ class PowerCuts:
             tasks = [asyncio.create_task(writers.write()) for _ in range(WRITERS)]
             stack.push_async_callback(_cancel, tasks)
             try:
-                await self._cut_in_turns(cluster, disks, writers, todo)
+                await self._cut_repeatedly(cluster, disks, writers, todo)
                 await _cancel(tasks)
                 await self._compare(cluster, writers)
             except (LiferaftError, TimeoutError) as error:
@@ -201,7 +201,7 @@ class PowerCuts:
                 for node in cluster.nodes
             )
 
-    async def _cut_in_turns(
+    async def _cut_repeatedly(
         self,
         cluster: LocalCluster,
         disks: dict[NodeId, LoopDisk],

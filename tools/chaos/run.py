@@ -145,10 +145,10 @@ class ChaosRound:
             await context.hold(0.0, QUIET_MAX)
 
     def _is_over(self, faults: Sequence[Fault]) -> bool:
-        had_turn = all(
+        has_tried_all = all(
             self._made[fault.name] or self._tried[fault.name] >= TRIES_MAX for fault in faults
         )
-        return had_turn and self._elapsed() >= self._options.seconds
+        return has_tried_all and self._elapsed() >= self._options.seconds
 
     async def _watch(self) -> None:
         """Poll the status of all nodes."""

@@ -1,6 +1,6 @@
 """`check`: decides whether a history is linearizable.
 
-Each independent object has its own search. The searches take turns, and the turns get longer in
+Each independent object has its own search. The searches alternate, and their slices get longer in
 each round, so a difficult object cannot delay finding a simple violation in a different object. If
 the time or memory limit is reached, the outcome is `UNDECIDED`.
 """

@@ -278,7 +278,7 @@ class ActorCalls(Scenario):
         account = Actors(AccountInCents, cluster=client)[source]
         call.kind = self._random.choice(("transfer", "transfer", "note", "audit"))
         if call.kind == "audit":
-            for key in ACCOUNTS * 2:  # The workers take turns.
+            for key in ACCOUNTS * 2:  # The workers alternate.
                 await acall(Actors(AccountInCents, cluster=client)[key].audit)
         elif call.kind == "note":
             await acall(account.note, call.token)

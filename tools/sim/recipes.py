@@ -409,8 +409,8 @@ class Runs(Scenario):
 
     def _check_changes(self, fired: list[_Fired]) -> None:
         """Check that a definition returns only after the wait for an answer."""
-        turns = [next(runs) for _, runs in groupby(fired, lambda each: each.definition)]
-        for first, second, third in combinations(turns, 3):
+        first_runs = [next(runs) for _, runs in groupby(fired, lambda each: each.definition)]
+        for first, second, third in combinations(first_runs, 3):
             both = max(self._deployed_at[each.definition] for each in (first, second))
             is_early = first.definition == third.definition and third.at < both + 0.8 * ANSWER_WAIT
             is_flip = is_early and second.definition != first.definition

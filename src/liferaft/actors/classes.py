@@ -212,7 +212,7 @@ class ActorClass:
             raise ConfigurationError(f"{error}. {_GLOBALS_ADVICE}") from error
         codecs = self._state.codecs
         self._is_custom = CUSTOM_STATE in codecs
-        # Old and new code take turns with one state. If old code dropped an empty value of a new
+        # Old and new code alternate on one state. If old code dropped an empty value of a new
         # field, the new code would find the default in its place.
         self._checks = {
             name: FieldCheck(codec.hint, is_snapshot=True, may_drop_empty=False)

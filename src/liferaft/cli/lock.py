@@ -80,7 +80,7 @@ def elect(
 
     Start this on several machines. The leader runs the command as `liferaft lock` does. When the
     command ends or the leadership is lost, all its processes are stopped, the next machine takes
-    over, and this one waits for its turn again. SIGTERM or Ctrl-C ends it.
+    over, and this one becomes a candidate again. SIGTERM or Ctrl-C ends it.
 
     Parameters
     ----------

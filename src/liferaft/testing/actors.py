@@ -50,7 +50,7 @@ from liferaft.rpc.runtime.threads import complete
 from liferaft.rpc.schema.interface import Interface
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.direct_stub import direct_stub
-from liferaft.testing.django import TURN_WAIT, SharedDatabase
+from liferaft.testing.django import DATABASE_LOCK_WAIT, SharedDatabase
 from liferaft.testing.handlers import Handler, JobHandler, ScheduleHandler
 
 ResultT = TypeVar("ResultT")
@@ -516,7 +516,7 @@ class _LocalClient(Client):
 
 
 class _JoinedThreads(Threads):
-    """Threads that do not outlive their test, and take turns with its database connections."""
+    """Threads that do not outlive their test, and share its database connections."""
 
     def __init__(self, process: _LocalProcess) -> None:
         super().__init__()
@@ -525,7 +525,7 @@ class _JoinedThreads(Threads):
 
     @override
     def running_method(self, is_message: bool) -> AbstractContextManager[None]:
-        return self._database.turn(is_message)
+        return self._database.locked(is_message)
 
     @override
     def wait(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
@@ -535,7 +535,7 @@ class _JoinedThreads(Threads):
             # The test must not use its connection while the messages that it has caused do.
             with suppress(TimeoutError):
                 idle = self._client.wait_for(self._client.store.check_idle)
-                super().wait(asyncio.wait_for(idle, TURN_WAIT))
+                super().wait(asyncio.wait_for(idle, DATABASE_LOCK_WAIT))
         return result
 
     @override

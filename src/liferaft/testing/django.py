@@ -12,12 +12,12 @@ from typing import Any, Final
 
 from liferaft.rpc.context.django import connection_handler
 
-TURN_WAIT: Final = 5.0
-"""Seconds after which a thread continues without its turn, because the other may wait for it."""
+DATABASE_LOCK_WAIT: Final = 5.0
+"""Seconds after which a thread continues without the lock, because the holder may wait for it."""
 
 
 class SharedDatabase:
-    """The lent connections. Methods take turns, because their savepoints must not interleave."""
+    """The lent connections. Methods lock them, because their savepoints must not interleave."""
 
     def __init__(self) -> None:
         self._lent: list[Any] = []
@@ -60,8 +60,8 @@ class SharedDatabase:
                     connection.savepoint_rollback(savepoint)
 
     @contextmanager
-    def turn(self, is_message: bool) -> Iterator[None]:
-        """Run the attempt of a method in this thread's turn."""
+    def locked(self, is_message: bool) -> Iterator[None]:
+        """Run the attempt of a method while this thread holds the lock."""
         self._take(is_message)
         try:
             self._own.is_message = is_message
@@ -104,7 +104,7 @@ class SharedDatabase:
             return self._holder is None and not (is_message and self._waiting_in_atomic)
 
         with self._changed:
-            if self.is_open and self._changed.wait_for(is_free, TURN_WAIT):
+            if self.is_open and self._changed.wait_for(is_free, DATABASE_LOCK_WAIT):
                 self._holder = threading.get_ident()
 
     def _release(self) -> None:

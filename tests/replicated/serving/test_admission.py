@@ -233,19 +233,19 @@ def deferred(*numbers: int) -> DeferralOrder:
 def test_deferred_commands_return_in_their_order() -> None:
     order = deferred(5, 6, 6, 7)
 
-    assert [5, 6, 7, 8] == [n for n in (6, 8, 5, 7, 8, 6, 7, 8) if order.take_turn(b"s", n, 1)]
+    assert [5, 6, 7, 8] == [n for n in (6, 8, 5, 7, 8, 6, 7, 8) if order.let_pass(b"s", n, 1)]
     assert 0 == order.count
 
 
 def test_a_command_that_was_given_up_blocks_no_other() -> None:
     order = deferred(5, 6, 7)
-    order.take_turn(b"s", 5, 1)
+    order.let_pass(b"s", 5, 1)
 
-    assert [False, True] == [order.take_turn(b"s", number, 7) for number in (8, 7)]
+    assert [False, True] == [order.let_pass(b"s", number, 7) for number in (8, 7)]
 
 
 def test_a_client_that_sends_no_command_again_is_not_blocked_for_ever() -> None:
-    assert deferred(5, 6, 7).take_turn(b"s", 8, 6)
+    assert deferred(5, 6, 7).let_pass(b"s", 8, 6)
 
 
 def test_the_memory_for_deferred_numbers_is_limited() -> None:

@@ -9,7 +9,7 @@ from tests.tools.bench.rounds import measure_with_calls
 from tools.bench import locks, long_run, replication
 from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
 from tools.bench.page import write_pages
-from tools.bench.samples import Options, Results, in_turns
+from tools.bench.samples import Options, Results, interleave
 from tools.bench.stores.base import until_success
 from tools.bench.stores.etcd import parse_log
 from tools.bench.stores.grpc_client import grpc_message
@@ -58,7 +58,7 @@ async def test_a_long_run_has_a_point_for_each_interval(tmp_path: Path) -> None:
 
 
 def test_the_systems_take_turns_in_changing_order() -> None:
-    assert "abccbaabc" == "".join(in_turns("abc", 3))
+    assert "abccbaabc" == "".join(interleave("abc", 3))
 
 
 def test_only_the_calls_between_the_warm_up_and_the_end_are_measured() -> None:

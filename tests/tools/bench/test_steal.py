@@ -35,7 +35,7 @@ def measure(
     options = Options(rounds=rounds, recorder=Recorder(host.stat))
 
     async def section() -> AsyncIterator[Sample]:
-        for number, system in enumerate(options.turns(systems)):
+        for number, system in enumerate(options.interleaved(systems)):
             host.take(percents[number])
             yield Sample("case", system, {"attempt": number}, errors)
 

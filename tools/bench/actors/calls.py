@@ -41,7 +41,7 @@ async def counters(options: Options) -> AsyncIterator[Sample]:
         for case, load in LOADS.items():
             for system in systems:
                 await system.run(load, options.seconds)  # a warm-up
-            for system in options.turns(systems):
+            for system in options.interleaved(systems):
                 yield await _measure(case, system, load, options.seconds)
 
 
@@ -52,7 +52,7 @@ async def queries(options: Options) -> AsyncIterator[Sample]:
         for case, calls in LOADS.items():
             load = calls._replace(is_query=True)
             await system.run(load, options.seconds)  # a warm-up
-            for _ in options.turns([system]):
+            for _ in options.interleaved([system]):
                 yield await _measure(case, system, load, options.seconds)
 
 
@@ -75,7 +75,7 @@ async def workers(options: Options) -> AsyncIterator[Sample]:
         systems = {"1 worker process": one, "2 worker processes": two}
         for system in systems.values():
             await system.run(Load(), options.seconds)  # a warm-up
-        for case in options.turns(list(systems)):
+        for case in options.interleaved(list(systems)):
             yield await _measure(case, systems[case], Load(), options.seconds)
 
 
@@ -97,7 +97,7 @@ async def ceiling(options: Options) -> AsyncIterator[Sample]:
                 for clients in range(CONNECTING_MAX, load.clients, CONNECTING_MAX):
                     await system.run(Load(clients, clients=clients), options.seconds / 10)
                 await system.run(load, options.seconds)
-            for name in options.turns(list(systems)):
+            for name in options.interleaved(list(systems)):
                 figures = await leader_work(systems[name], load, 4 * options.seconds)
                 yield Sample(case, name, figures)
 

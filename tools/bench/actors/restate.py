@@ -22,7 +22,7 @@ from typing_extensions import override
 from liferaft.testing.processes import free_addresses
 from tools.bench.actors.systems import IN_FLIGHT, Add, Load, System, until_ready
 from tools.bench.builds import ROOT
-from tools.bench.samples import in_turns
+from tools.bench.samples import interleave
 
 VERSION: Final = "1.8.1"
 PACKAGES: Final = ("restate-sdk==1.5.5", "granian==2.8.10")
@@ -140,7 +140,7 @@ class Restate(System):
     async def _fastest(self, ingresses: list[str]) -> str:
         """Look for the leader of the partition, because the other nodes forward each call."""
         calls = dict.fromkeys(ingresses, 0)
-        for ingress in in_turns(ingresses, 8):
+        for ingress in interleave(ingresses, 8):
             self._connections = [await self._connect(ingress)]
             calls[ingress] += len((await self.run(Load(in_flight=1), 0.2)).ended)
         return max(calls, key=calls.__getitem__)

@@ -139,16 +139,16 @@ async def _starve(context: FaultContext) -> bool:
     nodes = context.random.sample(
         context.cluster.nodes, context.random.randint(1, len(context.cluster.nodes))
     )
-    turns = context.random.randint(10, 30)
+    pauses = context.random.randint(10, 30)
     with context.marked("starved", *nodes):
         context.log(f"a tenth of a core is left to {', '.join(nodes)}")
-        await asyncio.gather(*(_run_by_turns(context, node, turns) for node in nodes))
+        await asyncio.gather(*(_pause_repeatedly(context, node, pauses) for node in nodes))
     return True
 
 
-async def _run_by_turns(context: FaultContext, node: NodeId, turns: int) -> None:
+async def _pause_repeatedly(context: FaultContext, node: NodeId, pauses: int) -> None:
     try:
-        for _ in range(turns):
+        for _ in range(pauses):
             context.cluster.pause(node)
             await asyncio.sleep(STARVED_WAITS)
             context.cluster.resume(node)

@@ -600,7 +600,7 @@ class GrpcConnection(asyncio.Protocol):
                 call.changed.set()
         if unsent:
             call.written_at = self._loop.time()
-            self._writable[call] = None  # The calls take turns.
+            self._writable[call] = None  # The calls are served round-robin.
         elif call.outcome is not None:
             trailers = _trailers(call.outcome)
             headers = trailers if call.has_sent_headers else _HEADERS + trailers

@@ -382,7 +382,7 @@ class _Watchers:
     async def _catch_up(self, watcher: _Watcher) -> None:
         try:
             while watcher.revision < self._feed.revision:
-                # The watchers of a stream take turns, so it holds one page beyond its limit.
+                # A stream's watchers send one at a time, so it holds one page beyond its limit.
                 async with self._catching_up:
                     await self._stream.wait_room()
                     async with self._feed.catching_up:

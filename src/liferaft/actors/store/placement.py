@@ -449,7 +449,7 @@ class Placement(StatePart):
 
 
 def _least_busy(able: list[StoredWorker], line: Line) -> StoredWorker | None:
-    """Choose the worker with room that has the lowest load. Equal ones take turns."""
+    """Choose the worker with room that has the lowest load. Equal ones alternate."""
     if len(able) == 1:
         return able[0] if able[0].has_room_for(line) else None
     least = None

@@ -224,7 +224,7 @@ class DeferralOrder:
         if not numbers:
             del self._sessions[session]
 
-    def take_turn(self, session: bytes, number: int, acked_below: int) -> bool:
+    def let_pass(self, session: bytes, number: int, acked_below: int) -> bool:
         """Return whether no earlier command blocks this one, which then blocks no later one."""
         deferred = self._sessions.get(session)
         if deferred is None:

@@ -2,7 +2,7 @@
 
 One round of heartbeats confirms any number of queries, for example the 15,000 watches that return
 to a new leader. `QueryQueue` executes queries at once until they have used a slice of time. The
-others wait for later iterations of the event loop, and their clients take turns. Commands do not
+others wait for later iterations of the event loop, and run round-robin by client. Commands do not
 pass through this queue.
 """
 

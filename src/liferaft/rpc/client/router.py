@@ -71,7 +71,7 @@ class Router(Connection):
         self.make = make
         self._balance = balance
         # With a fixed start, all clients that make only one call would use the same server.
-        self._turn = self.connections[0].random.getrandbits(24) if self._is_balanced else 0
+        self._rotation = self.connections[0].random.getrandbits(24) if self._is_balanced else 0
         self._avoidance = Avoidance[ClientConnection]()
         self._draining: dict[ClientConnection, None] = {}
         # The tasks of streaming calls that were started while no server was connected.
@@ -91,11 +91,11 @@ class Router(Connection):
         usable = [each for each in self.connections if each.is_bound] or self.connections
         if self._avoidance.suspects:
             usable = self._avoidance.preferred(usable, usable[0].clock())
-        self._turn += 1
-        turn = self._turn % len(usable)
+        self._rotation += 1
+        index = self._rotation % len(usable)
         if self._balance == "least-pending":
-            return min(usable[turn:] + usable[:turn], key=lambda each: each.pending_count)
-        return usable[turn]
+            return min(usable[index:] + usable[:index], key=lambda each: each.pending_count)
+        return usable[index]
 
     async def _pick_bound(self, request: CallRequest) -> ClientConnection:
         """Wait for a connected server, and take the time from `request`; see `wait_bound`."""
