@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import operator
 import sqlite3
 import threading
@@ -774,19 +775,87 @@ async def test_a_short_stream_of_the_gateway_ends_without_its_reader() -> None:
         assert 9 == await request
 
 
-@LOOPTIME
 async def test_the_timeout_of_a_request_applies_only_to_its_first_item() -> None:
     class Timed(Desk):
-        async def has_deadline(self) -> AsyncIterator[bool]:
-            for _ in range(2):
-                yield liferaft.time_left() is not None
+        def has_deadline(self) -> Iterator[bool]:
+            yield liferaft.time_left() is not None
+
+        async def ahas_deadline(self) -> AsyncIterator[bool]:
+            yield liferaft.time_left() is not None
 
     async with over_http(Timed()) as client:
-        late = await client.post("/count", json={"stop": 1, "seconds": 999})
-        response = await client.post("/has_deadline")
+        headers = {"Liferaft-Timeout": "0.001"}
+        late = await client.post("/count", json={"stop": 1, "seconds": 999}, headers=headers)
 
-    assert 504 == late.status_code
-    assert "true\nfalse\n" == response.text
+        assert 504 == late.status_code
+        assert "false\n" == (await client.post("/has_deadline")).text
+        assert "false\n" == (await client.post("/ahas_deadline")).text
+
+
+async def test_a_generator_of_the_gateway_sees_that_its_request_has_ended() -> None:
+    class Watchful(Table):
+        def feed(self) -> Iterator[None]:
+            self.events.append(str(liferaft.cancelled()))
+            self.hang()
+            self.events.append(str(liferaft.cancelled()))
+            yield
+
+    table = Watchful()
+    async with over_http(table) as client:
+        request = asyncio.ensure_future(client.post("/feed"))
+        await asyncio.to_thread(table.begun.wait)
+        request.cancel()
+        await asyncio.wait([request])
+        del request
+        await client.get("/")  # Now the loop has dropped its references too.
+        gc.collect(1)
+        table.gate.set()
+
+    assert ["False", "hang", "True"] == table.events
+
+
+@LOOPTIME
+async def test_the_gateway_closes_a_generator_that_catches_its_cancellation() -> None:
+    class Careless(Desk):
+        async def feed(self) -> AsyncIterator[int]:
+            for number in range(3):
+                with contextlib.suppress(asyncio.CancelledError):
+                    await self.work(str(number), 99)
+                yield number
+
+    desk = Careless()
+    async with over_http(desk) as client:
+        await client.post("/feed")
+
+    assert ["+0"] == desk.events
+
+
+@LOOPTIME
+async def test_a_client_that_leaves_does_not_interrupt_the_cleanup_of_its_stalled_stream() -> None:
+    class Careful(Desk):
+        async def export(self) -> AsyncIterator[bytes]:
+            try:
+                while True:
+                    yield bytes(100_000)
+            finally:
+                await self.work("rollback", 2)
+
+    desk = Careful()
+    async with served(desk) as stub:
+        request = asyncio.ensure_future(request_slowly(desk, "export", pause=60))
+        asyncio.get_running_loop().call_later(6, request.cancel)
+        await asyncio.sleep(1)
+        await stub.work("a", 0)
+        await asyncio.wait([request])
+
+    assert ["+rollback", "-rollback", "+a", "-a"] == desk.events
+
+
+async def test_a_serial_stream_refuses_an_idempotency_key() -> None:
+    async with over_http(Desk()) as client:
+        response = await client.post("/count", json={"stop": 1}, headers={"Idempotency-Key": "a"})
+
+    assert 422 == response.status_code
 
 
 # The decorator on a method.

@@ -75,6 +75,9 @@ class Shop:
         with self._rolled_back():
             yield from [bytes(100_000)] * 100
 
+    def export_mapped(self) -> Iterator[bytes]:
+        return map(bytes, self.export())
+
     async def aexport(self) -> AsyncIterator[bytes]:
         with self._rolled_back():
             for _ in range(100):
@@ -115,7 +118,7 @@ async def no_row() -> AsyncIterator[int]:
     yield 1
 
 
-@pytest.mark.parametrize("method", ["export", "aexport", "upload", "aupload"])
+@pytest.mark.parametrize("method", ["export", "export_mapped", "aexport", "upload", "aupload"])
 async def test_the_rollback_of_a_stream_leaves_another_write_alone(shop: Shop, method: str) -> None:
     async with served(shop) as stub:
         stream = getattr(stub, method)(*([no_row()] if "upload" in method else []))
@@ -124,6 +127,7 @@ async def test_the_rollback_of_a_stream_leaves_another_write_alone(shop: Shop, m
         await asyncio.wait([order], timeout=JOIN_TIME)
         await stream.aclose()
         await order
+        assert shop.has_rolled_back.is_set()
 
     assert 1 == shop.count()
 
@@ -144,7 +148,7 @@ async def test_no_call_runs_between_a_method_and_its_first_item(shop: Shop) -> N
         await count
 
 
-@pytest.mark.parametrize("method", ["export", "aexport"])
+@pytest.mark.parametrize("method", ["export", "export_mapped", "aexport"])
 @pytest.mark.parametrize("stall", ["http.response.start", "http.response.body"])
 @pytest.mark.parametrize("leaves", [True, False])
 async def test_the_gateway_keeps_the_object_until_the_client_leaves_or_stalls(

@@ -42,7 +42,7 @@ _METHOD_MARK: Final = "__liferaft_concurrent__"
 STALL_MAX: Final = 5.0
 """Seconds for which a stream may wait for its client if another call needs the object.
 
-That call then still runs within a stub's default timeout of 10 s.
+Behind one such stream, that call still runs within a stub's default timeout of 10 s.
 """
 
 STALL_CHECK_INTERVAL: Final = 0.1
@@ -288,7 +288,7 @@ class Ticket:
             timer = loop.call_later(STALL_CHECK_INTERVAL, check)
 
         def check() -> None:
-            if self.lock.holder is not self or not self.lock.waiting:
+            if not self.lock.waiting:
                 check_later()
                 return
             name = self.method.function.__qualname__
