@@ -188,6 +188,7 @@ def test_a_change_in_another_module_of_the_application_counts(
         ("", "from late_rules import FEE; return FEE"),
         ("import late_rules", "return getattr(late_rules, self.kind)"),
         ("import late_rules\nMODULES = [late_rules]", "return MODULES[0].FEE"),
+        ("import late_rules", "return late_rules.__dict__[self.kind]"),
         ("", "import late_rules; return vars(late_rules)[self.kind]"),
     ],
 )
@@ -230,6 +231,50 @@ def test_a_package_counts_whole_only_if_it_is_used_as_a_value(
         found.add(fingerprint_in_this_process(folder, monkeypatch))
 
     assert counts == (len(found) == 2)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import sibling",
+        "import prices.books",
+        "import prices.books as other",
+        "if False: from . import books",
+        "import shelf\nif False: import shelf.books",
+        "def __getattr__(name): return $",
+        "__all__ = ['fee$']",
+        "from sibling import FEE as __fee__",
+    ],
+)
+def test_the_imports_and_special_names_of_a_module_that_is_used_as_a_value_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    files = {
+        "indirect.py": "import prices\nclass Shop:\n def buy(self): return prices",
+        "prices/__init__.py": source,
+        "prices/books.py": "FEE = $",
+        "shelf/books.py": "FEE = $",
+        "sibling.py": "import prices\nFEE = $",
+    }
+    found: list[str] = []
+    for start, number in enumerate("001"):
+        folder = tmp_path / str(start)
+        for name, text in files.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text.replace("$", number))
+        found.append(fingerprint_in_this_process(folder, monkeypatch))
+
+    assert found[0] == found[1] != found[2]
+
+
+def test_a_library_that_is_used_as_a_value_is_not_searched(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Shop:
+        def buy(self) -> object:
+            return textwrap
+
+    monkeypatch.setattr(textwrap, "hook", LeaseLock, raising=False)
+
+    assert [Shop] == Walk(Shop).definitions
 
 
 def test_names_and_classes_of_served_objects_count() -> None:

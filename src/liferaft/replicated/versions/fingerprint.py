@@ -215,17 +215,44 @@ class Walk:
 
     def _describe_module(self, module: types.ModuleType) -> None:
         """Describe all of a module that is used as a value, as in `getattr(rules, name)`."""
-        if not self.is_covered(module.__name__):
+        if id(module) in self._seen or not self.is_covered(module.__name__):
             return
+        self._seen.add(id(module))
+        defined = set(_definitions(module.__name__))
+        for node in _executed_nodes(_tree_of(module.__name__)):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                defined |= {alias.asname or alias.name for alias in node.names}
+                for value in self._bound_by(node, module):
+                    if isinstance(value, types.ModuleType):
+                        self._describe_module(value)
+            elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+                defined.add(node.id)
         for name, value in list(vars(module).items()):
-            if isinstance(value, types.ModuleType):
-                # A submodule counts only if its package imports it. Whether any other one is loaded
-                # differs between processes.
-                is_submodule = value.__name__.startswith(f"{module.__name__}.")
-                if is_submodule and name in _statements(module.__name__):
-                    self._describe_module(value)
-            elif not name.startswith("__"):  # `__file__` differs between nodes.
+            # Python adds `__file__` and the loaded submodules, which differ between processes.
+            is_implicit = name.startswith("__") and name not in defined
+            if not is_implicit and not isinstance(value, types.ModuleType):
                 self._describe_variable(Used(module.__name__, name, value))
+
+    def _bound_by(
+        self, node: ast.Import | ast.ImportFrom, module: types.ModuleType
+    ) -> Iterator[object]:
+        """Yield the values that an import statement makes reachable from its module.
+
+        A submodule is loaded first. If the statement is in a branch that did not run, the result
+        would otherwise depend on whether other code has imported that submodule.
+        """
+        for name in Scope(module.__name__).modules_of(node):
+            if _is_inside(name, module.__name__):
+                self._load(name)
+        for alias in node.names:
+            first, *rest = (alias.asname or alias.name).split(".")
+            value = vars(module).get(first)
+            yield value
+            if rest and value is not None:
+                self._load(alias.name)
+                for name in rest:
+                    value = getattr(value, name, None)
+                    yield value
 
     def _describe_variable(self, used: "Used") -> None:
         """Describe a variable by the statements that assign or change it.
@@ -338,6 +365,8 @@ class Scope:
                 break
             if not isinstance(used.value, types.ModuleType) or not hasattr(used.value, name):
                 break
+            if name == "__dict__":
+                break  # Like `vars(module)`, this uses the module as a value.
             used = Used(used.value.__name__, name, getattr(used.value, name))
         yield used
 
@@ -409,7 +438,9 @@ def dotted(node: ast.AST) -> list[str] | None:
 def _tree_of(module_name: str) -> ast.Module:
     """Return the syntax tree of a module, an empty one if it has no source."""
     try:
-        return ast.parse(inspect.getsource(sys.modules[module_name]))
+        # `getsource` would ask the `__getattr__` of the module for `__wrapped__`.
+        lines, _ = inspect.findsource(sys.modules[module_name])
+        return ast.parse("".join(lines))
     except (KeyError, OSError, TypeError, SyntaxError):
         return ast.Module([], [])
 
