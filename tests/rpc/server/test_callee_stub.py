@@ -1,7 +1,11 @@
 """Starting, draining and restarting servers, and the objects that they serve."""
 
 import asyncio
+import contextlib
+import contextvars
+import threading
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
 import pytest
@@ -214,7 +218,62 @@ async def test_a_method_that_stops_its_server_replies_before_the_block_of_the_se
         assert not stopper.server.is_running
 
     assert "bye" == reply.result()
+    stopper.server.stop()  # Nothing is left to wait for, so the loop's thread may call it.
     await liferaft.aclose(stub)
+
+
+async def test_the_stop_that_a_method_begins_is_independent_of_the_call_and_of_other_loops() -> (
+    None
+):
+    place = contextvars.ContextVar("place", default="outside")
+    seen: list[str] = []
+
+    class Marking(Stopper):
+        async def stop(self) -> str:
+            place.set("in the call")
+            return await super().stop()
+
+    @contextlib.asynccontextmanager
+    async def announce(*_: object) -> AsyncIterator[None]:
+        yield
+        seen.append(place.get())
+
+    network = MemoryNetwork()
+    stopper = Marking()
+    stopper.server = CalleeStub(stopper, Stopper, "memory:a", network=network, announce=announce)
+    async with stopper.server:
+        stub = await liferaft.aconnect(Stopper, "memory:a", network=network)
+        reply = asyncio.ensure_future(stub.stop())
+        await asyncio.sleep(0.1)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(asyncio.run, stopper.server.astop()).result()
+
+    assert "bye" == reply.result()
+    assert ["outside"] == seen
+    await liferaft.aclose(stub)
+
+
+@pytest.mark.parametrize("late", ["stop", "wait", "__exit__"])
+def test_blocking_code_waits_for_the_stop_that_a_method_has_begun(late: str) -> None:
+    begun = threading.Event()
+    returned = threading.Event()
+
+    class Quitter:
+        def quit(self) -> bool:
+            server.stop()
+            server.wait()
+            begun.set()
+            return returned.wait(0.1)
+
+    with liferaft.serve(Quitter(), "127.0.0.1:0") as server, ThreadPoolExecutor() as pool:
+        stub = liferaft.connect(Quitter, server.address)
+        has_returned_early = pool.submit(stub.quit)
+        assert begun.wait(30)
+        getattr(server, late)()
+        returned.set()
+    liferaft.close(stub)
+
+    assert not has_returned_early.result()
 
 
 async def test_a_draining_server_admits_no_new_client() -> None:

@@ -145,6 +145,8 @@ class CalleeStub:
         self._runner: LoopRunner | None = None
         # The stop that a method has begun, if the server runs on the application's loop.
         self._stopping: asyncio.Task[None] | None = None
+        # The event loop of a server that one of its methods has stopped.
+        self._stopping_runner: LoopRunner | None = None
         self.host(
             implementation,
             declared,
@@ -277,6 +279,7 @@ class CalleeStub:
                 await self._stop(0.0)
                 raise
             server.is_registering = False
+        self._stopping_runner = None
         self._stopped.clear()
         self._runner = LoopRunner(server.loop)
         self._server = server
@@ -320,7 +323,10 @@ class CalleeStub:
     def _stop_after_reply(self, drain: float) -> None:
         """Begin to stop without waiting, because the stop waits for the current method."""
         runner = self._runner
-        if runner is None or not self._begin_stop(runner.loop):
+        if runner is None:
+            return
+        self._stopping_runner = runner  # Set it first, so that `wait` always finds a runner.
+        if not self._begin_stop(runner.loop):
             return
         stopping = self._stop(drain or OWN_CALL_DRAIN)
         context = contextvars.Context()  # The stop is not a part of the call.
@@ -372,7 +378,8 @@ class CalleeStub:
         """Stop the server; may be called again.
 
         If a served method calls `stop` or `astop` on its own server, that call returns at once, and
-        the server stops after the method has sent its reply.
+        the server stops after the method has sent its reply. The method has `drain` seconds for
+        that, or 5 s if `drain` is 0. A later `stop` or `wait` by other code waits for this stop.
 
         Args:
             drain: seconds to wait for the connected clients to leave, before all connections are
@@ -386,11 +393,19 @@ class CalleeStub:
             self._stop_after_reply(drain)
         elif runner := self._begin_stop(None):
             _run_and_release(runner, self._stop(drain))
+        else:
+            self._wait_for_stop(self._stopping_runner)
 
     def wait(self) -> None:
-        """Block until another thread or a method stops the server, or until Ctrl-C is pressed."""
-        runner = self._runner
-        if runner is not None and not runner.is_gone:
+        """Block until another thread or a method stops the server, or until Ctrl-C is pressed.
+
+        In a method of this server, `wait` returns at once.
+        """
+        if not self._is_own_call():  # The stop waits for the method.
+            self._wait_for_stop(self._runner or self._stopping_runner)
+
+    def _wait_for_stop(self, runner: LoopRunner | None) -> None:
+        if runner is not None and not runner.is_gone and not self._stopped.is_set():
             runner.check()
             while not self._stopped.wait(WAIT_SLICE):
                 pass
