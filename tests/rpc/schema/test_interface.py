@@ -13,6 +13,7 @@ from typing import Annotated, Any, Generic, Literal, NamedTuple, Protocol, Typed
 import msgspec
 import pytest
 
+import liferaft
 from liferaft.errors import InterfaceError, InvalidArgument
 from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises
 
@@ -372,3 +373,16 @@ def test_reflection_does_not_modify_the_class() -> None:
     assert before == dict(vars(Todo))
     assert not inspect.iscoroutinefunction(Todo.add)
     assert inspect.signature(Todo.add).parameters.keys() == {"self", "text", "priority"}
+
+
+def test_a_named_tuple_with_too_many_items_is_refused() -> None:
+    class Point(NamedTuple):
+        x: int
+
+    class Plot:
+        def put(self, point: Point) -> None: ...
+
+    arguments = Interface.of(Plot).methods["put"].arguments
+
+    with pytest.raises(liferaft.InvalidArgument, match="length"):
+        arguments.decode(msgspec.Raw(msgspec.msgpack.encode([[1, 2]])))

@@ -268,7 +268,7 @@ def _named_tuple_layout(cls: Any, hint: Any) -> Layout:
             for name in cls._fields
         ],
         lambda values: cls._make((defaults | values)[name] for name in cls._fields),
-        options={"array_like": True},
+        options={"array_like": True, "forbid_unknown_fields": True},
     )
 
 
