@@ -792,6 +792,17 @@ async def test_the_timeout_of_a_request_applies_only_to_its_first_item() -> None
         assert "false\n" == (await client.post("/ahas_deadline")).text
 
 
+@LOOPTIME
+async def test_the_stream_of_a_stub_outlasts_the_timeout_of_its_request() -> None:
+    gateway = Gateway(timeout=3)
+    transport = httpx.ASGITransport(gateway)
+    async with served(Desk()) as stub, httpx.AsyncClient(transport=transport) as client:
+        gateway.host(stub, Desk)
+        response = await client.post("http://localhost/Desk/count", json={"stop": 3, "seconds": 2})
+
+    assert "0\n1\n2\n" == response.text
+
+
 async def test_a_generator_of_the_gateway_sees_that_its_request_has_ended() -> None:
     class Watchful(Table):
         def feed(self) -> Iterator[None]:
