@@ -221,38 +221,18 @@ class Walk:
         defined = set(_definitions(module.__name__))
         for node in _executed_nodes(_tree_of(module.__name__)):
             if isinstance(node, ast.Import | ast.ImportFrom):
-                defined |= {alias.asname or alias.name for alias in node.names}
-                for value in self._bound_by(node, module):
-                    if isinstance(value, types.ModuleType):
-                        self._describe_module(value)
+                for alias in node.names:
+                    defined.update((alias.asname or alias.name).split("."))
             elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
                 defined.add(node.id)
+        # Only the names of the source count. Others differ between processes: `__file__`, the
+        # loaded submodules, and the values that other code assigns.
         for name, value in list(vars(module).items()):
-            # Python adds `__file__` and the loaded submodules, which differ between processes.
-            is_implicit = name.startswith("__") and name not in defined
-            if not is_implicit and not isinstance(value, types.ModuleType):
+            if isinstance(value, types.ModuleType):
+                if name in defined:
+                    self._describe_module(value)
+            elif name in defined or ("*" in defined and not name.startswith("__")):
                 self._describe_variable(Used(module.__name__, name, value))
-
-    def _bound_by(
-        self, node: ast.Import | ast.ImportFrom, module: types.ModuleType
-    ) -> Iterator[object]:
-        """Yield the values that an import statement makes reachable from its module.
-
-        A submodule is loaded first. If the statement is in a branch that did not run, the result
-        would otherwise depend on whether other code has imported that submodule.
-        """
-        for name in Scope(module.__name__).modules_of(node):
-            if _is_inside(name, module.__name__):
-                self._load(name)
-        for alias in node.names:
-            first, *rest = (alias.asname or alias.name).split(".")
-            value = vars(module).get(first)
-            yield value
-            if rest and value is not None:
-                self._load(alias.name)
-                for name in rest:
-                    value = getattr(value, name, None)
-                    yield value
 
     def _describe_variable(self, used: "Used") -> None:
         """Describe a variable by the statements that assign or change it.
