@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import contextvars
 import gc
+import io
 import operator
 import sqlite3
 import threading
@@ -862,6 +864,36 @@ async def test_a_client_that_leaves_does_not_interrupt_the_cleanup_of_its_stalle
     assert ["+rollback", "-rollback", "+a", "-a"] == desk.events
 
 
+async def test_the_background_work_of_an_answered_request_is_not_cancelled() -> None:
+    class Starter:
+        async def start(self) -> None:
+            contexts.append(contextvars.copy_context())
+
+    contexts: list[contextvars.Context] = []
+    async with over_http(Starter()) as client:
+        await client.post("/start")
+
+    assert not contexts[0].run(liferaft.cancelled)
+
+
+async def test_an_iterator_that_a_cancelled_method_returns_is_closed() -> None:
+    class Late(Table):
+        def lines(self) -> Iterator[str]:
+            self.hang()
+            return file
+
+    file = io.StringIO()
+    table = Late()
+    async with over_http(table) as client:
+        request = asyncio.ensure_future(client.post("/lines"))
+        await asyncio.to_thread(table.begun.wait)
+        request.cancel()
+        await asyncio.wait([request])
+        table.gate.set()
+
+    assert file.closed
+
+
 async def test_a_serial_stream_refuses_an_idempotency_key() -> None:
     async with over_http(Desk()) as client:
         response = await client.post("/count", json={"stop": 1}, headers={"Idempotency-Key": "a"})
@@ -951,13 +983,12 @@ async def test_the_gateway_runs_a_concurrent_method_beside_another_call(
 def test_a_worker_with_the_socket_does_not_mix_serial_and_concurrent_calls() -> None:
     serial: set[int] = set()
     concurrent: set[int] = set()
-    with (
-        liferaft.serve(Machine(), "127.0.0.1:0") as server,
-        liferaft.CallerStubCreator(Machine).connect(server.address) as stub,
-    ):
+    with liferaft.serve(Machine(), "127.0.0.1:0") as server:
+        stub = liferaft.connect(Machine, server.address)
         for _ in range(2):
             serial.update(stub.serial_thread() for _ in range(100))
             concurrent.update(stub.concurrent_thread for _ in range(100))
+        liferaft.close(stub)
 
     assert 1 == len(serial)
     assert serial.isdisjoint(concurrent)
