@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from liferaft.cli import run_node
+from liferaft.node import log_format, runner
 from liferaft.testing.processes import free_addresses
 from tests.running import output_of, running
 
@@ -105,5 +106,6 @@ def run_nodes_in_this_thread(monkeypatch: pytest.MonkeyPatch) -> None:
         def run_until_stopped(self) -> None:
             asyncio.run(self._serve(asyncio.Event(), None))
 
-    monkeypatch.setattr(run_node, "NodeThread", NodeInThisThread)
-    monkeypatch.setattr(run_node, "log_to_stderr", lambda *_, **__: None)
+    monkeypatch.setattr(run_node, "_restart_with_fixed_seed", lambda: None)
+    monkeypatch.setattr(runner, "NodeThread", NodeInThisThread)
+    monkeypatch.setattr(log_format, "log_to_stderr", lambda *_, **__: None)

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from liferaft import errors
-from liferaft.cli import main, run_node
+from liferaft.cli import main
 from liferaft.cluster.members import auto_join
 from liferaft.cluster.node import ClusterNode
+from liferaft.node import runner
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk, SystemFile
 from tests.cli.harness import run_nodes_in_this_thread
@@ -122,7 +123,7 @@ def test_the_failures_of_a_running_node(
     async def fail(*_: object, **__: object) -> None:
         raise error
 
-    monkeypatch.setattr(run_node, "serve_node", fail)
+    monkeypatch.setattr(runner, "serve_node", fail)
 
     assert expected == is_restarted()
 

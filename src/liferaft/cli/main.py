@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
 from liferaft.cli.streams import escaping_output
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.system.operating_system import check_owner, is_broken_pipe
+from liferaft.system.operating_system import check_owner, exit_at_sigterm, is_broken_pipe
 
 if TYPE_CHECKING:
     from cyclopts import App, ArgumentCollection, CycloptsError
@@ -110,6 +110,8 @@ interrupted, 141 output closed."""
 
 def main() -> NoReturn:
     """Run the command line of this process and exit."""
+    if sys.argv[1:2] == ["node"]:
+        exit_at_sigterm()  # The node installs its own handler before it opens its log.
     _set_encodings()
     gc.disable()
     try:

@@ -16,6 +16,7 @@ from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
+from liferaft.system.hash_seed import FIXED_SEED
 from liferaft.system.operating_system import replace_process
 from liferaft.testing.sim.isolation import run_isolated
 from liferaft.testing.sim.options import Changes, SimulationOptions, UserOptions, check_options
@@ -163,7 +164,7 @@ def _fix_hash_seed() -> None:
     if is_own_process and sys.flags.hash_randomization:
         # With -P, the module path is that of the command `liferaft`, without the current directory.
         command = [sys.executable, "-P", "-m", "liferaft", *sys.argv[1:]]
-        replace_process(command, os.environ | {"PYTHONHASHSEED": "0"})
+        replace_process(command, os.environ | FIXED_SEED)
 
 
 def _parse_keep(text: str) -> tuple[int, ...] | None:

@@ -268,6 +268,22 @@ def replace_process(command: list[str], environment: dict[str, str]) -> NoReturn
     os.execve(command[0], command, environment)  # noqa: S606
 
 
+def exit_at_sigterm() -> None:
+    """Exit with status 0 at SIGTERM, until the program installs another handler.
+
+    Linux discards a signal for process 1, as in a container, unless it is handled or blocked.
+    """
+    signal.signal(signal.SIGTERM, lambda _number, _frame: os._exit(0))
+    if hasattr(signal, "pthread_sigmask"):
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+
+def hold_sigterm() -> None:
+    """Keep SIGTERM pending until `exit_at_sigterm`. Unlike a handler, this lasts through `exec`."""
+    if hasattr(signal, "pthread_sigmask"):
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+
 def suspended_seconds() -> float:
     """Return how long this machine was suspended since it booted.
 
