@@ -1,6 +1,7 @@
 """The types of attributes are found in the class, its bases and `__init__`."""
 
 import dataclasses
+from collections import abc, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Generic, TypeVar
 
@@ -8,7 +9,10 @@ import msgspec
 import pytest
 
 from liferaft.errors import ConfigurationError
-from liferaft.replicated.state.attribute_types import declared_types, mutable_class_attributes
+from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.replicated.state.attribute_types import declared_types
+from liferaft.replicated.state.encoding import state_of
+from liferaft.replicated.state.history import History
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -139,12 +143,56 @@ def test_an_annotation_with_a_missing_name_is_reported(make: Callable[[], type])
         declared_types(make())
 
 
-def test_shared_mutable_values_are_distinguished_from_constants() -> None:
-    class Holder:
-        prices: ClassVar[dict[str, int]] = {}
-        table: Final[dict[str, int]] = {}
-        unannotated = {"a": 1}  # noqa: RUF012 - users write this
-        count: int = 0
-        accounts: dict[str, int] = {}  # noqa: RUF012 - shared on purpose
+class Served:
+    def touch(self) -> None: ...
 
-    assert {"accounts"} == mutable_class_attributes(Holder)
+
+class WithSnapshot:
+    def snapshot(self) -> int:
+        return 0
+
+    def restore(self, state: int) -> None: ...
+
+
+@pytest.mark.parametrize("base", [Served, WithSnapshot])
+@pytest.mark.parametrize("is_actor", [False, True])
+@pytest.mark.parametrize("value", [[], {"a": 1}, set(), deque()])
+def test_a_collection_in_the_class_body_is_refused(
+    base: type, is_actor: bool, value: object
+) -> None:
+    with pytest.raises(ConfigurationError, match="Cart keeps state in items"):
+        state_of(type("Cart", (base,), {"items": value})(), is_actor=is_actor)
+
+
+def test_constants_and_configuration_may_be_in_the_class_body() -> None:
+    class Holder(Served):
+        prices: ClassVar[dict[str, int]] = {}
+        sizes: Final[set[int]] = {1}
+        KINDS: frozenset[str] = frozenset("ab")
+        __LIMITS = [1]  # noqa: RUF012 - users write this
+        model_config = {"frozen": False}  # noqa: RUF012 - users write this
+
+    assert () == ReplicatedObject("it", Holder()).state.names()
+
+
+@dataclasses.dataclass
+class Tagged:
+    tags: frozenset[str] | None
+
+
+@pytest.mark.parametrize(
+    "hint",
+    [
+        set[int],
+        dict[str, abc.Set[str]],
+        History[Tagged],
+        Annotated[set[int], msgspec.Meta(max_length=3)],
+    ],
+)
+def test_only_an_actor_stores_a_set_without_a_declaration(hint: object) -> None:
+    seats = type("Seats", (Served,), {"__annotations__": {"free": hint}})
+    state_of(seats(), is_actor=True)
+    ReplicatedObject("it", type("Sorted", (seats,), {"liferaft_ignores_set_order": True})())
+
+    with pytest.raises(ConfigurationError, match=r"Seats\.free holds a set"):
+        ReplicatedObject("it", seats())

@@ -185,6 +185,11 @@ def reachable(roots: Iterable[Converter]) -> list[Converter]:
     return found
 
 
+def has_set(roots: Iterable[Converter]) -> bool:
+    """Return whether the types have a set or a frozen set, at any depth."""
+    return any(isinstance(each, _Items) and each.is_set for each in reachable(roots))
+
+
 class _Scalar(Converter):
     """Converts a type without items or fields. msgspec checks its `constraints`."""
 
@@ -533,6 +538,7 @@ class _Items(Converter):
         super().__init__(_constrained(hint, constraints), compiler)
         self._declared = typing.get_origin(hint) or hint
         self._cls = _COLLECTIONS[self._declared]
+        self.is_set = self._cls in (set, frozenset)
         self._is_list = self._cls is list
         self._item = compiler.compile((*typing.get_args(hint), Any)[0])
         self._constraints = constraints
