@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import httpx
 import pytest
@@ -73,8 +73,9 @@ def test_a_port_is_opened_only_if_it_bypasses_no_check_of_the_nodes(
         listen(parse_address(f"{host}:2379"), client, settings)
 
 
-def connection_of(name: str) -> Any:
-    certificate = {"subject": [[("commonName", name)]], "serialNumber": "01"}
+def connection_of(name: str, unit: str = "sales") -> Any:
+    subject = [("commonName", name), ("organizationalUnitName", unit)]
+    certificate = {"subject": [subject], "serialNumber": "01"}
     return Mock(get_extra_info=Mock(return_value=certificate))
 
 
@@ -112,6 +113,20 @@ async def test_all_clients_are_refused_until_a_node_answers_and_revoked_ones_for
     assert not refusals.admit(connection_of("eve"))
     assert 1 == caplog.text.count("cannot learn which clients are revoked")
     assert 1 == caplog.text.count("refuses the client eve")
+
+
+@pytest.mark.looptime
+async def test_with_tokens_a_certificate_needs_a_role(caplog: pytest.LogCaptureFixture) -> None:
+    refusals = Refusals()
+    monitor = Mock(status=AsyncMock(return_value=Mock(nodes={"n1": report()})))
+    following = asyncio.create_task(Revocations(refusals, needs_role=True).follow(monitor))
+    await asyncio.sleep(0.5)
+    await cancel_and_wait(following)
+
+    assert refusals.admit(connection_of("shop", "liferaft:client"))
+    assert not refusals.admit(connection_of("printer"))
+    assert not refusals.admit(connection_of("printer"))
+    assert 1 == caplog.text.count("needs a role")
 
 
 class Cluster(Provisioned):

@@ -77,10 +77,12 @@ class Revocations:
     """Makes `refusals` refuse the certificates that the cluster has revoked.
 
     Until a node has reported them, it refuses all clients. Otherwise a restart of the front would
-    let a revoked client in.
+    let a revoked client in. With `needs_role`, it also refuses a certificate without a role, for
+    which the nodes would require a token.
     """
 
-    def __init__(self, refusals: Refusals) -> None:
+    def __init__(self, refusals: Refusals, *, needs_role: bool = False) -> None:
+        self._needs_role = needs_role
         self._refusals = refusals
         # A revocation is final, so a node that is behind cannot take a name off this list.
         self._names: set[str] = set()
@@ -110,10 +112,19 @@ class Revocations:
         for node_id, node in nodes.items():
             self._names.update(node.revoked)
             self._presumed_by_node[node_id] = node.presumed_revoked
-        self._refusals.refuse(self._is_revoked)
+        self._refusals.refuse(self._is_refused)
 
-    def _is_revoked(self, connection: asyncio.BaseTransport) -> bool:
+    def _is_refused(self, connection: asyncio.BaseTransport) -> bool:
         found = certificate_of(connection)
+        if self._needs_role and found is not None and not found.roles:
+            if found.unique_name not in self._logged:
+                self._logged.add(found.unique_name)
+                log.warning(
+                    "the etcd API refuses the client %a: the cluster has tokens, so its certificate"
+                    " needs a role, such as OU=liferaft:client",
+                    found.name,
+                )
+            return True
         refused = self._names.union(*self._presumed_by_node.values())
         names = refused.intersection(found.names if found else ())
         for name in names - self._logged:  # etcd's clients show only a timeout.

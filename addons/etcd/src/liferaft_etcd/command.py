@@ -78,6 +78,7 @@ class Front:
         self.log_level: Final[str] = settings.get("log_level", "info")
         self.log_format: Final[str] = settings.get("log_format", "text")
 
+        self._has_tokens = bool(settings.get("tokens"))
         self._client = Client(options.address, config=options.config, timeout=CALL_TIMEOUT)
         parse_addresses(self._client.address)  # A later error would have another exit status.
         tls, _, _ = credentials_of(self._client)
@@ -101,9 +102,10 @@ class Front:
             if credentials is not None:
                 log_failed_handshakes(credentials.context)
                 monitor = await stack.enter_async_context(AsyncMonitor(self._client))
+                revocations = Revocations(refusals, needs_role=self._has_tokens)
                 # In a group, a failure of this task ends the front, which would miss revocations.
                 tasks = await stack.enter_async_context(asyncio.TaskGroup())
-                following = tasks.create_task(Revocations(refusals).follow(monitor))
+                following = tasks.create_task(revocations.follow(monitor))
                 stack.callback(following.cancel)
             await aserve(
                 self.listener,
