@@ -11,6 +11,8 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
+from typing_extensions import is_protocol
+
 from liferaft.errors import InvalidArgument, NoSuchObject, Overloaded
 from liferaft.rpc.context.call_chain import Chain
 from liferaft.rpc.runtime.object_lock import is_concurrent_method
@@ -56,6 +58,8 @@ class Target:
         """How many times a reference to the object was sent and not released."""
         self.methods: dict[str, MethodSignature] = {}
         self.interfaces: dict[str, str] = {}
+        self.sent_as: Final[set[type]] = set()
+        """The interface classes as which the object was sent, and their base classes."""
         self.contexts: Final[dict[str, contextvars.Context]] = {}
         self._functions: dict[str, tuple[Callable[..., Any], bool]] = {}
         self._is_concurrent: dict[str, bool] = {}
@@ -69,6 +73,23 @@ class Target:
         self._is_function |= interface.is_function
         if interface is not RELEASES:
             self.interfaces = self.interfaces | dict.fromkeys(interface.methods, interface.name)
+
+    def may_return_as(self, target: ReferenceTarget) -> bool:
+        """Return whether the peer may send the reference back where `target` is declared.
+
+        The receiver gets the object itself, so its calls pass no check of roles or arguments.
+        """
+        cls = target.interface_class
+        wanted = Interface.of_target(target).methods
+        # A type that matches only by its methods must allow no more than the peer can do itself.
+        is_open = all(name in self.methods and not self.methods[name].roles for name in wanted)
+        if target.is_function:
+            if not (is_open and self._is_function):
+                return False
+            return wanted["call"].signature.parameters == self.methods["call"].signature.parameters
+        if cls in self.sent_as or cls in self.value.__class__.__mro__:
+            return True
+        return is_open and is_protocol(cls) and not self._is_function
 
     def function(self, method: MethodSignature) -> tuple[Callable[..., Any], bool]:
         """Return the implementation of a method, and whether it runs on the event loop.
@@ -251,6 +272,7 @@ class ReferenceTable:
             if not interface.methods.keys() <= exported.methods.keys():
                 self._check(value, target, interface)
                 exported.offer(interface)
+            exported.sent_as.update(target.interface_class.__mro__)
             exported.count += 1
             out.append(number)
             return number
@@ -276,8 +298,8 @@ class ReferenceTable:
     def arguments_in(self, method: MethodSignature, values: tuple[Any, ...]) -> tuple[Any, ...]:
         """Replace each reference number in the arguments by a stub or by the local object.
 
-        Raises `InvalidArgument` for the number of an object that was released. In that case none of
-        the references in the arguments is recorded as received.
+        Raises `InvalidArgument` for the number of an object that was released or has another type.
+        In that case none of the references in the arguments is recorded as received.
         """
         came: list[tuple[int, Any]] = []
 
@@ -360,9 +382,16 @@ class ReferenceTable:
     def _import(self, target: ReferenceTarget, number: Any, is_async: bool | None) -> Any:
         if number < 0:
             try:
-                return self.find(-number).value
+                own = self.find(-number)
             except NoSuchObject as error:
                 raise mark_as_call_error(InvalidArgument(str(error))) from error
+            if not own.may_return_as(target):
+                text = (
+                    f"a reference cannot go back to its owner as this {target.name}: it has another"
+                    " type, or calling it needs a role. Pass an object of the declared type"
+                )
+                raise mark_as_call_error(InvalidArgument(text))
+            return own.value
         key = number, target, is_async
         with self._lock:
             stub = self._imports.get(key)

@@ -1,0 +1,80 @@
+"""A reference that comes back to its owner must have the declared type."""
+
+from collections.abc import Callable
+from typing import Any, Protocol
+from unittest.mock import Mock
+
+import pytest
+
+import liferaft
+from liferaft.errors import InvalidArgument
+from liferaft.rpc.runtime.references import ReferenceTable
+from liferaft.rpc.schema.interface import Interface
+
+
+class Input(Protocol):
+    def read(self) -> str: ...
+
+
+class Output(Protocol):
+    def write(self, text: str) -> None: ...
+
+
+class Draft:
+    def read(self) -> str:
+        return "draft"
+
+    def write(self, text: str) -> None: ...
+
+
+class Note:
+    def read(self) -> str:
+        return "note"
+
+
+class Document:
+    def read(self) -> str:
+        return "contract"
+
+    @liferaft.role("writer")
+    def write(self, text: str) -> None: ...
+
+
+def round_trip(value: object, sent_as: Any, declared: Any) -> object:
+    class Owner:
+        def swap(self, reference: Any) -> Any: ...
+
+    Owner.swap.__annotations__ = {"reference": declared, "return": sent_as}
+    method = Interface.of(Owner).methods["swap"]
+    table = ReferenceTable(make_stub=Mock(), on_release=Mock(), is_server=True)
+    number, _ = table.result_out(method, value)
+    return table.arguments_in(method, (-number,))[0]
+
+
+@pytest.mark.parametrize(
+    ("value", "sent_as", "declared"),
+    [
+        (Document(), Output, Output),
+        (Document(), Input, Document),
+        (Document(), Document, Input),
+        (Draft().write, Callable[[str], None], Callable[[str], Any]),
+    ],
+)
+def test_a_matching_reference_is_the_object(value: object, sent_as: Any, declared: Any) -> None:
+    assert value is round_trip(value, sent_as, declared)
+
+
+@pytest.mark.parametrize(
+    ("value", "sent_as", "declared"),
+    [
+        (Document(), Document, Output),
+        (Document(), Document, Note),
+        (Draft(), Input, Output),
+        (Draft(), Draft, Callable[[str], None]),
+        (Draft().write, Callable[[str], None], Callable[[int], None]),
+        (Document().write, Callable[[str], None], Callable[[str], None]),
+    ],
+)
+def test_any_other_reference_is_refused(value: object, sent_as: Any, declared: Any) -> None:
+    with pytest.raises(InvalidArgument, match="cannot go back to its owner"):
+        round_trip(value, sent_as, declared)
