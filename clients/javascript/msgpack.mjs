@@ -79,12 +79,19 @@ function writeBytes(value, parts) {
   parts.push(head(bytes.length, null, 0xc4, 0xc5, 0xc6), bytes);
 }
 
+/** An array without elements has one byte for each empty row, so that its size bounds its shape. */
+function fillerBytes(shape) {
+  const empty = shape.indexOf(0);
+  return empty > 0 ? shape.slice(0, empty).reduce((product, each) => product * each) : 0;
+}
+
 function writeArray({ element, shape, bytes }, parts) {
   const told = encode([element, shape]);
   const view = new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   const start = Buffer.from([0xc9, 0, 0, 0, 0, ARRAY, told.length >> 8, told.length & 0xff]);
-  start.writeUInt32BE(2 + told.length + view.length, 1);
-  parts.push(start, told, view);
+  const filler = Buffer.alloc(fillerBytes(shape));
+  start.writeUInt32BE(2 + told.length + filler.length + view.length, 1);
+  parts.push(start, told, filler, view);
 }
 
 function number(value) {
@@ -261,11 +268,11 @@ function ndArray(data) {
   const begin = 2 + data.readUInt16BE(0);
   const [element, shape] = decode(data.subarray(2, begin));
   const size = shape.reduce((product, each) => product * each, elementBytes(element));
-  const padding = data.length - begin - size;
+  const padding = data.length - begin - size - fillerBytes(shape);
   if (!(padding >= 0 && padding <= PADDING_MAX)) {
     throw new RangeError("the array's data does not match its shape");
   }
-  return new NdArray(element, shape, data.subarray(begin + padding));
+  return new NdArray(element, shape, data.subarray(data.length - size));
 }
 
 /** How many bytes an element of this type has: "<U3" has three characters, four bytes each. */

@@ -12,6 +12,7 @@ from tests.fuzz import (
     rpc_targets,
     storage_targets,
     stream_targets,
+    value_targets,
 )
 from tests.fuzz.target import Target
 
@@ -20,6 +21,7 @@ TARGETS: dict[str, Target] = {
     for target in (
         *rpc_targets.TARGETS,
         *stream_targets.TARGETS,
+        *value_targets.TARGETS,
         *raft_targets.TARGETS,
         *storage_targets.TARGETS,
         *other_targets.TARGETS,

@@ -155,3 +155,9 @@ test("a declared exception has its traceback and its details", () => {
   const error = errorOf([8, 1, "declared", "SoldOut", "text", "lines", [[]], { notes: ["a"] }]);
   assert.deepEqual([error.traceback, error.details.notes], ["lines", ["a"]]);
 });
+
+test("an array has one byte for each empty row", () => {
+  const array = new NdArray("<f8", [10, 10, 0], Buffer.alloc(0));
+  assert.equal(encodeValue(array).length, 117);
+  assert.deepEqual(decodeValue(encodeValue(array)), array);
+});

@@ -58,6 +58,8 @@ ARRAYS: list[np.ndarray] = [
     np.arange(20)[::2],
     np.array(5.5),
     np.zeros((0, 3)),
+    np.zeros((2, 3, 0)),
+    np.zeros((100_000, 0)),
     np.array([True, False]),
     np.array([1 + 2j]),
     np.array(["2020-01-02"], dtype="M8[D]"),

@@ -12,6 +12,7 @@ import math
 import re
 import sys
 import typing
+from collections.abc import Sequence
 from struct import Struct
 from typing import Any, Final
 
@@ -35,8 +36,10 @@ _EXT_32: Final = 0xC9
 _HEAD: Final = Struct(">BIBH")
 _LENGTH_BYTES: Final = 2
 _decode_description: Final = msgspec.msgpack.Decoder(tuple[str, list[int]]).decode
+# NumPy divides by the number in a unit such as [15m]. If that is 0, or overflows to 0, a comparison
+# ends the process with SIGFPE.
 _ELEMENT: Final = re.compile(
-    r"[<>|=]?(b1|[iu][1248]|f[248]|c(8|16)|[Mm]8(\[\d*[a-zA-Zμ]+\])?|[SU]\d+)"
+    r"[<>|=]?(b1|[iu][1248]|f[248]|c(8|16)|[Mm]8(\[([1-9]\d{0,5})?[a-zA-Zμ]+\])?|[SU]\d+)"
 )
 
 
@@ -71,10 +74,21 @@ def flat_bytes(array: Any) -> memoryview:
             f"an array of {array.dtype} cannot be sent: its elements must be numbers, dates or"
             " strings of fixed length"
         )
+    if not array.size:
+        return memoryview(bytes(_filler_bytes(array.shape)))
     import numpy as np  # noqa: PLC0415 - NumPy is optional
 
     data: memoryview = np.ascontiguousarray(array).reshape(-1).view("u1").data
     return data
+
+
+def _filler_bytes(shape: Sequence[int]) -> int:
+    """Return the size of the data of an array without elements: one byte for each empty row.
+
+    Otherwise a few bytes with the shape (N, 0) would make any loop over the array build N objects.
+    """
+    rows = shape[: shape.index(0)] if 0 in shape else ()
+    return math.prod(rows) if rows else 0
 
 
 def array_head(array: Any, offset: int) -> bytes:
@@ -86,7 +100,8 @@ def array_head(array: Any, offset: int) -> bytes:
     description = msgspec.msgpack.encode((array.dtype.str, array.shape))
     fixed_bytes = _HEAD.size + len(description)
     padding = -(offset + fixed_bytes) % ALIGNMENT
-    size_bytes = _LENGTH_BYTES + len(description) + padding + array.nbytes
+    data_bytes = array.nbytes or _filler_bytes(array.shape)
+    size_bytes = _LENGTH_BYTES + len(description) + padding + data_bytes
     return (
         _HEAD.pack(_EXT_32, size_bytes, EXTENSION, len(description)) + description + bytes(padding)
     )
@@ -141,10 +156,10 @@ def read_array(value: object) -> Any:
 
     dtype = np.dtype(element)
     size_bytes = math.prod(shape) * dtype.itemsize
-    padding = len(rest) - size_bytes
+    padding = len(rest) - (size_bytes or _filler_bytes(shape))
     if not 0 <= padding < ALIGNMENT:
         raise ValueError(f"an array of shape {tuple(shape)} does not have {len(rest)} bytes")
-    array = np.frombuffer(rest[padding:], dtype).reshape(shape)
+    array = np.frombuffer(rest[padding : padding + size_bytes], dtype).reshape(shape)
     if not array.flags.aligned:
         array = array.copy()
         array.flags.writeable = False

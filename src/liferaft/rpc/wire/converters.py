@@ -1029,7 +1029,6 @@ class Untyped(Converter):
     def __init__(self, compiler: "Compiler") -> None:
         super().__init__(Any, compiler)
         self._compiler = compiler
-        self._compiled: dict[type, tuple[Converter, Callable[[bytes], Any]]] = {}
 
     @functools.cached_property
     def _known(self) -> Collection[type]:
@@ -1114,7 +1113,11 @@ class Untyped(Converter):
 
     def _unpack_named(self, name: str, packed: Any) -> Any:
         if name in _CONTAINERS_BY_NAME:
-            return _CONTAINERS_BY_NAME[name](self.unpack(packed))
+            items = self.unpack(packed)
+            # Other iterables, such as a `range` from a codec, can have far more items than bytes.
+            if type(items) not in (list, tuple):
+                raise Mismatch(f"Expected the items of a `{name}`, got `{type(items).__name__}`")
+            return _CONTAINERS_BY_NAME[name](items)
         if name == _NUMPY_SCALAR:
             return arrays.read_array(packed)[()]
         cls = self._class_named(name)
@@ -1133,8 +1136,9 @@ class Untyped(Converter):
         return object if len(found) > 1 else next(iter(found.values()), None)
 
     def _compile(self, cls: type) -> tuple[Converter, Callable[[bytes], Any]]:
-        if cls not in self._compiled:
-            outer = self._compiler
+        outer = self._compiler
+        key = cls, outer.is_stored
+        if key not in outer.named:
             is_by_name = self.is_exact and cls in self._known and cls not in _STANDARD
             compiler = Compiler(
                 is_exact=self.is_exact,
@@ -1144,12 +1148,14 @@ class Untyped(Converter):
                 known=outer.known,
                 may_drop=outer.may_drop,
             )
+            # Otherwise each new path through fields of the type `Any` would compile a class again.
+            compiler.named = outer.named
             codec = _STANDARD_CODECS.get(cls)
             converter = (
                 _call(compiler.compile, cls) if codec is None else _Custom(cls, compiler, codec)
             )
-            self._compiled[cls] = converter, make_decoder(converter.wire_type()).decode
-        return self._compiled[cls]
+            outer.named[key] = converter, make_decoder(converter.wire_type()).decode
+        return outer.named[key]
 
 
 class Opaque:
@@ -1195,6 +1201,8 @@ class Compiler:
         self.may_drop = may_drop
         self.records: dict[Any, Converter] = {}
         self.tagged_structs: dict[tuple[str, str], Any] = {}
+        self.named: dict[tuple[type, bool], tuple[Converter, Callable[[bytes], Any]]] = {}
+        """The converters and decoders for values under `Any`, by class and `is_stored`."""
         self._model: Any = None
         self._aliases: list[Any] = []
 

@@ -7,11 +7,13 @@ imports attrs or pydantic: a program that has such a class has imported its libr
 
 import copy
 import dataclasses
+import datetime as dt
 import enum
 import functools
 import sys
 import typing
 from collections.abc import Callable, Mapping
+from fractions import Fraction
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -502,6 +504,11 @@ def model_field_codec(hint: Any) -> CustomCodec | None:
         return adapter.dump_python(value, mode="json", round_trip=True, warnings=False)
 
     def decode(encoded: Any) -> Any:
+        # `encode` writes no `Decimal`, and no fraction with an exponent. pydantic would compute all
+        # digits of 1e999999999 for them.
+        encoded = msgspec.to_builtins(encoded, builtin_types=(bytes, dt.datetime))
+        if hint is Fraction and isinstance(encoded, str) and "e" in encoded.lower():
+            raise ValueError("Expected a fraction without an exponent, such as 1/3")
         # Look up the enum member first: for `Literal[Color.RED]`, pydantic accepts the member but
         # not its value.
         choices = typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ()

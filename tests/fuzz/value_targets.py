@@ -1,0 +1,87 @@
+"""A fuzz target for the rule that what a value decodes to is bounded by its size."""
+
+import sys
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+import msgspec
+import numpy as np
+from msgspec.msgpack import Ext, encode
+
+from liferaft.rpc.wire import arrays, converters
+from liferaft.rpc.wire.values import ValueCodec
+from tests.fuzz.target import Broken, Target
+
+MANY = 1_000_000
+GROWTH_MAX = 20_000
+"""Bytes of memory for each byte of input. An element of an array can be inside 64 rows."""
+
+NAMES = (
+    *converters._CONTAINERS_BY_NAME,
+    converters._NUMPY_SCALAR,
+    *(cls.__name__ for cls in converters._STANDARD),
+)
+_HINTS = (Any, np.ndarray, dict, *converters._COLLECTIONS, *converters._SCALARS)
+# `Raw` decodes nothing, and `getsizeof` is wrong for it.
+_CODECS = [ValueCodec(hint) for hint in _HINTS if hint not in (msgspec.UnsetType, msgspec.Raw)]
+
+
+def named(name: str, content: object) -> list[object]:
+    return [Ext(converters.TYPE_EXTENSION, name.encode()), content]
+
+
+def array_without_data(element: str, *shape: int) -> Ext:
+    head = encode((element, shape))
+    return Ext(arrays.EXTENSION, len(head).to_bytes(2) + head)
+
+
+CONTENTS = (
+    MANY,
+    f"1e{2 * MANY}",
+    "10.0.0.0/8",
+    b"bytes",
+    [0, MANY, 1],
+    [[], MANY],
+    {"a": MANY},
+    array_without_data("|u1", MANY, 0),
+    array_without_data("|u1", 1000, 1000, 0),
+    array_without_data("|S0", MANY),
+    array_without_data(f"<U{MANY}", 0),
+    named("Decimal", f"1e{2 * MANY}"),
+)
+"""Small values that some constructor takes for a large one."""
+
+
+def run_value(data: bytes) -> None:
+    """Decode the input with each annotation, and visit all parts of the result."""
+    msgspec.msgpack.decode(data, type=msgspec.Raw)  # The decoder of a frame does this first.
+    for codec in _CODECS:
+        try:
+            value = codec.decode(data)
+        except (msgspec.DecodeError, ValueError, TypeError, OverflowError):
+            continue
+        left_bytes = GROWTH_MAX * len(data)
+        for part in _parts(value):
+            left_bytes -= sys.getsizeof(part)
+            if left_bytes < 0:
+                raise Broken(f"as {codec.hint}, {len(data)} bytes decode to too much")
+
+
+def _parts(value: object) -> Iterable[object]:
+    yield value
+    if isinstance(value, np.ndarray) and value.ndim < 2:
+        return
+    if isinstance(value, Collection) and not isinstance(value, str):
+        for item in value.items() if isinstance(value, Mapping) else value:
+            yield from _parts(item)
+
+
+def value_examples() -> Iterable[bytes]:
+    """Return each content alone, and after each name that `Any` knows."""
+    for content in CONTENTS:
+        yield encode(content)
+        for name in NAMES:
+            yield encode(named(name, content))
+
+
+TARGETS = (Target("values", run_value, (msgspec.DecodeError, RecursionError), value_examples),)

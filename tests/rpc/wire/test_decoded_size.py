@@ -1,0 +1,65 @@
+"""What a value decodes to is bounded by its size. The fuzz target `values` tries all names."""
+
+from collections import deque
+from fractions import Fraction
+from typing import Any
+from unittest.mock import Mock
+
+import msgspec
+import numpy as np
+import pydantic
+import pytest
+from msgspec.msgpack import encode
+
+from liferaft.rpc.wire import converters
+from liferaft.rpc.wire.converters import Mismatch
+from liferaft.rpc.wire.custom import CODECS, CustomCodec
+from liferaft.rpc.wire.values import ValueCodec
+from tests.fuzz.value_targets import array_without_data, named
+
+
+class Numbers(pydantic.BaseModel):
+    share: Fraction = Fraction(0)
+    recent: deque[int] = deque()
+
+
+class Box(msgspec.Struct):
+    content: Any
+
+
+@pytest.mark.parametrize("hint", [Any, np.ndarray])
+def test_an_array_with_more_rows_than_bytes_is_refused(hint: Any) -> None:
+    with pytest.raises((Mismatch, msgspec.ValidationError), match="does not have 0 bytes"):
+        ValueCodec(hint).decode(encode(array_without_data("|u1", 1000, 0)))
+
+
+@pytest.mark.parametrize("element", ["<m8[0s]", "<M8[00s]", "<m8[4294967296s]"])
+def test_a_unit_of_time_by_which_numpy_cannot_divide_is_refused(element: str) -> None:
+    with pytest.raises(Mismatch, match="not a supported element type"):
+        ValueCodec(Any).decode(encode(array_without_data(element, 0)))
+
+
+def test_a_container_is_not_built_from_another_iterable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(CODECS, range, CustomCodec(range, len, range))
+
+    with pytest.raises(Mismatch, match="Expected the items of a `set`, got `range`"):
+        ValueCodec(Any).decode(encode(named("set", named("range", 1000))))
+
+
+@pytest.mark.parametrize("fields", [{"share": "1E999"}, {"recent": [named("Decimal", "1e999")]}])
+def test_a_model_does_not_expand_an_exponent(fields: dict[str, Any]) -> None:
+    codec = ValueCodec(Numbers)
+    valid = {"share": "1/3", "recent": [1]}
+    assert Fraction(1, 3) == codec.decode(encode(valid)).share
+
+    with pytest.raises(Mismatch):
+        codec.decode(encode(valid | fields))
+
+
+def test_deeper_values_compile_no_further_classes(monkeypatch: pytest.MonkeyPatch) -> None:
+    codec = ValueCodec(Any, [Box])
+    twice = named("Box", {"content": named("Box", {"content": 1})})
+    codec.decode(encode(twice))
+    monkeypatch.setattr(converters, "make_decoder", Mock(side_effect=AssertionError))
+
+    assert Box(Box(Box(1))) == codec.decode(encode(named("Box", {"content": twice})))
