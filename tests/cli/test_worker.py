@@ -181,6 +181,18 @@ def test_a_killed_process_is_replaced_and_all_end_with_a_killed_parent(site: Sit
     site.wait(lambda: not any(map(is_alive, site.registered())))
 
 
+def test_the_subprocess_of_a_killed_process_ends(site: Site) -> None:
+    site.worker("--processes=1")
+    site.begin("run_program")
+    (program,) = site.attempts("run_program")
+
+    try:
+        os.kill(os.getpgid(program), signal.SIGKILL)  # only the leader, which is the worker
+        site.wait(lambda: not is_alive(program))
+    finally:
+        (site.directory / "run_program.end").touch()
+
+
 def test_sigterm_to_the_parent_and_its_process_counts_once(site: Site) -> None:
     parent = site.worker("--processes=1")
     site.begin("ahold")

@@ -5,6 +5,7 @@ A method appends its process id to the file KEY.began, and runs until the file K
 
 import asyncio
 import os
+import subprocess
 import time
 from pathlib import Path
 
@@ -41,6 +42,10 @@ class Bench:
         while not _may_end():  # noqa: ASYNC110 - another process makes the file
             await asyncio.sleep(0.01)
         self.count += 1
+
+    def run_program(self) -> None:
+        script = "echo $$ >> run_program.began; until [ -e run_program.end ]; do sleep 0.1; done"
+        subprocess.run(["/bin/sh", "-c", script], check=True)
 
     async def block_loop(self) -> None:
         self.hold()

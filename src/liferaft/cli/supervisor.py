@@ -20,7 +20,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.reloading import changed_files
 from liferaft.node.child import ChildProcess, take_stdin
 from liferaft.recipes.helpers.worker import TERMINATED
-from liferaft.system.operating_system import exit_with_descendants, on_signal
+from liferaft.system.operating_system import exit_with_descendants, kill_process_group, on_signal
 
 RESTART_PAUSE: Final = 0.5
 """Seconds before the next start, so that a process that fails at once does not occupy a core."""
@@ -98,6 +98,8 @@ class Supervisor:
             child = ChildProcess(self._command)
             self._children.append(child)
             status = await child.wait()
+            # A program that a method has started must not overlap with the method's repetition.
+            kill_process_group(child.pid)
             self._children.remove(child)
             is_misconfigured = status in (ExitStatus.USAGE, ExitStatus.REFUSED)
             if self._is_draining.is_set():

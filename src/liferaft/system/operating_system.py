@@ -387,6 +387,14 @@ def kill_process(pid: int) -> None:
         os.kill(pid, signal.SIGKILL)
 
 
+def kill_process_group(group: int) -> None:
+    """End the remaining processes of a group at once. On Windows, they continue."""
+    if sys.platform != "win32":
+        # The group is empty, or has only processes of other users, or on macOS only zombies.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(group, signal.SIGKILL)
+
+
 def _kill_descendants() -> None:
     # Pause them first. Otherwise the end of one lets its parent continue, and start another.
     paused: list[int] = []
