@@ -196,7 +196,7 @@ def test_data_without_an_entry_for_it_is_dropped(caplog: pytest.LogCaptureFixtur
 def notify(arguments: bytes) -> None:
     call = Notify(PEER_OBJECT, "deliver", msgspec.Raw(arguments))
     mailbox = mock.Mock(deliver=lambda cluster, envelope, data=b"": None)
-    MailboxDispatcher(mailbox).notify(call, mock.Mock(roles=frozenset({"peer"})))
+    MailboxDispatcher(mailbox).notify(call, mock.Mock(roles=frozenset({"peer"})), len(arguments))
 
 
 @pytest.mark.parametrize(("role", "deliveries"), [("peer", 1), ("admin", 0)])
@@ -209,7 +209,9 @@ async def test_only_a_sender_with_the_role_peer_delivers_messages(
     arguments = msgspec.Raw(msgspec.msgpack.encode(("blue", envelope, b"")))
 
     MailboxDispatcher(mailbox).notify(
-        Notify(PEER_OBJECT, "deliver", arguments), mock.Mock(roles=frozenset({role}))
+        Notify(PEER_OBJECT, "deliver", arguments),
+        mock.Mock(roles=frozenset({role})),
+        len(arguments),
     )
 
     assert deliveries == len(receiver.received)

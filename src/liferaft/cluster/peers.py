@@ -350,7 +350,7 @@ class MailboxDispatcher(ObjectDispatcher):
         self._signature = self.interface.methods["deliver"]
 
     @override
-    def notify(self, notification: Notify, sender: Sender) -> None:
+    def notify(self, notification: Notify, sender: Sender, size_bytes: int) -> None:
         if notification.method == "deliver" and is_allowed(self._signature.roles, sender.roles):
             try:
                 arguments = _decode_arguments(notification.arguments)
@@ -359,7 +359,7 @@ class MailboxDispatcher(ObjectDispatcher):
             else:
                 self._mailbox.deliver(*arguments)
         else:
-            super().notify(notification, sender)  # This logs why the call is dropped.
+            super().notify(notification, sender, size_bytes)  # This logs why the call is dropped.
 
 
 class Peers:

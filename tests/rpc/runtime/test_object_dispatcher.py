@@ -52,6 +52,7 @@ class FakeRequest:
         self.call = Call(number, acked_below, "Counter", method, None, raw)
         self.session = session
         self.peer = "somebody"
+        self.protocol: Any = None
         self.roles = EVERYTHING
         self.frame = encode(self.call)
         self.frame_bytes_max = FRAME_BYTES_MAX

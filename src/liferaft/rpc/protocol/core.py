@@ -96,6 +96,7 @@ class RpcProtocol:
         frame_bytes_max: the size limit of a reply.
         in_flight_max: the limit for unanswered calls of the peer.
         redirect_reason: returns the text of a `Redirect` that names no address.
+        may_still_call: see `dispatch.Sender`.
     """
 
     def __init__(
@@ -112,14 +113,17 @@ class RpcProtocol:
         in_flight_max: float = math.inf,
         redirect_reason: Callable[[], str] = str,
         flush: Callable[[], None] = lambda: None,
+        may_still_call: Callable[[Roles], bool] = lambda _: True,
     ) -> None:
         self.peer: Final = peer
         self.session: bytes | None = None
         self.roles: Roles = EVERYTHING
+        self.may_still_call: Final = may_still_call
         self.frame_bytes_max = frame_bytes_max
         self.send = send
         self.flush: Final = flush
         self.in_flight: Final[dict[int, None]] = {}
+        self.one_way_count = 0
         # Maps the number of each waiting query of the peer to the function that drops the query.
         self.waiting: Final[dict[int, Callable[[], None]]] = {}
         self.is_closed = False
@@ -160,6 +164,11 @@ class RpcProtocol:
         """Whether frames wait in the connection, so that a copy of one would only delay them."""
         return self.is_sending_paused or self._clock() - self._in_transit_at < CONGESTED_FOR
 
+    @property
+    def is_at_limit(self) -> bool:
+        """See `dispatch.Sender`."""
+        return len(self.in_flight) + self.one_way_count >= self._in_flight_max
+
     def report_slow_frame(self) -> None:
         """Tell the peer that one of its frames is still arriving."""
         self._in_transit_at = self._clock()
@@ -183,7 +192,7 @@ class RpcProtocol:
                 elif type(frame) is wire.Reply:
                     self._on_reply(frame, now)
                 elif type(frame) is wire.Notify:
-                    self._notify(frame)
+                    self._notify(frame, len(data))
                 elif _SENT_ONLY_BY.get(type(frame)) is self._side:
                     sender = "server" if self._side is Side.CLIENT else "client"
                     raise ProtocolError(f"a {sender} does not send {type(frame).__name__}")
@@ -279,11 +288,11 @@ class RpcProtocol:
             dispatcher.dispatch(request)
             self._flush_batches()
 
-    def _notify(self, frame: wire.Notify) -> None:
+    def _notify(self, frame: wire.Notify, size_bytes: int) -> None:
         called = self.bound.get(frame.object) or self._owner_of(frame.object)
         for dispatcher in self.session_dispatchers:
             if dispatcher is called:
-                dispatcher.notify(frame, self)
+                dispatcher.notify(frame, self, size_bytes)
 
     def _owner_of(self, name: str) -> Dispatcher | None:
         """Return the dispatcher of a referenced object, whose name is "object#number"."""

@@ -38,6 +38,16 @@ RETRY_AFTER: Final = 0.1
 class Sender(Protocol):
     """The client at the other end of a connection."""
 
+    one_way_count: int
+    """The connection's one-way calls that wait or run. Dispatchers keep this number."""
+
+    @property
+    def is_at_limit(self) -> bool:
+        """Whether the connection has too many calls in flight for another one-way call."""
+
+    def may_still_call(self, needed: Roles, /) -> bool:
+        """Check the client's credentials again, even if its connection is closed."""
+
     @property
     def session(self) -> bytes | None:
         """The client's session, 16 bytes; None before the handshake."""
@@ -62,6 +72,10 @@ class Request(Protocol):
     @property
     def session(self) -> bytes:
         """The client's session, 16 bytes."""
+
+    @property
+    def protocol(self) -> Sender:
+        """The conversation in which the call arrived."""
 
     @property
     def call(self) -> Call:
@@ -204,8 +218,8 @@ class SessionDispatcher(Dispatcher, Protocol):
     Only a `SessionDispatcher` supports one-way calls, cancellation, streams and callbacks.
     """
 
-    def notify(self, notification: Notify, sender: Sender) -> None:
-        """Execute a one-way call."""
+    def notify(self, notification: Notify, sender: Sender, size_bytes: int) -> None:
+        """Execute a one-way call whose frame has `size_bytes`, or drop it and log the reason."""
 
     def cancel(self, session: bytes, number: int) -> None:
         """Cancel a call, because the client no longer waits for it."""

@@ -278,6 +278,9 @@ class Server:
         self.end_loan()
         for served in list(self._transports):
             served.check_access()
+        for name, dispatcher in self.dispatchers.items():
+            if isinstance(dispatcher, ObjectDispatcher) and name not in self.public_names:
+                dispatcher.drop_calls_without_access()
 
     def _respect_descriptors(self) -> None:
         """Reduce the number of connections to what the limit of open files allows."""
@@ -573,6 +576,7 @@ class ServedConnection:
             frame_bytes_max=server.frame_bytes_max,
             in_flight_max=server.limits.in_flight_max,
             redirect_reason=server.redirect_reason,
+            may_still_call=self._may_still_call,
         )
         self.follows_members = False
         """Whether the client has bound a replicated object, and so may move to any node."""
@@ -722,6 +726,10 @@ class ServedConnection:
             self.end("the client's access has changed", is_final=False)
             # A client that reads nothing could delay the close, and its queries would stay.
             self._server.loop.call_later(REJECT_WITHIN, self.transport.abort)
+
+    def _may_still_call(self, needed: Roles) -> bool:
+        roles, refusal = self._access()
+        return not refusal and is_allowed(needed, roles)
 
     def _access(self) -> tuple[Roles, str]:
         """Return the client's roles, and the reason if it is refused."""
