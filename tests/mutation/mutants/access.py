@@ -29,6 +29,31 @@ MUTANTS = (
         test="test_a_change_of_the_token_file_applies_to_new_and_open_connections",
     ),
     Mutant(
+        "keep_waiting_calls_without_access",
+        Edit("Server._check_clients", "dispatcher.drop_calls_without_access()", "pass"),
+        test="test_the_waiting_calls_of_a_client_that_has_left_end_with_its_token",
+    ),
+    Mutant(
+        "keep_waiting_calls_without_their_role",
+        Edit("ServedConnection._may_still_call", "is_allowed(needed, roles)", "True"),
+        test="test_the_loss_of_a_role_drops_the_waiting_calls_that_need_it",
+    ),
+    Mutant(
+        "accept_one_way_calls_of_any_method",
+        Edit("ObjectDispatcher._execute_one_way", "not signature.is_oneway", "False"),
+        test="test_only_a_one_way_method_accepts_a_one_way_call",
+    ),
+    Mutant(
+        "accept_one_way_calls_of_a_full_connection",
+        Edit("ObjectDispatcher._execute_one_way", "sender.is_at_limit", "False"),
+        test="test_one_way_calls_beyond_a_limit_are_dropped_until_there_is_room",
+    ),
+    Mutant(
+        "accept_one_way_calls_for_a_full_object",
+        Edit("ObjectDispatcher._execute_one_way", "self._is_too_full_for(size_bytes)", "False"),
+        test="test_one_way_calls_beyond_a_limit_are_dropped_until_there_is_room",
+    ),
+    Mutant(
         "accept_the_token_of_a_second_hello",
         Edit("ServedConnection._hello", "self._protocol.session is None", "True"),
         test="test_a_second_hello_does_not_save_a_connection_whose_token_is_dropped",
