@@ -65,4 +65,9 @@ MUTANTS = (
         Edit("ReplicatedDispatcher.dispatch", 'self._driver.core.role == "leader"', "True"),
         test="test_a_former_leader_redirects_a_poll",
     ),
+    Mutant(
+        "answer_stale_reads_from_an_empty_state",
+        Edit("ReadOnlyDispatcher._has_usable_state", "driver.applied_index > 0", "True"),
+        test="test_a_node_that_has_applied_nothing_of_its_log_refuses_stale_reads",
+    ),
 )
