@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import liferaft
 from liferaft import AsyncMonitor
@@ -20,6 +21,7 @@ from liferaft.rpc.transport import names
 from liferaft.rpc.transport.tls import Credentials
 from tests.admin.reports import follower
 from tests.certificates import Files
+from tests.cluster.harness import NodeCluster
 
 
 class Source:
@@ -183,3 +185,33 @@ async def test_a_leader_of_another_cluster_at_the_address_of_a_member_is_ignored
 
             assert ("n1", "n1:7400") == (found.leader, monitor.leader_address)
             assert "another node answers at n3:7400" == found.unreachable["n3"].cause
+
+
+@pytest.mark.looptime(noop_cycles=0)
+@pytest.mark.parametrize(
+    ("second", "health", "clusters"),
+    [
+        ("red", "degraded", [["blue at n1:7400", "red at n2:7400"]]),
+        ("blue", "healthy", []),
+        ("", "healthy", []),
+    ],
+)
+async def test_addresses_of_different_clusters_are_a_problem(
+    monkeypatch: pytest.MonkeyPatch, second: str, health: str, clusters: list[list[str]]
+) -> None:
+    cluster = NodeCluster(1)
+    await cluster.start()
+    await cluster.write(1)
+    alone = replace(cluster.nodes["n1"].status(), cluster_id="blue")
+    await cluster.stop()
+    other = follower("n2", cluster_id=second, current_term=0, members=())
+
+    async def ask(_: AsyncMonitor, address: str, seconds: float) -> NodeStatus:
+        return other if address == "n2:7400" else alone
+
+    monkeypatch.setattr(AsyncMonitor, "_ask", ask)
+    async with AsyncMonitor("n1:7400,n2:7400") as monitor:
+        found = await monitor.status()
+
+    assert health == found.health
+    assert clusters == [each.facts["clusters"] for each in found.problems]

@@ -121,6 +121,20 @@ def summarize(
     )
 
 
+def with_other_clusters(found: ClusterStatus, given: Mapping[str, object]) -> ClusterStatus:
+    """Add a problem if the answers from the client's addresses name more than one cluster."""
+    addresses: dict[str, list[str]] = {}
+    for address, answer in given.items():
+        if isinstance(answer, NodeStatus) and answer.cluster_id:
+            addresses.setdefault(answer.cluster_id, []).append(address)
+    if len(addresses) <= 1:
+        return found
+    clusters = [f"{cluster} at {','.join(at)}" for cluster, at in addresses.items()]
+    problem = ProblemKind.DIFFERENT_CLUSTERS.of(clusters=clusters)
+    health = "degraded" if found.health == "healthy" else found.health
+    return replace(found, health=health, problems=[problem, *found.problems])
+
+
 def _first_about(node: str, problems: Sequence[Problem]) -> Problem | None:
     return next((each for each in problems if each.node == node), None)
 

@@ -8,7 +8,7 @@ from collections import Counter
 from contextlib import closing
 from typing import Final, Self
 
-from liferaft.admin.health import ClusterStatus, most_current, summarize
+from liferaft.admin.health import ClusterStatus, most_current, summarize, with_other_clusters
 from liferaft.admin.node_connection import NodeConnection
 from liferaft.client.client import Client
 from liferaft.cluster.status.problems import ProblemKind
@@ -126,7 +126,7 @@ class AsyncMonitor:
         }
         found = summarize(list(reports.values()), self._members, unreachable)
         self.leader_address = names.get(found.leader or "", "")
-        return found
+        return with_other_clusters(found, {at: answers[at] for at in self._given})
 
     async def wait_leader(self) -> ClusterStatus:
         """Return the status as soon as it has a leader, or else after the client's timeout."""

@@ -18,4 +18,9 @@ MUTANTS = (
         Edit("_lagging_members", "member.node_id in explained", "False"),
         test="test_a_full_disk_is_named_after_an_election",
     ),
+    Mutant(
+        "overlook_different_clusters",
+        Edit("with_other_clusters", "len(addresses) <= 1", "True"),
+        test="test_addresses_of_different_clusters_are_a_problem",
+    ),
 )

@@ -207,6 +207,12 @@ class ProblemKind(Enum):
         "if it has failed, a majority elects another leader within seconds",
         "no-leader",
     )
+    DIFFERENT_CLUSTERS = _Wording(
+        "the addresses belong to different clusters: {clusters:; }",
+        "give clients the addresses of only one cluster, or their writes may go to either. If they"
+        " should be one cluster, compare their data before you choose the one to keep",
+        "different-clusters",
+    )
 
     def of(self, node: NodeId = "", /, *, cause: str = "", **facts: Fact) -> Problem:
         """Return a problem of this kind. `cause` is the message of an error, if there is one."""
