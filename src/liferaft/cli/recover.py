@@ -74,8 +74,8 @@ def _report(survivor: Survivor, cluster: str, missing: int, *, is_done: bool) ->
     if is_done:
         return (
             f"{found}The node is now the only voter of cluster {cluster}. Start it with --cluster"
-            f" {cluster}, and add other nodes, with empty data directories, with `liferaft member"
-            " add`."
+            f" {cluster} and without --join, and add other nodes, with empty data directories, with"
+            " `liferaft member add`."
         )
     return (
         f"{found}Nothing was changed. With --yes the node becomes the only voter of cluster"

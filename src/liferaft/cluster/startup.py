@@ -20,7 +20,8 @@ from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.peers import PeerConnections
 from liferaft.cluster.status.events import EventLog
-from liferaft.errors import DiskFailed, StorageError
+from liferaft.errors import ConfigurationError, DiskFailed, StorageError
+from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.log import LogSummary
 from liferaft.raft.types import Configuration, NodeId, Snapshot
@@ -103,7 +104,7 @@ async def recover_node(
     `parts` closes the opened files, also if this function raises. `level` is the feature level of
     this program. Raises `DataDirectoryError` or `DamagedLog` if the directory cannot be used,
     `Removed` if the node was removed, and `ConfigurationError` if the cluster uses features that
-    this program does not have.
+    this program does not have, or if `--join` cannot have an effect.
     """
     own = config.node_id
     directory = await open_directory(
@@ -140,6 +141,8 @@ async def recover_node(
         table.joined(directory.founding)
 
     core = _make_core(config, directory.founding, recovered, store.newest, random)
+    if config.is_joining:
+        _check_can_join(config, directory, core.configuration)
     store.check_nothing_lost(core.state.log.has)
     if store.newest is not None:
         try:
@@ -153,6 +156,27 @@ async def recover_node(
     peers_before = await _recover_addresses(config, disk, table, dict(core.configuration.addresses))
     table.check_level(core.configuration, config.cluster_name)
     return RecoveredNode(directory, store, wal, core, table, first, peers_before)
+
+
+def _check_can_join(config: NodeConfig, directory: DataDirectory, latest: Configuration) -> None:
+    """Refuse `--join` on a node that has founded a cluster alone, and is still its only member.
+
+    The node would elect itself, and acknowledge writes that the cluster of its peers never gets.
+    The peers are not asked, because they may be down.
+    """
+    own = config.node_id
+    founding = directory.founding
+    if founding is None or set(founding.disks) != {own} or set(members(latest)) != {own}:
+        return
+    # `--peers` may still name former members of this cluster.
+    others = ", ".join(sorted(set(config.peers) - {own, *latest.retired}))
+    if others:
+        raise ConfigurationError(
+            f"node {own} cannot join {others}: {config.data} holds cluster {founding.cluster},"
+            f" which {own} has founded alone, and two clusters cannot be merged. The node did not"
+            " start, and nothing was deleted. To join without this data, start it with a new"
+            " --data. To continue its own cluster, start it without --join"
+        )
 
 
 def _make_core(

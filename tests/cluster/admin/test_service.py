@@ -177,7 +177,7 @@ ELSEWHERE = "10.0.0.9:7404"
         ),
         (
             {ADDRESSES["d"]: status("d", members=voters("de"), cluster_id="blue-2")},
-            r"is a member of another cluster \(d, e\), which needs its data",
+            r"is a member of another cluster \(d, e\)\. Correct the address",
         ),
         (
             {ADDRESSES["d"]: status("d", address=ELSEWHERE)},

@@ -242,6 +242,8 @@ async def test_an_address_of_another_cluster_in_peers_is_logged(
 
     (line,) = [r.getMessage() for r in caplog.records if "--peers" in r.getMessage()]
     assert "which belongs to another cluster" in line
+    assert "empty" not in line
+    assert "member add" not in line
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.errors import ConfigurationError
 from liferaft.rpc.server.access import add_token
 from tests.cluster.harness import NodeCluster
 
@@ -88,3 +89,67 @@ async def test_a_node_without_the_token_that_another_requires(
     for node_id in ("n1", "n2"):
         lines = [line for line in caplog.messages if line.startswith(f"node {node_id}")]
         assert 1 == sum("n3 at memory:n3" in line and "token" in line for line in lines)
+
+
+async def ran_alone() -> NodeCluster:
+    cluster = NodeCluster(1)
+    await cluster.start()
+    await cluster.write(1)
+    await cluster.stop()
+    return cluster
+
+
+async def test_join_ends_a_node_that_ran_alone_and_keeps_its_data() -> None:
+    cluster = await ran_alone()
+    before = cluster.machines["n1"].lines
+    cluster.given["n1"]["n2"] = "memory:n2"
+
+    with pytest.raises(ConfigurationError, match=r"n1 cannot join n2: .* without --join"):
+        await cluster.start(is_joining=True)
+
+    await cluster.start()
+    await cluster.write(1)
+    await cluster.stop()
+    assert before == cluster.machines["n1"].lines[:-1]
+
+
+async def test_join_without_other_peers_restarts_a_node_that_ran_alone() -> None:
+    cluster = await ran_alone()
+    await cluster.start(is_joining=True)
+    await cluster.write(1)
+    await cluster.stop()
+
+
+async def grown() -> NodeCluster:
+    """Return a cluster that n1 has founded alone, and that n2 has joined."""
+    cluster = NodeCluster(2)
+    cluster.given["n1"] = {"n1": "memory:n1"}
+    await cluster.start("n1")
+    await cluster.start("n2", is_joining=True)
+    await cluster.write(1)
+    async with cluster.nodes["n1"].reach_admin("memory:n1") as admin:
+        await admin.add("n2", "memory:n2", is_learner=False, replaces="")
+    await asyncio.sleep(5)
+    cluster.given["n1"] = dict(cluster.peers)
+    return cluster
+
+
+async def test_join_restarts_a_founder_that_has_other_members() -> None:
+    cluster = await grown()
+    await cluster.stop()
+    await cluster.start(is_joining=True)
+    await cluster.write(1)
+    await cluster.stop()
+
+
+@pytest.mark.parametrize(("last", "removed"), [("n1", "n2"), ("n2", "n1")])
+async def test_join_restarts_the_last_member_of_a_larger_cluster(last: str, removed: str) -> None:
+    cluster = await grown()
+    async with cluster.nodes[last].reach_admin("memory:n1") as admin:
+        await admin.remove(removed, is_forced=False)
+    await asyncio.sleep(5)
+    await cluster.stop()
+    cluster.given["n2"]["n3"] = "memory:n3"
+    await cluster.start(last, is_joining=True)
+    await cluster.write(1)
+    await cluster.stop()

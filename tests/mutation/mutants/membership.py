@@ -318,4 +318,24 @@ MUTANTS = (
         Edit("MemberTable.check_level", "configuration.level > self.own.level", "False"),
         simulation={"changes": "all"},
     ),
+    Mutant(
+        "ignore_join_after_running_alone",
+        Edit("recover_node", "config.is_joining", "False"),
+        test="test_join_ends_a_node_that_ran_alone_and_keeps_its_data",
+    ),
+    Mutant(
+        "refuse_join_on_a_founder_with_members",
+        Edit("_check_can_join", "set(members(latest)) != {own}", "False"),
+        test="test_join_restarts_a_founder_that_has_other_members",
+    ),
+    Mutant(
+        "refuse_join_on_a_node_that_was_added",
+        Edit("_check_can_join", "set(founding.disks) != {own}", "False"),
+        test="test_join_restarts_the_last_member_of_a_larger_cluster",
+    ),
+    Mutant(
+        "refuse_join_with_former_members",
+        Edit("_check_can_join", "latest.retired", "()"),
+        test="test_join_restarts_the_last_member_of_a_larger_cluster",
+    ),
 )

@@ -67,9 +67,10 @@ class PeersOptionCheck:
             if other:
                 _log.warning(
                     "node %s: --peers names %s at %s, which belongs to another cluster, %s, and not"
-                    " to %s: correct its address. To let that node join this cluster, start it with"
-                    " --join and an empty data directory, and run: liferaft member add %s %s %s",
-                    *(self._node_id, node, address, other, self._cluster(), own, node, address),
+                    " to %s: correct its address. If they should be one cluster, compare their"
+                    " data before you choose the one to keep"
+                    " (docs/guides/operations/troubleshooting.md, Different clusters)",
+                    *(self._node_id, node, address, other, self._cluster()),
                 )
             else:
                 _log.warning(
