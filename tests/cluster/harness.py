@@ -84,6 +84,9 @@ class ListMachine:
     def digest(self) -> str:
         return repr(self.lines)
 
+    def is_storable(self) -> bool:
+        return True
+
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         for line in self.lines:
             yield "lines", line

@@ -10,6 +10,7 @@ import signal
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,8 +24,8 @@ from liferaft.cluster.divergence import (
     REPORTED_FOR,
     VERDICT_PAUSE_MAX,
     Verdict,
+    combined_digest,
     differing_parts,
-    digested,
 )
 from liferaft.cluster.engine.pending import Proposal
 from liferaft.errors import ChangeRefused, ConfigurationError, DiskFailed, LiferaftError, Refused
@@ -367,12 +368,12 @@ async def test_a_hanging_digest_is_killed(monkeypatch: pytest.MonkeyPatch) -> No
     disk._stall_timeout = 0.02
     monkeypatch.setattr(signal, "setitimer", lambda *_: None)  # only the parent ends the child
     with pytest.raises(DiskFailed, match="made no progress"):
-        await disk.write_in_background(digested(hanging()), b"".join)
+        await disk.write_in_background([], lambda _: combined_digest(hanging()).encode())
 
 
-def test_each_piece_of_a_comparison_counts_as_progress() -> None:
+def test_each_piece_of_a_comparison_counts_as_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the comparison of a large state would be killed."""
-    pieces = iter([("Book.lines", b"first"), ("Book.lines", b"second")])
-    next(digested(pieces))
+    monkeypatch.setattr(divergence, "report_progress", report := Mock())
+    combined_digest([("Book.lines", b"first"), ("Book.lines", b"second")])
 
-    assert [("Book.lines", b"second")] == list(pieces)
+    assert 2 == report.call_count

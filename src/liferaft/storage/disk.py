@@ -165,8 +165,8 @@ class Disk(Protocol):
         """Call `write(chunks)` in the background, with the chunks as they are at this moment.
 
         The chunks may be generated from a state that changes as soon as this method has returned.
-        Awaiting the result raises the `OSError` that `write` raised. Any other exception may arrive
-        as a `DiskFailed` with its text.
+        Awaiting the result raises the `OSError` or `ConfigurationError` that `write` raised. Any
+        other exception may arrive as a `DiskFailed` with its text.
         """
         return self.run(partial(write, list(chunks)))
 

@@ -39,7 +39,7 @@ from weakref import WeakSet
 
 import msgspec
 
-from liferaft.errors import DiskFailed
+from liferaft.errors import ConfigurationError, DiskFailed
 from liferaft.system.operating_system import close_descriptors_from, without_fork_warning
 
 _log = logging.getLogger("liferaft.storage")
@@ -78,6 +78,7 @@ class _Outcome(msgspec.Struct, frozen=True):
     result: bytes = b""
     problem: str = ""
     errno: int = 0
+    is_configuration_error: bool = False
 
 
 class Progress:
@@ -129,10 +130,13 @@ def report_progress() -> None:
 def run_forked(work: Callable[[], bytes], progress: Progress | None = None) -> Awaitable[bytes]:
     """Start `work` in a forked child and return an awaitable of its result.
 
-    Awaiting the result raises `OSError` if a system call failed in the child, and `DiskFailed` for
-    any other exception. Cancelling the awaitable kills the child. `work` must not use the event
-    loop, nor a lock that another thread may hold: only the thread that forks exists in the child,
-    so the lock would never be released.
+    Awaiting the result raises `OSError` if a system call failed in the child, `ConfigurationError`
+    if `work` raised it, as for a state that cannot be stored, and `DiskFailed` for any other
+    exception.
+
+    Cancelling the awaitable kills the child. `work` must not use the event loop, nor a lock that
+    another thread may hold: only the thread that forks exists in the child, so the lock would never
+    be released.
 
     If `work` reports no `progress` within the timeout, the child is killed, and awaiting the result
     raises `DiskFailed`.
@@ -173,6 +177,8 @@ def _run_in_child(
             outcome = _Outcome(work())
         except OSError as error:
             outcome = _Outcome(problem=error.strerror or str(error), errno=error.errno or 0)
+        except ConfigurationError as error:
+            outcome = _Outcome(problem=str(error), is_configuration_error=True)
         except BaseException as error:  # noqa: BLE001 - the parent raises it
             outcome = _Outcome(problem=f"{type(error).__name__}: {error}")
         if os.getppid() == parent:
@@ -304,6 +310,8 @@ class _Child:
             return
         if outcome.errno:
             self.result.set_exception(OSError(outcome.errno, outcome.problem))
+        elif outcome.is_configuration_error:
+            self.result.set_exception(ConfigurationError(outcome.problem))
         elif outcome.problem:
             problem = f"the forked process failed: {outcome.problem}"
             self.result.set_exception(DiskFailed(problem))

@@ -388,7 +388,7 @@ class Snapshots:
         # Try again later. A failed snapshot loses no data; the log only keeps growing.
         self._log_bytes_at_last = 0  # the next attempt must not wait for the log to grow again
         self._take_after = self._loop.time() + TAKE_AGAIN_AFTER
-        self._event_log.snapshot_failed(error, TAKE_AGAIN_AFTER)
+        self._event_log.snapshot_failed(error)
 
     # Fetching and restoring a snapshot.
 

@@ -109,10 +109,7 @@ class EventKind(Enum):
     )
     SNAPSHOT_FAILED = (
         logging.ERROR,
-        (
-            "no snapshot could be taken: {reason}. Nothing is lost, but the log grows; the next"
-            " attempt follows in {again_after:g} s"
-        ),
+        "no snapshot could be taken: {reason}. Nothing is lost, but the log grows meanwhile",
     )
     SNAPSHOT_FETCHED = (
         logging.INFO,
@@ -439,10 +436,10 @@ class EventLog:
         self.snapshot_failure = ""
         self.note(EventKind.SNAPSHOT_TAKEN, **_snapshot_facts(snapshot), seconds=seconds)
 
-    def snapshot_failed(self, error: BaseException, again_after: float) -> None:
+    def snapshot_failed(self, error: BaseException) -> None:
         """Log that no snapshot could be taken."""
         self.snapshot_failure = str(error) or type(error).__name__
-        self.note(EventKind.SNAPSHOT_FAILED, reason=self.snapshot_failure, again_after=again_after)
+        self.note(EventKind.SNAPSHOT_FAILED, reason=self.snapshot_failure)
 
     def snapshot_fetched(self, snapshot: Snapshot, source: NodeId, seconds: float) -> None:
         """Log a snapshot that this node fetched from `source`."""
