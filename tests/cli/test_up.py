@@ -145,3 +145,31 @@ def test_up_offers_a_reset_if_the_class_was_edited_after_a_crash(tmp_path: Path)
 
     assert (2, "") == (answer.returncode, answer.stdout)
     assert re.search("crashed holds calls .*Shop was edited.* add --reset", answer.stderr)
+
+
+def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) -> None:
+    up, file = Up(tmp_path), tmp_path / "shop.py"
+    file.write_text(
+        "class Shop:\n"
+        "    def __init__(self) -> None:\n"
+        "        self.rows: list[list[int]] = [[]]\n"
+        "    def add(self) -> int:\n"
+        "        self.rows.append(self.rows[0])\n"
+        "        return len(self.rows)\n"
+    )
+    command = (*LIFERAFT, "up", "shop:Shop")
+    with running(*command, stderr=subprocess.STDOUT, env=up.env, cwd=tmp_path) as process:
+        lines = iter(output_of(process))
+        assert next(lines).startswith("The cluster is ready at")
+        assert "2\n" == up.run("call", "add").stdout
+        assert any(re.search(r"Shop\.rows\[1\] .* store a copy", line) for line in lines)
+        backup = up.run("snapshot", "save", up.address, "backup")
+        assert backup.stderr.startswith("liferaft: no snapshot was taken: the state cannot be")
+        process.terminate()
+        assert 0 == process.wait(DEADLINE)
+
+    file.write_text(file.read_text().replace("rows[0]", "rows[0].copy()"))
+    assert "once with --accept-changed-code" in up.run("up", "shop:Shop").stderr
+    with up.cluster("shop:Shop", "--accept-changed-code"):
+        assert "3\n" == up.run("call", "add").stdout
+        assert 0 == up.run("snapshot", "save", up.address, "backup").returncode
