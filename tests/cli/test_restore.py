@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 import liferaft
-from liferaft.cli import main, snapshot
+from liferaft.cli import main
 from liferaft.client.node_settings import NodeSettings
 from liferaft.client.settings import read_settings
 from liferaft.cluster.startup import with_auto_join
@@ -22,6 +22,7 @@ from liferaft.recipes.todo import Todo
 from liferaft.replicated.snapshot import write_sections
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, verify_snapshot, write_snapshot
+from liferaft.system import operating_system
 from tests.cli.harness import TODO
 from tests.cli.provisioned import NODES, Provisioned
 from tools.memory_network import MemoryNetwork
@@ -126,7 +127,7 @@ def test_root_does_not_restore_into_the_folder_of_another_user(
     provision("n1", "n2", "n3")
     if os.geteuid() == 0:
         os.chown("cluster/n1", 10001, -1)
-    monkeypatch.setattr(snapshot, "is_root", lambda: True)
+    monkeypatch.setattr(operating_system, "is_root", lambda: True)
 
     assert 2 == restore("n1")
     assert "sudo -u" in capsys.readouterr().err

@@ -6,6 +6,7 @@ import re
 import socket
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -16,6 +17,7 @@ from liferaft.cluster.node import ClusterNode
 from liferaft.node import runner
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk, SystemFile
+from liferaft.system import operating_system
 from tests.cli.harness import run_nodes_in_this_thread
 
 IsRestarted = Callable[..., bool]
@@ -79,6 +81,18 @@ def test_a_missing_file_may_be_mounted(name: str, is_restarted: IsRestarted) -> 
     Path(name).unlink()
 
     assert is_restarted()
+
+
+def test_root_does_not_start_a_node_in_the_folder_of_another_user(
+    is_restarted: IsRestarted, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    if os.geteuid() == 0:
+        os.chown(".", 10001, -1)
+    monkeypatch.setattr(operating_system, "is_root", lambda: True)
+    monkeypatch.setattr(run_node, "serve_node", AsyncMock())
+
+    assert not is_restarted()
+    assert "sudo -u" in capsys.readouterr().err
 
 
 def test_the_disk_may_be_mounted(

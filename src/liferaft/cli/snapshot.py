@@ -34,7 +34,7 @@ from liferaft.storage.snapshots.file import (
     SnapshotHead,
 )
 from liferaft.storage.snapshots.restore import restore_backup
-from liferaft.system.operating_system import check_plain_file, is_root, limit_memory
+from liferaft.system.operating_system import check_data_user, check_plain_file, limit_memory
 
 RESTORE_WARNING: Final = (
     "Warning: the new cluster has forgotten the writes that it does not contain, so counters and"
@@ -182,7 +182,7 @@ def restore(
             )
     identity = Identity(settings.get("cluster", CLUSTER_NAME_DEFAULT), settings["id"])
     directory, source = settings["data"], SystemDisk(is_read_only=True)
-    _check_user(Path(directory))
+    check_data_user(Path(directory))
     with _open(file) as backup:
         head = backup.content.head
     known = parse_peers(settings["peers"])
@@ -258,16 +258,6 @@ def _decoding(backup: Backup, memory: str) -> Iterator[None]:
             f"decoding the state needs more than {size_text(limit_bytes)} of memory. If you trust"
             " the backup, allow more with --memory. `liferaft snapshot restore` has no such limit"
         ) from None
-
-
-def _check_user(data: Path) -> None:
-    """Refuse to create files as root that the node's user could not open."""
-    existing = next(path for path in (data, *data.absolute().parents) if path.exists())
-    if is_root() and (owner := existing.stat().st_uid) != 0:
-        raise ConfigurationError(
-            f"{existing} belongs to user {owner}, and a node of that user could not open files of"
-            f" root. Nothing was changed. Run the command with: sudo -u '#{owner}'"
-        )
 
 
 def _first_members(

@@ -222,6 +222,16 @@ def is_root() -> bool:
     return hasattr(os, "geteuid") and os.geteuid() == 0
 
 
+def check_data_user(data: Path) -> None:
+    """Refuse to create files as root that the node's user could not open."""
+    existing = next(path for path in (data, *data.absolute().parents) if path.exists())
+    if is_root() and (owner := existing.stat().st_uid) != 0:
+        raise ConfigurationError(
+            f"{existing} belongs to user {owner}, and a node of that user could not open files of"
+            f" root. Nothing was changed. Run the command with: sudo -u '#{owner}'"
+        )
+
+
 def check_owner(path: Path, status: os.stat_result, option: str) -> None:
     """Raise `ConfigurationError` if a path that the user has not named belongs to another user.
 
