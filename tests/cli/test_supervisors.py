@@ -95,6 +95,16 @@ def test_root_does_not_start_a_node_in_the_folder_of_another_user(
     assert "sudo -u" in capsys.readouterr().err
 
 
+def test_the_journal_gets_the_name_of_the_program_and_its_failure_as_an_error(
+    is_restarted: IsRestarted, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("JOURNAL_STREAM", f"{os.fstat(2).st_dev}:{os.fstat(2).st_ino}")
+    is_restarted("--bogus")
+
+    assert capfd.readouterr().err.startswith("<3>liferaft: ")
+    assert "SyslogIdentifier=liferaft" in Path("liferaft.service").read_text().splitlines()
+
+
 def test_the_disk_may_be_mounted(
     is_restarted: IsRestarted, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,5 +1,6 @@
-"""The level of a command's log, after a module has configured `logging` at its import."""
+"""The levels of a command's log: in the journal, and after a module has configured `logging`."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -41,6 +42,21 @@ def log_after(configuration: str, *, overrides: bool) -> str:
 )
 def test_an_explicit_level_wins_and_each_line_is_printed_once(configuration: str) -> None:
     assert 1 == log_after(configuration, overrides=True).count("the line")
+
+
+@pytest.mark.parametrize(("is_journal", "priorities"), [(True, ["<6>", "<4>", "<4>"]), (False, [])])
+def test_each_line_has_a_priority_only_if_stderr_is_the_journal(
+    is_journal: bool, priorities: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = PROGRAM.format(configuration="", overrides=False)
+    program += "log.warning('with a second line', exc_info=ValueError())"
+    log = tmp_path / "log"
+    with log.open("w") as stderr:
+        journal = (log if is_journal else tmp_path).stat()
+        monkeypatch.setenv("JOURNAL_STREAM", f"{journal.st_dev}:{journal.st_ino}")
+        subprocess.run([sys.executable, "-c", program], stderr=stderr, check=True)
+
+    assert priorities == re.findall(r"^<\d>", log.read_text(), re.MULTILINE)
 
 
 def test_a_default_level_does_not_replace_that_of_a_module() -> None:

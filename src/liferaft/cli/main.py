@@ -10,6 +10,7 @@ module and the function have the name of the subcommand, unless `MODULES` names 
 import difflib
 import gc
 import io
+import logging
 import os
 import sys
 import traceback
@@ -21,7 +22,12 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
 from liferaft.cli.streams import escaping_output
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.system.operating_system import check_owner, exit_at_sigterm, is_broken_pipe
+from liferaft.system.operating_system import (
+    check_owner,
+    exit_at_sigterm,
+    is_broken_pipe,
+    with_journal_priority,
+)
 
 if TYPE_CHECKING:
     from cyclopts import App, ArgumentCollection, CycloptsError
@@ -319,5 +325,5 @@ def _shown_default(value: Any) -> Any:
 
 
 def _fail(message: str, status: ExitStatus) -> int:
-    print(f"liferaft: {message}", file=sys.stderr)
+    print(with_journal_priority(f"liferaft: {message}", logging.ERROR), file=sys.stderr)
     return status

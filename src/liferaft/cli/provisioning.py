@@ -59,6 +59,7 @@ User=liferaft
 WorkingDirectory=/var/lib/liferaft
 Environment=PATH=/opt/liferaft/bin:/usr/local/bin:/usr/bin
 ExecStart=/usr/bin/env liferaft node --config liferaft.toml
+SyslogIdentifier=liferaft
 Restart=always
 RestartSec=1
 # A restart cannot help a node that was removed (1), is misconfigured (2) or has damaged data (6).

@@ -4,11 +4,12 @@ import datetime as dt
 import json
 import logging
 import sys
-from typing import Final
+from typing import Final, TextIO
 
 from typing_extensions import override
 
 from liferaft.rpc.wire.exceptions import make_printable
+from liferaft.system.operating_system import with_journal_priority
 
 TEXT_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
@@ -55,12 +56,18 @@ def log_to(handler: logging.Handler, level: int | str, *, overrides: bool) -> No
 
 
 def _stderr_handler(log_format: str, node_id: str) -> logging.Handler:
-    handler = logging.StreamHandler(sys.stderr)
+    handler = _StderrHandler(sys.stderr)
     is_json = log_format == "json"
     handler.setFormatter(_JsonFormatter(node_id) if is_json else logging.Formatter(TEXT_FORMAT))
     if not is_json:
         handler.addFilter(make_printable)
     return handler
+
+
+class _StderrHandler(logging.StreamHandler[TextIO]):
+    @override
+    def format(self, record: logging.LogRecord) -> str:
+        return with_journal_priority(super().format(record), record.levelno)
 
 
 class _JsonFormatter(logging.Formatter):

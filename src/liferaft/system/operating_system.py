@@ -13,6 +13,7 @@ import contextlib
 import errno
 import faulthandler
 import functools
+import logging
 import os
 import shlex
 import signal
@@ -458,6 +459,20 @@ def notify_service_manager(message: str) -> None:
     if address := os.environ.get("NOTIFY_SOCKET"):
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.sendto(message.encode(), "\0" + address[1:] if address[0] == "@" else address)
+
+
+def with_journal_priority(text: str, level: int) -> str:
+    """Mark each line with the priority of a log level, if stderr is the journal of systemd."""
+    journal = os.environ.get("JOURNAL_STREAM")
+    if journal is None:
+        return text
+    # A process whose stderr was redirected inherits the variable too; see systemd.exec(5).
+    stderr = os.fstat(2)
+    if journal != f"{stderr.st_dev}:{stderr.st_ino}":
+        return text
+    priorities = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.DEBUG: 7}
+    priority = priorities.get(level, 6)  # 6 is "info" in syslog(3).
+    return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
 
 
 def open_files_max() -> int | None:
