@@ -298,3 +298,12 @@ async def test_a_silent_recipe_is_a_warning_but_another_class_of_its_name_is_not
         raise error
 
     assert kinds == [each.kind for each in await read_warnings(["Counter", "Todo"], fail)]
+
+
+async def test_a_warning_does_not_advise_to_start_the_cluster_that_it_describes() -> None:
+    async def fail(_: type) -> Any:
+        raise liferaft.Unreachable("no answer. Start a cluster with `liferaft up`")
+
+    (warning,) = await read_warnings(["Counter"], fail)
+
+    assert "no node could be reached in time" == warning.cause

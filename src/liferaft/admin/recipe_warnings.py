@@ -13,7 +13,7 @@ from liferaft.actors.mail import VALUE_BYTES_MAX, VOLUME_IS_FULL
 from liferaft.actors.status import ActorClassStatus, ActorsStatus, quota_bytes
 from liferaft.actors.store import ActorStore
 from liferaft.cluster.status.report import NodeStatus, Problem
-from liferaft.errors import InterfaceMismatch, LiferaftError
+from liferaft.errors import InterfaceMismatch, LiferaftError, Unreachable
 from liferaft.node.catalog import RECIPES
 from liferaft.recipes.queue import JobQueue, QueueStatus
 from liferaft.recipes.quota import Quota, QuotaKind
@@ -48,7 +48,9 @@ async def read_warnings(
             return []  # A user's class has the name of a recipe, such as Counter.
         except LiferaftError as error:
             text = f"the warnings of {name} could not be read"
-            return [Problem("not_read", facts={"recipe": name}, text=text, cause=str(error))]
+            # The text of `Unreachable` advises to start a cluster, but this one has just answered.
+            cause = "no node could be reached in time" if type(error) is Unreachable else str(error)
+            return [Problem("not_read", facts={"recipe": name}, text=text, cause=cause)]
         return warnings
 
     names = [name for name, each in RECIPES.items() if name in hosted and hasattr(each, "quota")]
