@@ -1,10 +1,10 @@
 # An image that runs one node. Build it in the root of the repository:
 #
-#     docker build -f deploy/Dockerfile -t liferaft .
+#     docker build -f deploy/Dockerfile -t liferaft:0.1.0 .
 #
 # As it is, it hosts the recipes. For your own classes, extend it:
 #
-#     FROM liferaft
+#     FROM liferaft:0.1.0
 #     COPY shop.py /app/
 #     ENV LIFERAFT_OBJECT=shop:Inventory
 FROM python:3.13-slim AS build

@@ -1,7 +1,8 @@
-# Three secure nodes on one Docker host. In this directory:
+# Three secure nodes on one Docker host. Build the image as the Dockerfile says.
+# Then, in this directory:
 #
 #     liferaft init n1=n1 n2=n2 n3=n3
-#     export OWNER=$(id -u):$(id -g)
+#     echo "OWNER=$(id -u):$(id -g)" > .env
 #     docker compose up -d
 #     docker compose run --rm admin status
 #
@@ -10,10 +11,10 @@
 name: liferaft
 
 x-image: &image
-  image: liferaft
-  build: { context: .., dockerfile: deploy/Dockerfile }
+  image: liferaft:0.1.0
+  pull_policy: never
   # Only the owner of the folders can read their keys.
-  user: "${OWNER:?set it to the owner of the folders, as UID:GID}"
+  user: "${OWNER:?set it in .env to the owner of the folders, as UID:GID}"
 
 x-node: &node
   <<: *image

@@ -1,0 +1,31 @@
+"""The steps for systemd and Docker, as far as they can be checked without either."""
+
+import re
+import subprocess
+
+import pytest
+
+from tests.docs.pages import ROOT
+
+GUIDES = ROOT / "docs/guides/operations"
+
+
+def test_the_folder_is_given_to_a_user_that_exists_already() -> None:
+    (step,) = re.findall(r"^.*useradd.*$", (GUIDES / "deployment.md").read_text(), re.MULTILINE)
+    machine = ["id() { true; }", "useradd() { return 9; }", "chown() { echo given; }"]
+    script = "\n".join([*machine, *re.findall(r"`(.+?)`", step)])
+
+    assert "given\n" == subprocess.check_output(["bash", "-ec", script], text=True)
+
+
+def test_all_files_name_the_image_that_the_guide_builds() -> None:
+    deploy = ROOT / "deploy"
+    files = [GUIDES / "docker-and-kubernetes.md", deploy / "Dockerfile", *deploy.rglob("*.yaml")]
+    text = "".join(each.read_text() for each in files)
+
+    assert 1 == len(set(re.findall(r"(?: -t|FROM|image:) (liferaft\S*)", text)))
+
+
+@pytest.mark.parametrize("folder", ["/certs/", "/cluster/", "/deploy/cluster/"])
+def test_git_ignores_the_keys_that_the_guides_write(folder: str) -> None:
+    assert folder in (ROOT / ".gitignore").read_text().splitlines()
