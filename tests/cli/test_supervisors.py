@@ -89,7 +89,7 @@ def test_root_does_not_start_a_node_in_the_folder_of_another_user(
     if os.geteuid() == 0:
         os.chown(".", 10001, -1)
     monkeypatch.setattr(operating_system, "is_root", lambda: True)
-    monkeypatch.setattr(run_node, "serve_node", AsyncMock())
+    monkeypatch.setattr(runner, "serve_node", AsyncMock())
 
     assert not is_restarted()
     assert "sudo -u" in capsys.readouterr().err
