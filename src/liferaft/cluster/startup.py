@@ -175,7 +175,7 @@ def _check_can_join(config: NodeConfig, directory: DataDirectory, latest: Config
             f"node {own} cannot join {others}: {config.data} holds cluster {founding.cluster},"
             f" which {own} has founded alone, and two clusters cannot be merged. The node did not"
             " start, and nothing was deleted. To join without this data, start it with a new"
-            " --data. To continue its own cluster, start it without --join"
+            " --data. To continue its own cluster, start it without --join or `join = true`"
         )
 
 
