@@ -110,8 +110,8 @@ def test_an_undeclared_exception_is_logged_with_traceback_and_method(
     [record] = caplog.records
 
     assert (
-        "Book.write raised ValueError. If clients should handle this exception, declare it with"
-        " @liferaft.raises"
+        "Book.write raised ValueError. Its changes so far stay. If clients should handle this"
+        " exception, declare it with @liferaft.raises"
     ) == record.getMessage()
     assert record.exc_info is not None
     assert "secret" not in caplog.text.replace("write(self", "")
@@ -158,3 +158,15 @@ def test_an_exit_in_the_constructor_of_an_argument_refuses_the_command() -> None
     answer = failure_of(opened(log).apply(log.call(ALICE, 1, "turn", {"kind": "exit"}, "")))
 
     assert "InvalidArgument" == answer.type_name
+
+
+def test_the_log_advises_to_correct_a_wrong_result(caplog: pytest.LogCaptureFixture) -> None:
+    class Wrong:
+        def get(self) -> int:
+            return "text"  # type: ignore[return-value]
+
+    log, machine = Log(), ReplicatedMachine({"Book": Wrong()})
+    machine.apply(log.opening(ALICE))
+    machine.apply(log.call(ALICE, 1, "get"))
+
+    assert caplog.messages[-1].endswith("correct the value or the return annotation")
