@@ -1,11 +1,12 @@
 """The comparison of the replicas also finds a state that cannot be stored."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
 from liferaft.cluster import divergence
-from liferaft.errors import InvariantViolated
+from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.testing.sim.checks import replicas
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
@@ -65,3 +66,10 @@ def test_a_simulated_cluster_tests_a_large_state_at_its_end(
     report = r"at the end of the test, .* Wiki\.pinned"
     with pytest.raises(InvariantViolated, match=report), SimulatedCluster(Wiki) as cluster:
         cluster.run(stub_of(cluster, Wiki).pin())
+
+
+def test_a_state_without_a_digest_is_tested_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(divergence, "combined_digest", Mock(side_effect=ConfigurationError("no")))
+    with unchecked(1) as cluster:
+        cluster.run(stub_of(cluster, Wiki).pin())
+        assert "Wiki.pinned[0]" in problems_after(cluster, 4)
