@@ -1,11 +1,13 @@
 """Classes that users name on the command line, and the errors for wrong names."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+import liferaft
 from liferaft.errors import ConfigurationError
-from liferaft.node.loader import load_objects
+from liferaft.node.loader import load_objects, make_objects
 from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import TodoList
 
@@ -61,3 +63,16 @@ def test_a_module_that_exits_is_a_wrong_configuration(
 
     with pytest.raises(ConfigurationError, match="raised SystemExit: no database"):
         load_objects(["exiting:Shop"])
+
+
+@pytest.mark.parametrize(
+    "read", [liferaft.now, liferaft.monotonic, liferaft.random, liferaft.uuid4]
+)
+def test_a_constructor_gets_no_time_or_random_value(read: Callable[[], object]) -> None:
+    class Started:
+        def __init__(self) -> None:
+            self.value = read()
+
+    with pytest.raises(ConfigurationError, match="was called in __init__"):
+        make_objects({"it": Started})
+    Started()

@@ -89,7 +89,7 @@ def _find_class(spec: str, path: str) -> type:
 def _make(found: type) -> object:
     try:
         # The constructor runs on every node, so it must not act as a client.
-        with replica.in_hook():
+        with replica.in_constructor():
             return found()
     except Exception as error:
         raise failed_to_load(

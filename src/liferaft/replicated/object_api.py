@@ -157,6 +157,7 @@ def now() -> float:
     """
     context = running.context
     if context is None:
+        _check_not_in_constructor("liferaft.now()")
         return actor.now() if (actor := actor_context.get()) else time.time()
     return context.wall_now if isinstance(context, CommandContext) else context.wall_clock()
 
@@ -178,6 +179,7 @@ def monotonic() -> float:
                 "liferaft.monotonic() was called in an actor, whose next method may run on a"
                 " machine with another clock: use liferaft.after for an expiry, or liferaft.now()"
             )
+        _check_not_in_constructor("liferaft.monotonic()")
         return time.monotonic()
     if not isinstance(context, CommandContext):
         raise UsageError(
@@ -316,4 +318,13 @@ def _generator() -> random_module.Random:
     context = running.context
     if isinstance(context, CommandContext):
         return context.generator
+    _check_not_in_constructor("liferaft.random() or liferaft.uuid4()")
     return actor.generator if (actor := actor_context.get()) else _outside_generator
+
+
+def _check_not_in_constructor(function: str) -> None:
+    if running.is_in_constructor:
+        raise UsageError(
+            f"{function} was called in __init__, where it gives each node another value. Start"
+            " with a fixed value such as None, and set it in a command"
+        )

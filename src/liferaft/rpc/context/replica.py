@@ -26,6 +26,8 @@ class Running(threading.local, Generic[ContextT]):
     """The context of the running command, timer or query; see `replicated.object_api`."""
     is_in_hook = False
     """Whether `__init__`, `snapshot` or `restore` runs. These methods have no context."""
+    is_in_constructor = False
+    """Whether that hook is `__init__`."""
 
 
 running: Final[Running[Any]] = Running()
@@ -39,6 +41,17 @@ def in_hook() -> Iterator[None]:
         yield
     finally:
         running.is_in_hook = outer
+
+
+@contextmanager
+def in_constructor() -> Iterator[None]:
+    """Set `running.is_in_constructor` and `running.is_in_hook` inside a `with` block."""
+    outer, running.is_in_constructor = running.is_in_constructor, True
+    try:
+        with in_hook():
+            yield
+    finally:
+        running.is_in_constructor = outer
 
 
 def check_outside(subject: str = "a liferaft client") -> None:

@@ -379,7 +379,7 @@ class World:
     def _hosted(self, node_id: NodeId) -> tuple[Mapping[str, object], MakeMachine]:
         """Return the objects of a node that starts, and the factory of its state machine."""
         del node_id
-        with replica.in_hook():
+        with replica.in_constructor():
             objects = self._objects()
         if self._replicas is None:
             return objects, ReplicatedMachine
