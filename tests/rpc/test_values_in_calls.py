@@ -149,6 +149,8 @@ Row = tuple[Customer, Money, Account, int, float, dt.datetime]
 
 
 class Ledger:
+    liferaft_ignores_set_order = True
+
     def __init__(self) -> None:
         self.rows: list[Row] = []
 

@@ -1,14 +1,18 @@
 """The types of attributes are found in the class, its bases and `__init__`."""
 
 import dataclasses
+import enum
 from collections import abc, deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
+import attrs
 import msgspec
+import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError
+from liferaft.recipes.kv import KeyValue
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.state.attribute_types import declared_types
 from liferaft.replicated.state.encoding import state_of
@@ -196,3 +200,54 @@ def test_only_an_actor_stores_a_set_without_a_declaration(hint: object) -> None:
 
     with pytest.raises(ConfigurationError, match=r"Seats\.free holds a set"):
         ReplicatedObject("it", seats())
+
+
+def test_a_subclass_of_a_recipe_is_refused_only_for_its_own_sets() -> None:
+    ReplicatedObject("it", type("Plain", (KeyValue,), {})())
+    seats = type("Seats", (KeyValue,), {"__annotations__": {"free": set[int]}})
+
+    with pytest.raises(ConfigurationError, match=r"Seats\.free holds a set"):
+        ReplicatedObject("it", seats())
+
+
+@pytest.mark.parametrize("is_actor", [False, True])
+def test_a_collection_in_the_body_of_a_stored_record_is_refused(*, is_actor: bool) -> None:
+    @dataclasses.dataclass
+    class Cart:
+        owner: str
+        items = ["bag"]  # noqa: RUF012 - users write this
+
+    class Shop:
+        carts: dict[str, Cart]
+
+    with pytest.raises(ConfigurationError, match="Cart keeps state in items"):
+        state_of(Shop(), is_actor=is_actor)
+
+
+class Pair(NamedTuple):
+    left: int = 0
+
+
+class Color(enum.Enum):
+    red = 1
+
+
+def records(*, is_frozen: bool) -> list[object]:
+    config = pydantic.ConfigDict(frozen=is_frozen)
+    return [
+        dataclasses.make_dataclass("Stats", [("count", int, 0)], frozen=is_frozen)(),
+        msgspec.defstruct("Stats", [("counts", list[int], [])], frozen=is_frozen)(),
+        attrs.make_class("Stats", [], frozen=is_frozen)(),
+        pydantic.create_model("Stats", __config__=config, counts=(list[int], []))(),
+    ]
+
+
+@pytest.mark.parametrize("value", records(is_frozen=False))
+def test_a_mutable_record_in_the_class_body_is_refused(value: object) -> None:
+    with pytest.raises(ConfigurationError, match="App keeps state in stats"):
+        state_of(type("App", (), {"stats": value})())
+
+
+@pytest.mark.parametrize("value", [*records(is_frozen=True), Pair(), Color.red])
+def test_a_frozen_record_may_be_a_default_in_the_class_body(value: object) -> None:
+    state_of(type("App", (), {"stats": value, "__annotations__": {"stats": type(value)}})())
