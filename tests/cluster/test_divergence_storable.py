@@ -69,7 +69,7 @@ def test_a_simulated_cluster_tests_a_large_state_at_its_end(
 
 
 def test_a_state_without_a_digest_is_tested_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(divergence, "combined_digest", Mock(side_effect=ConfigurationError("no")))
+    monkeypatch.setattr(divergence, "_digest_and_size", Mock(side_effect=ConfigurationError("no")))
     with unchecked(1) as cluster:
         cluster.run(stub_of(cluster, Wiki).pin())
         assert "Wiki.pinned[0]" in problems_after(cluster, 4)
