@@ -40,6 +40,13 @@ class Document:
     def write(self, text: str) -> None: ...
 
 
+class Contract(Document, Output): ...
+
+
+class Callback(Protocol):
+    def __call__(self, text: str) -> None: ...
+
+
 def round_trip(value: object, sent_as: Any, declared: Any) -> object:
     class Owner:
         def swap(self, reference: Any) -> Any: ...
@@ -58,6 +65,9 @@ def round_trip(value: object, sent_as: Any, declared: Any) -> object:
         (Document(), Input, Document),
         (Document(), Document, Input),
         (Draft().write, Callable[[str], None], Callable[[str], Any]),
+        (print, Callable[[str | int], None], Callable[[str], None]),
+        (Draft().write, Callback, Callable[[str], None]),
+        (Draft().write, Callable[[str], None], Callback),
     ],
 )
 def test_a_matching_reference_is_the_object(value: object, sent_as: Any, declared: Any) -> None:
@@ -71,7 +81,8 @@ def test_a_matching_reference_is_the_object(value: object, sent_as: Any, declare
         (Document(), Document, Note),
         (Draft(), Input, Output),
         (Draft(), Draft, Callable[[str], None]),
-        (Draft().write, Callable[[str], None], Callable[[int], None]),
+        (Contract(), Contract, Output),
+        (Contract(), Input, Output),
         (Document().write, Callable[[str], None], Callable[[str], None]),
     ],
 )

@@ -59,7 +59,7 @@ class Target:
         self.methods: dict[str, MethodSignature] = {}
         self.interfaces: dict[str, str] = {}
         self.sent_as: Final[set[type]] = set()
-        """The interface classes as which the object was sent, and their base classes."""
+        """The interface classes as which the object was sent."""
         self.contexts: Final[dict[str, contextvars.Context]] = {}
         self._functions: dict[str, tuple[Callable[..., Any], bool]] = {}
         self._is_concurrent: dict[str, bool] = {}
@@ -80,16 +80,22 @@ class Target:
         The receiver gets the object itself, so its calls pass no check of roles or arguments.
         """
         cls = target.interface_class
-        wanted = Interface.of_target(target).methods
-        # A type that matches only by its methods must allow no more than the peer can do itself.
-        is_open = all(name in self.methods and not self.methods[name].roles for name in wanted)
+        own_class = self.value.__class__
         if target.is_function:
-            if not (is_open and self._is_function):
-                return False
-            return wanted["call"].signature.parameters == self.methods["call"].signature.parameters
-        if cls in self.sent_as or cls in self.value.__class__.__mro__:
+            wanted = {"__call__"}
+        elif cls in self.sent_as or cls is own_class:
             return True
-        return is_open and is_protocol(cls) and not self._is_function
+        elif is_protocol(cls) or cls in own_class.__mro__:
+            wanted = set(Interface.of_target(target).methods)
+        else:
+            return False
+        # Any other type must allow no more than the peer can do itself.
+        allowed = {
+            "__call__" if self._is_function and name == "call" else name
+            for name, method in self.methods.items()
+            if not method.roles
+        }
+        return wanted <= allowed
 
     def function(self, method: MethodSignature) -> tuple[Callable[..., Any], bool]:
         """Return the implementation of a method, and whether it runs on the event loop.
@@ -272,7 +278,7 @@ class ReferenceTable:
             if not interface.methods.keys() <= exported.methods.keys():
                 self._check(value, target, interface)
                 exported.offer(interface)
-            exported.sent_as.update(target.interface_class.__mro__)
+            exported.sent_as.add(target.interface_class)
             exported.count += 1
             out.append(number)
             return number
