@@ -4,6 +4,7 @@ from collections import deque
 from fractions import Fraction
 from typing import Any
 from unittest.mock import Mock
+from uuid import UUID
 
 import msgspec
 import numpy as np
@@ -63,3 +64,21 @@ def test_deeper_values_compile_no_further_classes(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(converters, "make_decoder", Mock(side_effect=AssertionError))
 
     assert Box(Box(Box(1))) == codec.decode(encode(named("Box", {"content": twice})))
+
+
+@pytest.mark.parametrize("hint", [deque[Fraction], deque[Numbers], pydantic.Secret[Fraction]])
+def test_a_fraction_inside_a_type_of_pydantic_is_refused(hint: Any) -> None:
+    model = pydantic.create_model("Shares", shares=(hint, ...))
+
+    with pytest.raises(converters.UnsupportedType, match="shares"):
+        ValueCodec(model)
+
+
+def test_a_secret_keeps_the_types_under_any() -> None:
+    class Login(pydantic.BaseModel):
+        claims: pydantic.Secret[dict[str, Any]]
+
+    login = Login.model_validate({"claims": {"id": UUID(int=1)}})
+    data = encode({"claims": {"id": named("UUID", str(UUID(int=1)))}})
+
+    assert login == ValueCodec(Login).decode(data)

@@ -490,6 +490,22 @@ def is_model_date(cls: object) -> bool:
     return any(cls is getattr(sys.modules["pydantic"], name) for name in ("PastDate", "FutureDate"))
 
 
+def _has_fraction(schema: Any) -> bool:
+    """Return whether a pydantic schema validates a `Fraction` at any depth."""
+    if type(schema) is dict:
+        return schema.get("type") == "fraction" or _has_fraction(list(schema.values()))
+    if type(schema) in (list, tuple):
+        return any(map(_has_fraction, schema))
+    return schema is Fraction or getattr(schema, "__name__", None) == "fraction_validator"
+
+
+def _may_convert_numbers(hint: Any) -> bool:
+    """Return False for a type such as `Secret[dict[str, Any]]`, which keeps numbers as they are."""
+    if (typing.get_origin(hint) or hint) in (sys.modules["pydantic"].Secret, dict, list):
+        return any(map(_may_convert_numbers, typing.get_args(hint)))
+    return hint not in (Any, str)
+
+
 def model_field_codec(hint: Any) -> CustomCodec | None:
     """Return a codec for a type that only pydantic supports, such as `HttpUrl`, or None."""
     pydantic = sys.modules["pydantic"]
@@ -497,6 +513,9 @@ def model_field_codec(hint: Any) -> CustomCodec | None:
         adapter = pydantic.TypeAdapter(hint)
     except pydantic.PydanticUserError:
         return None
+    if hint is not Fraction and _has_fraction(adapter.core_schema):
+        return None  # `decode` could not tell in which strings to refuse an exponent.
+    may_convert_numbers = _may_convert_numbers(hint)
 
     def encode(value: Any) -> Any:
         if hasattr(value, "get_secret_value"):
@@ -506,7 +525,8 @@ def model_field_codec(hint: Any) -> CustomCodec | None:
     def decode(encoded: Any) -> Any:
         # `encode` writes no `Decimal`, and no fraction with an exponent. pydantic would compute all
         # digits of 1e999999999 for them.
-        encoded = msgspec.to_builtins(encoded, builtin_types=(bytes, dt.datetime))
+        if may_convert_numbers:
+            encoded = msgspec.to_builtins(encoded, builtin_types=(bytes, dt.datetime))
         if hint is Fraction and isinstance(encoded, str) and "e" in encoded.lower():
             raise ValueError("Expected a fraction without an exponent, such as 1/3")
         # Look up the enum member first: for `Literal[Color.RED]`, pydantic accepts the member but
