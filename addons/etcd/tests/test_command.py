@@ -1,11 +1,12 @@
 """The options of `liferaft-etcd`, and its process."""
 
+import asyncio
 import json
 import signal
 import socket
 import subprocess
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import ANY, AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -108,3 +109,20 @@ async def test_a_front_waits_for_its_cluster_and_ends_at_ctrl_c(tmp_path: Path) 
     assert "gets no answer from the cluster" in warning["message"]
     assert id_of("shop") == listed.header.cluster_id
     assert [f"http://{address}"] == listed.members[0].clientURLs
+
+
+@pytest.mark.parametrize("has_tokens", [False, True])
+def test_a_certificate_needs_a_role_if_the_node_has_tokens(
+    has_tokens: bool, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file.write_text(NODE_FILE + ('tokens = "tokens.json"' if has_tokens else ""))
+    revocations = Mock(return_value=AsyncMock())
+    monkeypatch.setattr("liferaft_etcd.command.Revocations", revocations)
+    monkeypatch.setattr("liferaft_etcd.command.credentials_of", lambda _: (Mock(), None, None))
+    monkeypatch.setattr("liferaft_etcd.command.aserve", AsyncMock())
+    for name in ("Credentials", "AsyncMonitor", "log_failed_handshakes", "on_signal"):
+        monkeypatch.setattr(f"liferaft_etcd.command.{name}", MagicMock())
+
+    asyncio.run(Front([]).serve())
+
+    revocations.assert_called_once_with(ANY, needs_role=has_tokens)
