@@ -61,9 +61,10 @@ def round_trip(value: object, sent_as: Any, declared: Any) -> object:
 @pytest.mark.parametrize(
     ("value", "sent_as", "declared"),
     [
-        (Document(), Output, Output),
+        (Draft(), Output, Output),
         (Document(), Input, Document),
         (Document(), Document, Input),
+        (Contract(), Contract, Document),
         (Draft().write, Callable[[str], None], Callable[[str], Any]),
         (print, Callable[[str | int], None], Callable[[str], None]),
         (Draft().write, Callback, Callable[[str], None]),
@@ -83,6 +84,8 @@ def test_a_matching_reference_is_the_object(value: object, sent_as: Any, declare
         (Draft(), Draft, Callable[[str], None]),
         (Contract(), Contract, Output),
         (Contract(), Input, Output),
+        (Contract(), Output, Output),
+        (Document().write, Callback, Callback),
         (Document().write, Callable[[str], None], Callable[[str], None]),
     ],
 )

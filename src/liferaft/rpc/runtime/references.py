@@ -8,7 +8,7 @@ import contextvars
 import threading
 import types
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from typing_extensions import is_protocol
@@ -81,21 +81,16 @@ class Target:
         """
         cls = target.interface_class
         own_class = self.value.__class__
-        if target.is_function:
-            wanted = {"__call__"}
-        elif cls in self.sent_as or cls is own_class:
+        if cls is own_class:
             return True
-        elif is_protocol(cls) or cls in own_class.__mro__:
-            wanted = set(Interface.of_target(target).methods)
-        else:
+        is_structural = target.is_function or is_protocol(cls)
+        if not (is_structural or cls in self.sent_as or cls in own_class.__mro__):
             return False
-        # Any other type must allow no more than the peer can do itself.
-        allowed = {
-            "__call__" if self._is_function and name == "call" else name
-            for name, method in self.methods.items()
-            if not method.roles
-        }
-        return wanted <= allowed
+        # The receiver sees only the declared type, so the object may have no role that it hides.
+        offered = _roles_by_method(self.methods, is_function=self._is_function)
+        methods = Interface.of_target(target).methods
+        declared = _roles_by_method(methods, is_function=target.is_function)
+        return all(offered.get(name) in (frozenset(), roles) for name, roles in declared.items())
 
     def function(self, method: MethodSignature) -> tuple[Callable[..., Any], bool]:
         """Return the implementation of a method, and whether it runs on the event loop.
@@ -124,6 +119,15 @@ class Target:
         """Return the context for a call with this chain; None if it is unknown."""
         keys = (*reversed(chain), "")
         return next((self.contexts[key] for key in keys if key in self.contexts), None)
+
+
+def _roles_by_method(
+    methods: Mapping[str, MethodSignature], *, is_function: bool
+) -> dict[str, frozenset[str]]:
+    return {
+        "__call__" if is_function and name == "call" else name: method.roles
+        for name, method in methods.items()
+    }
 
 
 _ImportKey = tuple[int, ReferenceTarget, bool | None]
@@ -394,7 +398,8 @@ class ReferenceTable:
             if not own.may_return_as(target):
                 text = (
                     f"a reference cannot go back to its owner as this {target.name}: it has another"
-                    " type, or calling it needs a role. Pass an object of the declared type"
+                    " type, or a role that this type does not declare. Pass an object of that type,"
+                    " or declare the role there"
                 )
                 raise mark_as_call_error(InvalidArgument(text))
             return own.value

@@ -548,7 +548,7 @@ class Interface:
         methods = dict(self.methods)
         for name, method in self.methods.items():
             required = [method.roles, roles_in(cls, name)]
-            if self.is_function:
+            if self.is_function or name == "__call__":
                 required.append(roles_on(implementation))
             elif not method.is_property:
                 # The object may take a method from another one, as a proxy does.
