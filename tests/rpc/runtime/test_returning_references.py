@@ -92,3 +92,21 @@ def test_a_matching_reference_is_the_object(value: object, sent_as: Any, declare
 def test_any_other_reference_is_refused(value: object, sent_as: Any, declared: Any) -> None:
     with pytest.raises(InvalidArgument, match="cannot go back to its owner"):
         round_trip(value, sent_as, declared)
+
+
+def test_a_reference_survives_if_its_older_stub_is_deleted_while_it_arrives() -> None:
+    class Receiver:
+        def first(self, reference: Input) -> None: ...
+        def second(self, reference: Output) -> None: ...
+
+    def make_stub(*_: object) -> object:
+        held.clear()
+        return Draft()
+
+    held: list[object] = []
+    methods = Interface.of(Receiver).methods
+    table = ReferenceTable(make_stub=make_stub, on_release=lambda: None)
+    held.append(table.arguments_in(methods["first"], (1,)))
+    held.append(table.arguments_in(methods["second"], (1,)))
+
+    assert not table.take_released()

@@ -412,8 +412,9 @@ class ReferenceTable:
             count.times += 1
             if stub is not None:
                 return stub
-            stub = self._make_stub(number, Interface.of_target(target), is_async)
+            # Count first. The garbage collector may delete an older stub while this one is made.
             count.stubs += 1
+            stub = self._make_stub(number, Interface.of_target(target), is_async)
             self._imports[key] = stub
             self._stub_numbers[stub] = number
             weakref.finalize(stub, self._collected, count).atexit = False
