@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Collection, Iterable, Mapping
+from fractions import Fraction
 from typing import Any
 
 import msgspec
@@ -9,6 +10,7 @@ import numpy as np
 from msgspec.msgpack import Ext, encode
 
 from liferaft.rpc.wire import arrays, converters
+from liferaft.rpc.wire.standard_types import STANDARD_CODECS
 from liferaft.rpc.wire.values import ValueCodec
 from tests.fuzz.target import Broken, Target
 
@@ -21,7 +23,7 @@ NAMES = (
     converters._NUMPY_SCALAR,
     *(cls.__name__ for cls in converters._STANDARD),
 )
-_HINTS = (Any, np.ndarray, dict, *converters._COLLECTIONS, *converters._SCALARS)
+_HINTS = (Any, np.ndarray, dict, *converters._COLLECTIONS, *converters._SCALARS, *STANDARD_CODECS)
 # `Raw` decodes nothing, and `getsizeof` is wrong for it.
 _CODECS = [ValueCodec(hint) for hint in _HINTS if hint not in (msgspec.UnsetType, msgspec.Raw)]
 
@@ -43,6 +45,7 @@ CONTENTS = (
     [0, MANY, 1],
     [[], MANY],
     {"a": MANY},
+    converters.Compiler(is_exact=True).compile(Any).pack({Fraction(1, MANY): MANY}),
     array_without_data("|u1", MANY, 0),
     array_without_data("|u1", 1000, 1000, 0),
     array_without_data("|S0", MANY),
@@ -69,6 +72,8 @@ def run_value(data: bytes) -> None:
 
 def _parts(value: object) -> Iterable[object]:
     yield value
+    if isinstance(value, Fraction):
+        yield from value.as_integer_ratio()
     if isinstance(value, np.ndarray) and value.ndim < 2:
         return
     if isinstance(value, Collection) and not isinstance(value, str):

@@ -1,6 +1,7 @@
 """What a value decodes to is bounded by its size. The fuzz target `values` tries all names."""
 
 from collections import deque
+from decimal import Decimal
 from fractions import Fraction
 from typing import Any
 from unittest.mock import Mock
@@ -66,8 +67,27 @@ def test_deeper_values_compile_no_further_classes(monkeypatch: pytest.MonkeyPatc
     assert Box(Box(Box(1))) == codec.decode(encode(named("Box", {"content": twice})))
 
 
-@pytest.mark.parametrize("hint", [deque[Fraction], deque[Numbers], pydantic.Secret[Fraction]])
-def test_a_fraction_inside_a_type_of_pydantic_is_refused(hint: Any) -> None:
+class SecretShare(pydantic.Secret[Fraction]):
+    pass
+
+
+class SecretCount(pydantic.Secret[int]):
+    pass
+
+
+@pytest.mark.parametrize(
+    "hint", [SecretCount, pydantic.Secret[int | Decimal], pydantic.Secret[Fraction]]
+)
+@pytest.mark.parametrize("content", ["1e4001", named("Decimal", "1e4001")])
+def test_a_secret_does_not_expand_an_exponent(hint: Any, content: object) -> None:
+    codec = ValueCodec(pydantic.create_model("Vault", secret=(hint, ...)))
+
+    with pytest.raises((Mismatch, msgspec.ValidationError)):
+        codec.decode(encode({"secret": content}))
+
+
+@pytest.mark.parametrize("hint", [SecretShare, Fraction | str, list[Fraction] | list[Any]])
+def test_a_fraction_that_pydantic_would_read_from_text_is_refused(hint: Any) -> None:
     model = pydantic.create_model("Shares", shares=(hint, ...))
 
     with pytest.raises(converters.UnsupportedType, match="shares"):
@@ -76,9 +96,9 @@ def test_a_fraction_inside_a_type_of_pydantic_is_refused(hint: Any) -> None:
 
 def test_a_secret_keeps_the_types_under_any() -> None:
     class Login(pydantic.BaseModel):
-        claims: pydantic.Secret[dict[str, Any]]
+        claims: pydantic.Secret[dict[int, Any] | None]
 
-    login = Login.model_validate({"claims": {"id": UUID(int=1)}})
-    data = encode({"claims": {"id": named("UUID", str(UUID(int=1)))}})
+    login = Login.model_validate({"claims": {1: UUID(int=1), 2: Decimal(1)}})
+    data = encode({"claims": {1: named("UUID", str(UUID(int=1))), 2: named("Decimal", "1")}})
 
     assert login == ValueCodec(Login).decode(data)

@@ -232,8 +232,8 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (Any, [Shape(1)], "`Any` cannot restore a value of type `Shape`"),
     (Any, Level.LOW, "`Level`"),
     (Any, Order(item="tea"), "`Order`"),
-    (Any, {NOON.date(): 1}, "cannot be a key"),
-    (int, 2**64, "serialize ints"),
+    (Any, {frozenset({1}): 1}, "cannot be a key"),
+    (int, 2**64, "as a `str` or a `Decimal`"),
 ]
 
 

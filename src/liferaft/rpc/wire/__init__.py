@@ -9,6 +9,7 @@ docs/reference/wire.md describes the format for other implementations. The modul
 - `records`: the fields of dataclasses, pydantic models and similar classes
 - `generics`: resolves the type variables of generic classes
 - `custom`: the codecs that users register with `liferaft.codec`
+- `standard_types`: the codecs of `Path`, `Fraction` and similar types
 - `exceptions`: the attributes, notes and causes of declared exceptions
 - `arrays`: NumPy arrays and other arrays of numbers
 - `array_types`: the element types and shapes that the annotation of an array allows

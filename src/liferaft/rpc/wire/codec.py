@@ -253,6 +253,8 @@ class ResultCodec(ValueCodec):
 def _reason(error: Exception) -> str:
     if isinstance(error, RecursionError):
         return f"the value is nested more than {NESTING_MAX} deep, or contains itself"
+    if isinstance(error, OverflowError):
+        return f"{error}: send such a number as a `str` or a `Decimal`"
     return str(error)
 
 

@@ -16,7 +16,6 @@ import datetime as dt
 import enum
 import functools
 import inspect
-import pathlib
 import sys
 import types
 import typing
@@ -24,7 +23,8 @@ from collections import abc
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import is_dataclass
 from decimal import Decimal
-from itertools import chain, repeat
+from fractions import Fraction
+from itertools import chain, permutations, repeat
 from operator import attrgetter, or_
 from typing import Any, Final, Self
 from uuid import UUID
@@ -55,6 +55,7 @@ from liferaft.rpc.wire.records import (
     layout_of,
     model_field_codec,
 )
+from liferaft.rpc.wire.standard_types import STANDARD_CODECS
 
 TYPE_EXTENSION: Final = 2
 """The MessagePack extension that names the type of a value whose annotation is `Any`."""
@@ -67,6 +68,8 @@ STAND_IN: Final = "__liferaft_stand_in__"
 
 encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
 
+_EXPONENT_MAX: Final = 4000
+"""For a `Decimal` in a model. In `int | Decimal`, pydantic computes all digits of 1e999999999."""
 _FOLD: Final = "_fold=1"
 _KEEP_MEMBER: Final = "."
 """Precedes the stored name of a member in a model that otherwise holds the values of members."""
@@ -117,7 +120,7 @@ class Mismatch(ValueError):
 
 def make_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
     """Return a decoder for a wire type."""
-    return msgspec.msgpack.Decoder(wire_type, dec_hook=arrays.decode_array, ext_hook=Ext)
+    return msgspec.msgpack.Decoder(wire_type, dec_hook=arrays.decode_array, ext_hook=_extension)
 
 
 class Converter:
@@ -200,6 +203,7 @@ class _Scalar(Converter):
         self.name = "None" if hint is _NONE else self.cls.__name__
         self.needs_trial = bool(constraints)
         self._is_number = hint in (int, float)
+        self._limits_exponent = hint is Decimal and compiler.is_validated
         if hint in _BUFFERS:
             self.plain = frozenset(_BUFFERS)
         elif hint not in (dt.datetime, dt.time):
@@ -225,6 +229,8 @@ class _Scalar(Converter):
     def unpack(self, value: Any) -> Any:
         if type(value) is Ext and self.cls is dt.datetime:
             return _call(msgspec.convert, _call(_unpack_time, value), self.hint)
+        if self._limits_exponent and abs(value.adjusted()) > _EXPONENT_MAX:
+            raise Mismatch(f"Expected a `Decimal` with an exponent of at most ±{_EXPONENT_MAX}")
         if type(value) is bool and self._is_number and self.needs_trial:
             _call(msgspec.convert, int(value), self.hint)
         return value
@@ -860,6 +866,8 @@ class _Union(Converter):
             ]
         self.plain = frozenset().union(*(part.plain for part in self.parts))
         self._present = [part for part in self.parts if part.hint not in _ABSENT]
+        if compiler.is_validated:
+            _refuse_fraction_beside_text(self._members)
         # For each class of value, the union members to try, in order. The exact class comes first,
         # because an `int` would also match `float`.
         self._candidates = {
@@ -900,6 +908,23 @@ class _Union(Converter):
         if len(self._present) == 1:
             self._by_wire_class[Any] = self._present[0]
         return Any if Any in wire_types else typing.Union[wire_types]  # noqa: UP007 - of any length
+
+
+def _refuse_fraction_beside_text(members: Sequence[Converter]) -> None:
+    """Refuse a union in which pydantic could read the text "1e999999999" as a `Fraction`."""
+    for one, other in permutations(map(_item_classes, members), 2):
+        if Fraction in one and (str in other or Any in other):
+            raise UnsupportedType(
+                "pydantic could take the text in this union for a huge `Fraction`: use two fields"
+            )
+
+
+def _item_classes(converter: Converter) -> list[Any]:
+    """Return the class of a value and those of its items, without the fields of its records."""
+    if isinstance(converter, _Record) or converter.hint is Fraction:
+        return [converter.hint]
+    own = converter.cls if isinstance(converter, _Scalar) else converter.hint
+    return [own, *chain.from_iterable(map(_item_classes, converter.parts))]
 
 
 def _classes_of(hint: Any) -> list[Any]:
@@ -1002,15 +1027,22 @@ def _call(function: Callable[..., Any], *arguments: Any) -> Any:
 
 _CONTAINERS_BY_NAME: Final[dict[str, type]] = {c.__name__: c for c in (tuple, set, frozenset)}
 _NUMPY_SCALAR: Final = "numpy"
-_STANDARD_CODECS: Final[dict[type, CustomCodec]] = {
-    complex: CustomCodec(complex, str, complex),
-    types.EllipsisType: CustomCodec(types.EllipsisType, lambda _: None, lambda _: ...),
-    **{
-        cls: CustomCodec(cls, str, cls)
-        for cls in (type(pathlib.Path()), pathlib.PurePosixPath, pathlib.PureWindowsPath)
-    },
-}
-_STANDARD: Final = (*_TEXTUAL, bytearray, memoryview, *_STANDARD_CODECS)
+_STANDARD: Final = (*_TEXTUAL, bytearray, memoryview, *STANDARD_CODECS)
+
+_StandardName: Final[Any] = enum.Enum(  # type: ignore[misc] # the members are computed
+    "_StandardName",
+    {cls.__name__: Ext(TYPE_EXTENSION, cls.__name__.encode()) for cls in (*_STANDARD, tuple)},
+)
+"""The extensions that name standard types. msgspec encodes a member as its `Ext`, but unlike an
+`Ext`, a member is hashable. So the pair of a name and a value can be a dictionary key."""
+
+_STANDARD_NAMES: Final = {each.value.data: each for each in _StandardName}
+
+
+def _extension(code: int, data: bytes | memoryview) -> Any:
+    """Return an `Ext`, or the member of `_StandardName` that stands for it."""
+    member = _STANDARD_NAMES.get(bytes(data)) if code == TYPE_EXTENSION else None
+    return member or Ext(code, data)
 
 
 class Untyped(Converter):
@@ -1090,11 +1122,13 @@ class Untyped(Converter):
         return tuple(map(self._pack_key, key)) if type(key) is tuple else self.pack(key)
 
     def _named(self, name: str, packed: Any) -> Any:
-        return (Ext(TYPE_EXTENSION, name.encode()), packed) if self.is_exact else packed
+        return (_extension(TYPE_EXTENSION, name.encode()), packed) if self.is_exact else packed
 
     def unpack(self, value: Any) -> Any:
         """See `Converter`."""
         cls = type(value)
+        if cls is _StandardName:
+            return self.unpack(value.value)
         if cls is Ext and value.code == arrays.EXTENSION:
             return _call(arrays.read_array, value)
         if cls is Ext and value.code == ZONED_TIME_EXTENSION:  # The sender has annotated it.
@@ -1107,6 +1141,8 @@ class Untyped(Converter):
             return _convert_dict(self.unpack, self.unpack, value)
         if cls not in (list, tuple) or self.are_plain(value):
             return value
+        if len(value) == 2 and type(value[0]) is _StandardName:
+            return _call(self._unpack_named, value[0].name, value[1])
         if len(value) == 2 and type(value[0]) is Ext and value[0].code == TYPE_EXTENSION:
             return _call(self._unpack_named, str(value[0].data, "utf-8", "replace"), value[1])
         return cls(_convert_items(repeat(self.unpack), value))
@@ -1150,10 +1186,7 @@ class Untyped(Converter):
             )
             # Otherwise each new path through fields of the type `Any` would compile a class again.
             compiler.named = outer.named
-            codec = _STANDARD_CODECS.get(cls)
-            converter = (
-                _call(compiler.compile, cls) if codec is None else _Custom(cls, compiler, codec)
-            )
+            converter = _call(compiler.compile, cls)
             outer.named[key] = converter, make_decoder(converter.wire_type()).decode
         return outer.named[key]
 
@@ -1205,6 +1238,11 @@ class Compiler:
         """The converters and decoders for values under `Any`, by class and `is_stored`."""
         self._model: Any = None
         self._aliases: list[Any] = []
+
+    @property
+    def is_validated(self) -> bool:
+        """Whether pydantic validates the values of the annotation that is being compiled."""
+        return self._model is not None and self.has_limits
 
     @property
     def uses_enum_values(self) -> bool:
@@ -1314,8 +1352,8 @@ class Compiler:
 
     def _compile_class(self, hint: Any, constraints: Sequence[Any]) -> Converter:
         cls = typing.get_origin(hint) or hint
-        if cls in CODECS:
-            return _Custom(hint, self, CODECS[cls])
+        if codec := CODECS.get(cls) or STANDARD_CODECS.get(cls):
+            return _Custom(hint, self, codec)
         if hint in self.records:
             return self.records[hint]
         if arrays.is_array_type(cls):

@@ -499,23 +499,27 @@ def _has_fraction(schema: Any) -> bool:
     return schema is Fraction or getattr(schema, "__name__", None) == "fraction_validator"
 
 
-def _may_convert_numbers(hint: Any) -> bool:
-    """Return False for a type such as `Secret[dict[str, Any]]`, which keeps numbers as they are."""
-    if (typing.get_origin(hint) or hint) in (sys.modules["pydantic"].Secret, dict, list):
-        return any(map(_may_convert_numbers, typing.get_args(hint)))
-    return hint not in (Any, str)
+def _secret_codec(hint: Any) -> CustomCodec:
+    """Return the codec of `Secret[T]`, which travels as a `T`."""
+
+    def reveal(secret: Any) -> Any:
+        return secret.get_secret_value()
+
+    reveal.__annotations__["return"] = typing.get_args(hint)[0]
+    return CustomCodec(object, reveal, typing.get_origin(hint))
 
 
 def model_field_codec(hint: Any) -> CustomCodec | None:
     """Return a codec for a type that only pydantic supports, such as `HttpUrl`, or None."""
     pydantic = sys.modules["pydantic"]
+    if typing.get_origin(hint) is pydantic.Secret:
+        return _secret_codec(hint)
     try:
         adapter = pydantic.TypeAdapter(hint)
     except pydantic.PydanticUserError:
         return None
-    if hint is not Fraction and _has_fraction(adapter.core_schema):
+    if _has_fraction(adapter.core_schema):
         return None  # `decode` could not tell in which strings to refuse an exponent.
-    may_convert_numbers = _may_convert_numbers(hint)
 
     def encode(value: Any) -> Any:
         if hasattr(value, "get_secret_value"):
@@ -523,12 +527,9 @@ def model_field_codec(hint: Any) -> CustomCodec | None:
         return adapter.dump_python(value, mode="json", round_trip=True, warnings=False)
 
     def decode(encoded: Any) -> Any:
-        # `encode` writes no `Decimal`, and no fraction with an exponent. pydantic would compute all
-        # digits of 1e999999999 for them.
-        if may_convert_numbers:
-            encoded = msgspec.to_builtins(encoded, builtin_types=(bytes, dt.datetime))
-        if hint is Fraction and isinstance(encoded, str) and "e" in encoded.lower():
-            raise ValueError("Expected a fraction without an exponent, such as 1/3")
+        # Give pydantic no `Decimal`: for an `int`, it would compute all digits of 1e999999999. The
+        # sender compares the decoded model, and refuses a value that this changes.
+        encoded = msgspec.to_builtins(encoded, builtin_types=(bytes, dt.datetime))
         # Look up the enum member first: for `Literal[Color.RED]`, pydantic accepts the member but
         # not its value.
         choices = typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ()
