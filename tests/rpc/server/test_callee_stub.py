@@ -14,6 +14,7 @@ import liferaft
 from liferaft.errors import (
     ConfigurationError,
     NoSuchObject,
+    OutcomeUnknown,
     StubClosed,
     Unreachable,
 )
@@ -401,3 +402,44 @@ async def test_no_call_is_lost_or_made_twice_when_servers_are_restarted_in_turn(
     await liferaft.aclose(stub)
     for server in servers.values():
         await server.astop()
+
+
+async def test_a_call_of_a_removed_object_is_not_repeated_on_its_successor() -> None:
+    network = MemoryNetwork()
+    slow = SlowObject()
+    async with await serve_slow(network, "a", slow) as server:
+        old = await liferaft.aconnect(Slow, "memory:a", network=network)
+        running = asyncio.create_task(old.add(5))
+        await asyncio.sleep(0.01)
+
+        await server.aunhost("Slow")
+        server.host(slow, Slow)
+
+        with pytest.raises(OutcomeUnknown):
+            await running
+        with pytest.raises(NoSuchObject, match="'Slow' was removed"):
+            await old.add(0)
+        new = await liferaft.aconnect(Slow, "memory:a", network=network)
+        assert 2 == await new.add(0)
+        await liferaft.aclose(old)
+        await liferaft.aclose(new)
+
+
+def test_a_method_removes_other_objects_but_not_its_own() -> None:
+    class Rack:
+        def unplug(self, name: str) -> None:
+            server.unhost(name)
+
+    network = MemoryNetwork()
+    with liferaft.serve(Rack(), "memory:a", network=network) as server:
+        server.host({}, name="device")
+        rack = liferaft.connect(Rack, "memory:a", network=network)
+        rack.unplug("device")
+
+        with pytest.raises(NoSuchObject):
+            liferaft.connect(dict, "memory:a", name="device", network=network)
+        with pytest.raises(liferaft.LiferaftError, match="no object named 'device'"):
+            rack.unplug("device")
+        with pytest.raises(liferaft.LiferaftError, match="cannot remove itself"):
+            rack.unplug("Rack")
+        liferaft.close(rack)

@@ -214,6 +214,10 @@ class IncomingSessions(Generic[ExecutionT]):
         """Return the number of sessions."""
         return len(self._sessions)
 
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the ids of the sessions."""
+        return iter(self._sessions)
+
     def executions(self) -> Iterator[ExecutionT]:
         """Yield the running calls of all sessions."""
         for session in self._sessions.values():

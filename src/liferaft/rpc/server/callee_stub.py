@@ -247,6 +247,41 @@ class CalleeStub:
         if self._server is not None:
             self._server.host(name, dispatcher)
 
+    def unhost(self, name: str) -> None:
+        """Stop serving one object, and return when none of its methods runs any more.
+
+        Its running calls are cancelled, as by `stop`. Its stubs raise `NoSuchObject` from now on,
+        also if another object gets the name.
+
+        Args:
+            name: the name of the object; see `host`.
+
+        Raises:
+            ConfigurationError: if no object has this name, or a method of that object is calling.
+        """
+        if runner := self._runner:
+            runner.check()
+        self._forget(name)
+        if runner and (server := self._server):
+            runner.run(server.unhost(name))
+
+    async def aunhost(self, name: str) -> None:
+        """Do the same as `unhost` on an event loop."""
+        self._forget(name)
+        if (runner := self._runner) and (server := self._server):
+            await runner.arun(server.unhost(name))
+
+    def _forget(self, name: str) -> None:
+        if name not in self._dispatchers:
+            raise ConfigurationError(f"{self!r} has no object named {name!r}")
+        if self._dispatchers[name].workers.is_own_call:
+            raise ConfigurationError(
+                f"{name!r} cannot remove itself, because this call would lose its reply: remove it"
+                " from a method of another object"
+            )
+        del self._dispatchers[name]
+        del self._makers[name]
+
     async def astart(self) -> Self:
         """Do the same as `start`, but serve on the running event loop."""
         check_process()
@@ -351,7 +386,7 @@ class CalleeStub:
                 await server.drain(drain)
         finally:
             await server.stop()
-            for dispatcher in self._dispatchers.values():
+            for dispatcher in list(self._dispatchers.values()):
                 await dispatcher.stop()
             self._stopped.set()
 

@@ -188,6 +188,8 @@ class Server:
         self._clients_max = self.limits.connections_max
         self._reserved_max = min(RESERVED_MAX, self._clients_max)
         self._reserved_names: set[str] = set()
+        # The sessions of removed objects, each with the name of its object.
+        self._orphans: dict[bytes, str] = {}
         self._refused_clients = 0
         # Connections that were closed to make room for new ones. They stay here until their sockets
         # are closed.
@@ -241,6 +243,24 @@ class Server:
         self.dispatchers[name] = dispatcher
         if is_reserved:
             self._reserved_names.add(name)
+
+    async def unhost(self, name: str) -> None:
+        """Remove an object, close the connections of its clients, and stop its dispatcher."""
+        self.end_loan()
+        dispatcher = self.dispatchers.pop(name)
+        assert isinstance(dispatcher, ObjectDispatcher)
+        # These sessions must not reach a later object of this name. It would not know which of
+        # their calls were executed.
+        self._orphans.update(dict.fromkeys(dispatcher.session_ids, name))
+        for served in list(self._transports):
+            if served.session in self._orphans:
+                served.end("the object was removed", is_final=False)
+        await dispatcher.stop()
+
+    def refuse_orphan(self, session: bytes) -> None:
+        """Raise `NoSuchObject` if the object of this session was removed."""
+        if name := self._orphans.get(session):
+            raise NoSuchObject(f"{name!r} was removed from {self.address}: connect when it is back")
 
     async def start(self) -> None:
         """Start to listen; raises `AddressError` if that is not possible."""
@@ -796,6 +816,7 @@ class ServedConnection:
             if self._refusal and asked not in self._server.public_names:
                 self._server.on_refused(self.transport.peer, self._refusal)
                 raise Unauthenticated(self._refusal)
+            self._server.refuse_orphan(session)
             name, dispatcher = self._server.find(asked, frame)
             description = _description_for(frame, dispatcher)
             if self._server.refuses(session, dispatcher):
