@@ -194,10 +194,6 @@ class OnewayStream:
     def add(self, items: Iterator[int]) -> None: ...
 
 
-class Open(Generic[T]):
-    def add(self, item: T) -> None: ...
-
-
 class LoudOneway:
     @oneway
     def add(self) -> int:
@@ -228,7 +224,6 @@ FAULTS = [
     (BlocksForAwaited, r"items -> return: this method is awaited: annotate it AsyncIterator"),
     (AwaitsForBlocking, r"add\(items\): this method blocks: annotate it Iterator"),
     (OnewayStream, r"OnewayStream\.add is one-way, so it can take no stream"),
-    (Open, r"Open\.add\(item\): ~T has an unbound type variable"),
     (LoudOneway, r"LoudOneway\.add is one-way: it must return None, not int"),
     (DefaultOfNothing, r"DefaultOfNothing\.add\(item\): the default cannot be sent"),
     (RaisesNoException, r"RaisesNoException\.add declares <class 'int'>"),

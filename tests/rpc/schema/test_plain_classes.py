@@ -3,11 +3,14 @@
 import collections
 import datetime as dt
 import functools
+import io
 import pickle
 import queue
 import random
+import shelve
 import sqlite3
 import threading
+import zipfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -31,6 +34,7 @@ from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.schema.description import Description
+from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, describe
 from tests.rpc.modules import module_of
 from tools.memory_network import MemoryNetwork
@@ -48,7 +52,8 @@ def connect() -> Iterator[Connect]:
             own = served_as or type(served)
             stack.enter_context(liferaft.serve(served, own, "memory:a", network=network))
             stub: Any = liferaft.connect(interface or own, "memory:a", network=network)
-            return stack.enter_context(stub)
+            stack.callback(liferaft.close, stub)
+            return stub
 
         yield connected
 
@@ -612,11 +617,6 @@ def test_a_description_cannot_put_code_among_the_members_that_are_left_out() -> 
         liferaft.python_source(forged)
 
 
-@pytest.mark.parametrize("cls", [sqlite3.Connection, threading.Semaphore])
-def test_a_context_manager_is_refused_because_its_stub_would_not_enter_it(cls: type) -> None:
-    assert "makes the class a context manager" in refusal_of(lambda: Interface.of(cls))
-
-
 @pytest.mark.parametrize(
     "members", ["def text(self): ...", "def text(self) -> str: ...\n def __eq__(self, other): ..."]
 )
@@ -638,7 +638,7 @@ BROKEN = """
         def detach(self, line: socket.socket): ...
 
     class Broken:
-        def many(self, a: socket.socket, b: "Missing", c: "Absent", d: int) -> object: ...
+        def many(self, a: socket.socket, b: "Missing", c: "Absent", d: int) -> range: ...
         def part(self) -> Part: ...
         @contextlib.contextmanager
         def running(self): yield
@@ -647,7 +647,6 @@ BROKEN = """
         def poke(self) -> int: ...
         @liferaft.role("admin")
         def _private(self): ...
-        def __enter__(self): ...
 """
 
 STORED = """
@@ -678,7 +677,6 @@ def test_one_error_lists_all_refusals(start: Any) -> None:
         "Broken.poke is one-way",
         "Broken.poke declares",
         "Broken._private has a role",
-        "Broken.__enter__",
     ]
 
     assert [] == [each for each in places if each not in text]
@@ -805,3 +803,115 @@ def test_a_union_has_only_interfaces_of_different_names(other: str) -> None:
 def test_one_interface_cannot_become_a_union(connect: Connect) -> None:
     with pytest.raises(InterfaceMismatch, match=r"has another type\. Nothing was executed"):
         connect(rack_module().Rack(), rack_module("Module").Rack).module("Valve")
+
+
+def echo_class(parameter: str, result: str = "Any", body: str = "value") -> Any:
+    source = f"""
+    import typing
+    from collections.abc import Callable, Hashable
+    from numpy.typing import ArrayLike
+
+    T = typing.TypeVar("T")
+
+    class Echo:
+        def echo(self, value: {parameter}) -> {result}:
+            return {body}
+    """
+    return module_of(source).Echo
+
+
+@pytest.mark.parametrize(
+    "hint", ["object", "Hashable", "typing.Hashable", "T", "ArrayLike | None", "tuple[T, object]"]
+)
+def test_vague_annotations_mean_any_unless_calls_are_stored(connect: Connect, hint: str) -> None:
+    cls = echo_class(hint, hint)
+
+    assert (1, b"a") == connect(cls()).echo((1, b"a"))
+    assert "Echo.echo(value)" in refusal_of(lambda: ReplicatedObject("a", cls()))
+
+
+@pytest.mark.parametrize("hint", ["Callable", "typing.Callable = None", "Callable[..., T]"])
+def test_a_callable_without_parameters_takes_any_arguments(connect: Connect, hint: str) -> None:
+    class Adder:
+        def __call__(self, a: int, b: int) -> int:
+            return a + b
+
+    async def multiply(a: int, b: int) -> int:
+        return a * b
+
+    cls = echo_class(hint, body="value(5, b=2)")
+    stub = connect(cls(), interface_class(describe("Echo", Interface.of(cls))))
+
+    assert 3 == stub.echo(lambda a, b: a - b)
+    assert 7 == stub.echo(Adder())
+    assert 10 == stub.echo(multiply)
+
+
+@pytest.mark.parametrize("hint", ["int", "int | None", "typing.Annotated[int | None, 'size']"])
+def test_a_default_of_none_allows_none(connect: Connect, hint: str) -> None:
+    cls = echo_class(f"{hint} = None")
+    ReplicatedObject("a", cls())
+
+    assert connect(cls()).echo() is None
+    assert "value: None | int =" in Interface.of(cls).signatures["echo"]
+
+
+@pytest.mark.parametrize("is_described", [False, True])
+def test_only_the_block_of_a_context_manager_is_refused(
+    is_described: bool, connect: Connect
+) -> None:
+    described = interface_class(describe("Shelf", Interface.of(shelve.Shelf)))
+    stub = connect(shelve.Shelf({}), described if is_described else None)
+
+    with pytest.raises(InterfaceError, match=r"Shelf\.__enter__ is not served"), stub:
+        pass
+    with pytest.raises(InterfaceError, match=r"Shelf\.__enter__ is not served"):
+        stub.__aenter__()
+    stub["a"] = (1, 2)
+    assert (1, 2) == stub["a"]
+
+
+def test_a_zip_file_is_served(connect: Connect) -> None:
+    with zipfile.ZipFile(io.BytesIO(), "w") as archive:
+        stub = connect(archive)
+        stub.writestr("a", b"tea")
+
+        assert b"tea" == stub.read("a")
+
+
+def test_a_result_that_cannot_be_sent_advises_a_wrapper(connect: Connect) -> None:
+    database = sqlite3.connect(":memory:", check_same_thread=False)
+
+    class Wrapper:
+        def execute(self, sql: str) -> Any:
+            return database.execute(sql).fetchall()
+
+    with pytest.raises(RemoteError, match=r"was executed.*Cursor.*serve a wrapper"):
+        connect(database).execute("create table t as select 7")
+    assert [(7,)] == connect(Wrapper()).execute("select * from t")
+    database.close()
+
+
+def test_a_field_whose_default_is_none_allows_none(connect: Connect) -> None:
+    module = module_of("""
+    import dataclasses, typing
+
+    class Size(typing.NamedTuple):
+        width: int
+        height: int = None
+
+    @dataclasses.dataclass
+    class Box:
+        size: Size = None
+        label: typing.Final[str] = None
+
+    class Echo:
+        def echo(self, box: Box) -> Box:
+            return box
+    """)
+    stub = connect(module.Echo())
+
+    assert module.Box() == stub.echo(module.Box())
+    assert (1, None) == stub.echo(module.Box(module.Size(1))).size
+    with pytest.raises(InvalidArgument, match="width"):
+        stub.echo(module.Box(module.Size(None)))

@@ -6,7 +6,6 @@ from typing import Any, Generic, Protocol, TypeVar, overload
 import pytest
 
 import liferaft
-from liferaft.errors import InterfaceError
 from liferaft.rpc.schema.interface import Interface
 from tools.memory_network import MemoryNetwork
 
@@ -69,9 +68,8 @@ def test_a_subclass_binds_the_type_variables_of_its_bases() -> None:
     assert ["best", "get", "items", "names", "put"] == sorted(signatures(Scores))
 
 
-def test_a_generic_interface_without_arguments_has_an_unbound_type_variable() -> None:
-    with pytest.raises(InterfaceError, match=r"Store.put\(key\): .* has an unbound type variable"):
-        Interface.of(Store)
+def test_a_generic_interface_without_arguments_takes_any() -> None:
+    assert "put(key: Any, value: Any) -> None" == signatures(Store)["put"]
 
 
 @pytest.mark.parametrize("interface", [Found, FoundClass])

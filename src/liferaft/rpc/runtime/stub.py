@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final, NoReturn
 
 import msgspec
 
-from liferaft.errors import InvalidArgument, StubClosed, UsageError
+from liferaft.errors import InterfaceError, InvalidArgument, StubClosed, UsageError
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.bridge import (
@@ -31,7 +31,7 @@ from liferaft.rpc.runtime.connection import CallRequest, Connection
 from liferaft.rpc.runtime.streams import BlockingStream
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
 from liferaft.rpc.schema.interface import Interface, MethodSignature
-from liferaft.rpc.schema.members import SETTER_MARK
+from liferaft.rpc.schema.members import BLOCK_METHODS, SETTER_MARK
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 from liferaft.rpc.wire.buffers import may_have_large
 from liferaft.system.operating_system import after_fork
@@ -326,6 +326,9 @@ def _make_class(interface: Interface, is_async: bool | None) -> type:
         "__aexit__": _aexit,
         **interface.left_out,
     }
+    if blocks := [interface.left_out[name] for name in BLOCK_METHODS if name in interface.left_out]:
+        # Refuse both forms of `with`. They only close a stub, so `with lock` would not lock.
+        namespace |= dict.fromkeys(BLOCK_METHODS, lambda *_: _refuse_block(blocks[0].text))
     if is_async:
         namespace["__bool__"] = lambda _: True  # `if stub:` cannot await `__len__`
     for method in interface.methods.values():
@@ -418,6 +421,10 @@ def _refuse_assignment(name: str, _stub: object, _value: object) -> NoReturn:
         f"an assignment cannot be awaited; nothing was sent. Use `await liferaft.acall(setattr,"
         f" stub, {name!r}, value)`"
     )
+
+
+def _refuse_block(text: str) -> NoReturn:
+    raise InterfaceError(text)
 
 
 def _refuse_pickling(self: Any, _protocol: int) -> NoReturn:

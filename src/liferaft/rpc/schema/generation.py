@@ -62,9 +62,9 @@ from liferaft.rpc.schema.description import (
 from liferaft.rpc.schema.interface import QUERY, Interface, describe, idempotent, oneway, raises
 from liferaft.rpc.schema.members import (
     LEFT_OUT_REASONS,
-    OPERATORS,
     SETTER_MARK,
     SPECIAL_METHODS,
+    SPECIAL_NAMES,
     LeftOut,
     Refusals,
     declared_method,
@@ -196,7 +196,7 @@ def _fill_interface(
 def _left_out(described: Description | InterfaceDescription) -> dict[str, str]:
     """Check and return the members that are left out, without kinds that only the server knows."""
     return {
-        name if name in OPERATORS or name in SPECIAL_METHODS else _identifier(name): kind
+        name if name in SPECIAL_NAMES else _identifier(name): kind
         for name, kind in described.left_out.items()
         if kind in LEFT_OUT_REASONS
     }

@@ -466,7 +466,7 @@ class Interface:
 
     @staticmethod
     def of(declaring: Any, check_stored: "CheckStored | None" = None) -> "Interface":
-        """Return the interface that a class declares; generic classes need their arguments.
+        """Return the interface that a class declares; a generic class may have its arguments.
 
         `check_stored` is given for a class whose calls are stored, which needs all annotations.
         Raises `InterfaceError` with a line for each place that must change.
@@ -517,6 +517,9 @@ class Interface:
             return f" is missing: {self.name} declares {method.text}"
         if (reason := refusal_of(found)) is not None:
             return f" {reason}"
+        kinds = tuple(each.kind for each in method.python_signature.parameters.values())
+        if method.name == "__call__" and kinds == VARIABLE_KINDS:
+            return None  # This is `Callable[..., T]`, which any parameters fit.
         function = found.__func__ if inspect.ismethod(found) else None
         if function is not None and function is self._checked.get(method.name):
             return None
@@ -583,7 +586,8 @@ def _reflect(cls: type, arguments: tuple[Any, ...], check_stored: CheckStored | 
             refusals.lines += lines
             lacks_types = True
         with refusals.collecting():
-            methods[name] = MethodSignature(cls, name, found, known)
+            method = found if check_stored else found.as_served()
+            methods[name] = MethodSignature(cls, name, method, known)
             if check_stored:
                 check_stored(cls, methods[name])
     with refusals.collecting():
@@ -654,7 +658,7 @@ def _outlines(describer: TypeDescriber, target: ReferenceTarget) -> list[MethodD
     outlines = []
     for name, found in methods_of(target.interface_class, (), refusals).items():
         with refusals.collecting():
-            outlines.append(_outline(describer, f"{target.name}.{name}", name, found))
+            outlines.append(_outline(describer, f"{target.name}.{name}", name, found.as_served()))
     refusals.raise_if_any()
     return outlines
 

@@ -24,8 +24,10 @@ from liferaft.rpc.wire.generics import (
     bindings_by_class,
     hints_of,
     is_alias,
+    loosened,
     signature_of,
     substitute,
+    with_none,
 )
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
@@ -76,16 +78,18 @@ LEFT_OUT_REASONS: Final[Mapping[str, str]] = {
     "static method": "a static method: call it on the class, or add an instance method for it",
     "class method": "a class method: call it on the class, or add an instance method for it",
     "operator": "an operator: add a method with a name for it",
+    "context manager": (
+        "part of a context manager, and the server could not end the block of a client that has"
+        " crashed: use `with` in the server, and close the stub with liferaft.close"
+    ),
     "descriptor": "neither a method nor a readable property: add a plain method for it",
 }
 """For each kind of public member that is left out, what it is and the way out."""
 
-_BLOCK_METHODS: Final = ("__enter__", "__exit__", "__aenter__", "__aexit__")
-"""These cannot be left out: `with stub` closes the stub, so `with lock` would silently not lock."""
-_NO_BLOCKS: Final = (
-    "which cannot be served: the server could not end the block of a client that has crashed. Do"
-    " the work of the block in one method, or use a Protocol without it as the interface"
-)
+BLOCK_METHODS: Final = ("__enter__", "__exit__", "__aenter__", "__aexit__")
+SPECIAL_NAMES: Final = SPECIAL_METHODS.union(OPERATORS, BLOCK_METHODS)
+"""The special methods that are either served or reported as left out."""
+
 _ANY_ARGUMENTS: Final = inspect.signature(lambda *args, **kwargs: (args, kwargs))
 _NONE: Final = type(None)
 _NOT_INTERFACES: Final = (object, typing.Protocol, typing.Generic)
@@ -107,6 +111,10 @@ class Method(NamedTuple):
     """The names in `hints` that have no annotation, also not in a base class."""
     unresolved: tuple[str, ...] = ()
     """A refusal for each annotation that cannot be evaluated. `hints` has `Any` in its place."""
+
+    def as_served(self) -> "Method":
+        """Return the method for calls that are not stored, where vague annotations mean `Any`."""
+        return self._replace(hints={name: loosened(hint) for name, hint in self.hints.items()})
 
 
 @dataclasses.dataclass(frozen=True)
@@ -159,7 +167,7 @@ def _public_members(cls: type) -> dict[str, type]:
         for owner in reversed(cls.__mro__)
         if owner not in _NOT_INTERFACES
         for name in vars(owner)
-        if not name.startswith("_") or name in SPECIAL_METHODS or name in OPERATORS
+        if not name.startswith("_") or name in SPECIAL_NAMES
     }
 
 
@@ -295,6 +303,8 @@ def _kind_of(name: str, member: object) -> str:
         return "data"
     if name in OPERATORS:
         return "operator"
+    if name in BLOCK_METHODS:
+        return "context manager"
     if isinstance(member, classmethod | types.ClassMethodDescriptorType):
         return "class method"
     if not callable(member):
@@ -322,22 +332,16 @@ def _takes_self(member: object) -> bool:
 
 
 def _refusals_of_class(cls: type) -> list[str]:
-    found = [
-        f"{cls.__name__}.{name} makes the class a context manager, {_NO_BLOCKS}"
-        for name in _BLOCK_METHODS
-        if any(vars(owner).get(name) for owner in cls.__mro__)
-    ][:1]
     # The attributes of an ordinary class are its internal state and can be ignored. A Protocol
     # promises its attributes to clients, and a stub cannot provide them.
-    if typing.Protocol in typing.cast("tuple[object, ...]", cls.__bases__):
-        found += [
-            f"{cls.__name__}.{name} is an attribute, which a stub cannot have: declare it as a"
-            " property"
-            for owner in cls.__mro__
-            for name in annotations_of(owner)
-            if not name.startswith("_")
-        ]
-    return found
+    if typing.Protocol not in typing.cast("tuple[object, ...]", cls.__bases__):
+        return []
+    return [
+        f"{cls.__name__}.{name} is an attribute, which a stub cannot have: declare it as a property"
+        for owner in cls.__mro__
+        for name in annotations_of(owner)
+        if not name.startswith("_")
+    ]
 
 
 def refusal_of(member: object) -> str | None:
@@ -348,7 +352,11 @@ def refusal_of(member: object) -> str | None:
         code = getattr(layer, "__code__", None)
         is_of_contextlib = getattr(layer, "__globals__", None) is vars(contextlib)
         if is_of_contextlib and code is not None and "contextmanager." in code.co_qualname:
-            return f"is a context manager, {_NO_BLOCKS}"
+            return (
+                "is a context manager, which cannot be served: the server could not end the block"
+                " of a client that has crashed. Do the work of the block in one method, or use a"
+                " Protocol without it as the interface"
+            )
     return None
 
 
@@ -431,8 +439,8 @@ def _inheriting(where: str, method: Method, base: Method) -> Method:
         other = theirs[own.name]
         hint = typed[own.name]
         is_comparable = own.kind is other.kind or {own.kind, other.kind}.isdisjoint(VARIABLE_KINDS)
-        if own.default is None and other.default is not None:
-            hint = typing.Optional[hint]  # noqa: UP045 - of any annotation
+        if own.default is None:
+            hint = with_none(hint)
         # The override may have a default that the annotation of the base does not allow.
         has_new_default = all(own.default is not each for each in (own.empty, None, other.default))
         if is_comparable and (not has_new_default or _can_be_sent(own.default, hint)):
@@ -464,7 +472,11 @@ def _read_method(where: str, member: Any, owner: type, bindings: Bindings) -> Me
         is_async = True
         hints["return"] = _NONE if result is None else result
     function = member if inspect.isfunction(member) else _as_function(where, layers, annotated)
-    implied: dict[str, Any] = {each.name: Any for each in parameters_of(where, function)}
+    parameters = parameters_of(where, function)
+    for each in parameters:
+        if each.default is None and each.name in hints:
+            hints[each.name] = with_none(hints[each.name])
+    implied: dict[str, Any] = {each.name: Any for each in parameters}
     implied["return"] = _implied_result(where, function)
     untyped = tuple(name for name in implied if name not in hints and name not in unresolved)
     return Method(function, implied | hints, is_async, False, untyped, tuple(unresolved.values()))

@@ -70,7 +70,7 @@ class ReferenceTarget:
     @staticmethod
     def of(hint: Any) -> "ReferenceTarget | None":
         """Return the declared type if the annotation is passed by reference, otherwise None."""
-        if typing.get_origin(hint) is abc.Callable and _has_parameter_list(hint):
+        if (typing.get_origin(hint) or hint) is abc.Callable:
             return _function_target(hint)
         if isinstance(hint, type) and typing.get_origin(hint) is None and hint not in CODECS:
             return _class_target(hint)
@@ -94,9 +94,15 @@ def _class_target(cls: type) -> ReferenceTarget | None:
     return ReferenceTarget(cls.__name__, cls)
 
 
-def _has_parameter_list(hint: Any) -> bool:
-    parts = typing.get_args(hint)
-    return len(parts) == 2 and isinstance(parts[0], list)
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def _any_callable_target(result: Any) -> ReferenceTarget:
+    """Return `Callable[..., result]` as an interface: a function's description has no `*args`."""
+
+    class AnyCallable(typing.Protocol):
+        def __call__(self, /, *args: Any, **kwargs: Any) -> Any: ...
+
+    AnyCallable.__call__.__annotations__["return"] = result
+    return ReferenceTarget(AnyCallable.__name__, AnyCallable)
 
 
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
@@ -114,8 +120,10 @@ def _function_target_of(parameters: tuple[Any, ...], result: Any) -> ReferenceTa
 
 
 def _function_target(hint: Any) -> ReferenceTarget:
-    parameters, result = typing.get_args(hint)
+    parameters, result = typing.get_args(hint) or (..., Any)
     key: Any = type(None) if result is None else result
+    if not isinstance(parameters, list):
+        return _any_callable_target(key)
     return _function_target_of(tuple(parameters), key)
 
 

@@ -247,7 +247,10 @@ class ResultCodec(ValueCodec):
     def error(self, cause: Exception) -> TypeError:
         """Return the error to raise when the method's result cannot be packed or encoded."""
         reason = _reason(cause)
-        return TypeError(f"{self._method} was executed, but returned an invalid result: {reason}")
+        return TypeError(
+            f"{self._method} was executed, but returned an invalid result: {reason}. If you cannot"
+            " change the class, serve a wrapper whose method returns plain values"
+        )
 
 
 def _reason(error: Exception) -> str:

@@ -4,7 +4,7 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from typing import Any, TypeVar
 
 Bindings = Mapping[Any, Any]
@@ -87,13 +87,48 @@ def without_aliases(hint: Any, enclosing: tuple[Any, ...] = ()) -> Any:
     if is_alias(hint) and origin not in enclosing:
         value = substitute(origin.__value__, dict(zip(origin.__type_params__, parts, strict=False)))
         return type(None) if value is None else without_aliases(value, (*enclosing, origin))
+    return hint if parts == given else _with_parts(hint, parts)
+
+
+def loosened(hint: Any) -> Any:
+    """Replace `object`, `Hashable`, type variables and numpy's `ArrayLike` by `Any`."""
+    origin = typing.get_origin(hint) or hint
+    # `ArrayLike` is a union with protocols of this module.
+    is_array_like = getattr(origin, "__module__", "") == "numpy._typing._array_like"
+    if origin is object or origin is Hashable or isinstance(hint, TypeVar) or is_array_like:
+        return Any
+    given = () if origin is hint else getattr(hint, "__args__", ())
+    parts = tuple(map(loosened, given))
     if parts == given:
         return hint
+    is_union = origin in (typing.Union, types.UnionType)
+    return Any if is_union and Any in parts else _with_parts(hint, parts)
+
+
+def with_none(hint: Any) -> Any:
+    """Return an annotation that also allows None; `hint` itself if it already does."""
+    origin = typing.get_origin(hint)
+    parts = typing.get_args(hint)
+    if (origin or hint) is typing.Final:  # It cannot stand in a union.
+        return _with_parts(hint, (with_none(parts[0]),)) if parts else hint
+    if origin is typing.Annotated:
+        has_none = with_none(parts[0]) is parts[0]
+    else:
+        is_choice = origin in (typing.Union, types.UnionType, typing.Literal)
+        has_none = hint is Any or (is_choice and (None in parts or type(None) in parts))
+    return hint if has_none else typing.Optional[hint]  # noqa: UP045 - of any annotation
+
+
+def _with_parts(hint: Any, parts: tuple[Any, ...]) -> Any:
+    """Return a generic annotation with other `__args__`."""
+    origin: Any = typing.get_origin(hint)
     if origin is types.UnionType:
         return typing.Union[parts]  # noqa: UP007 - of any length
     if hasattr(hint, "copy_with"):
         return hint.copy_with(parts)
-    return origin[list(parts[:-1]), parts[-1]] if origin is Callable else origin[parts]
+    if origin is Callable and isinstance(typing.get_args(hint)[0], list):
+        return origin[list(parts[:-1]), parts[-1]]
+    return origin[parts]
 
 
 def bindings_by_class(cls: Any, arguments: tuple[Any, ...]) -> dict[type, Bindings]:

@@ -21,7 +21,7 @@ import typing_extensions
 from msgspec import UNSET
 
 from liferaft.rpc.wire.custom import CustomCodec
-from liferaft.rpc.wire.generics import bindings_by_class, hints_of, substitute
+from liferaft.rpc.wire.generics import bindings_by_class, hints_of, substitute, with_none
 
 _UNSET_FIELDS: Final = "_unset"
 _EXTRA_FIELDS: Final = "model_extra"
@@ -115,9 +115,18 @@ def layout_of(hint: Any, *, is_exact: bool, has_validators: bool = True) -> Layo
         if hasattr(cls, mark):
             # msgspec does not know every kind of type alias.
             is_plain = hints_of(cls) == typing.get_type_hints(cls, include_extras=True)
-            layout = make_layout(cls, hint)
+            layout = _allowing_none(make_layout(cls, hint))
             return layout if is_plain else layout._replace(is_native=False)
     return None
+
+
+def _allowing_none(layout: Layout) -> Layout:
+    """Return a layout in which each field whose default is None allows None."""
+    fields = [
+        f._replace(hint=with_none(f.hint)) if f.default is None and not f.is_required else f
+        for f in layout.fields
+    ]
+    return layout if fields == layout.fields else layout._replace(fields=fields, is_native=False)
 
 
 def _field_hints(cls: type, hint: Any) -> dict[str, Any]:
@@ -300,7 +309,7 @@ def _model_layout(cls: Any, *, is_exact: bool, has_validators: bool) -> Layout:
         # field can have that default.
         Field(
             name,
-            f.annotation | None if f.default is None else f.annotation,
+            f.annotation | None if f.default is None and not f.is_required else f.annotation,
             f.is_required(),
             _factory_of(f),
             f.default,
