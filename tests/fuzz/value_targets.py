@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 from msgspec.msgpack import Ext, encode
 
-from liferaft.rpc.wire import arrays, converters
+from liferaft.rpc.wire import arrays, containers, converters
 from liferaft.rpc.wire.standard_types import STANDARD_CODECS
 from liferaft.rpc.wire.values import ValueCodec
 from tests.fuzz.target import Broken, Target
@@ -20,10 +20,19 @@ GROWTH_MAX = 20_000
 
 NAMES = (
     *converters._CONTAINERS_BY_NAME,
+    *(converters._CONTAINER_PREFIX + name for name in containers.BY_NAME),
     converters._NUMPY_SCALAR,
     *(cls.__name__ for cls in converters._STANDARD),
 )
-_HINTS = (Any, np.ndarray, dict, *converters._COLLECTIONS, *converters._SCALARS, *STANDARD_CODECS)
+_HINTS = (
+    Any,
+    np.ndarray,
+    dict,
+    *containers.BY_NAME.values(),
+    *converters._COLLECTIONS,
+    *converters._SCALARS,
+    *STANDARD_CODECS,
+)
 # `Raw` decodes nothing, and `getsizeof` is wrong for it.
 _CODECS = [ValueCodec(hint) for hint in _HINTS if hint not in (msgspec.UnsetType, msgspec.Raw)]
 
@@ -46,6 +55,9 @@ CONTENTS = (
     [[], MANY],
     {"a": MANY},
     converters.Compiler(is_exact=True).compile(Any).pack({Fraction(1, MANY): MANY}),
+    {"items": [], "maxlen": MANY},
+    {"items": MANY, "maxlen": MANY},
+    [{"a": MANY}, "list"],
     array_without_data("|u1", MANY, 0),
     array_without_data("|u1", 1000, 1000, 0),
     array_without_data("|S0", MANY),

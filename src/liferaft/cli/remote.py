@@ -35,6 +35,8 @@ from liferaft.rpc.schema.interface import Interface, MethodSignature, describe
 from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 from liferaft.rpc.transport.address import NAME_PREFIX
+from liferaft.rpc.wire.converters import Mismatch, UnsupportedType
+from liferaft.rpc.wire.values import JsonCodec
 
 if TYPE_CHECKING:
     from liferaft.actors.stubs import Actors
@@ -288,6 +290,6 @@ def read_json(text: str | bytes, hint: Any, where: str) -> Any:
         except msgspec.ValidationError:
             raise InvalidArgument(f"{where}: {text!r} is not JSON: {error}") from error
     try:
-        return msgspec.json.decode(text, type=hint)
-    except msgspec.ValidationError as error:
+        return JsonCodec(hint).decode(text)
+    except (msgspec.ValidationError, Mismatch, UnsupportedType) as error:
         raise InvalidArgument(f"{where}: {error}") from error

@@ -2,7 +2,6 @@
 
 import asyncio
 import enum
-from collections import deque
 from typing import Any
 
 import pydantic
@@ -156,7 +155,7 @@ def test_the_enums_of_a_model_keep_their_meaning_in_mail() -> None:
 
 @pytest.mark.parametrize("item", ["Status", "Transfer", "Invoice"])
 def test_a_container_that_pydantic_would_store_by_value_is_refused(item: str) -> None:
-    field: Any = deque.__class_getitem__(getattr(release(), item))
+    field: Any = pydantic.Secret[getattr(release(), item)]  # type: ignore[misc] # a dynamic type
 
     with pytest.raises(UnsupportedType, match="cannot be stored by name"):
         ValueCodec(pydantic.create_model("Queue", items=field), is_stored=True)
@@ -168,7 +167,7 @@ def test_a_class_with_such_a_container_is_refused_at_once() -> None:
         code,
         """
         class Queue(pydantic.BaseModel):
-            items: Deque[Status]
+            items: pydantic.Secret[Status]
 
         class Desk:
             def add(self, queue: Queue) -> None: ...

@@ -60,6 +60,23 @@ class Shop:
 """)
 
 
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        ("deque[Item] | None", "deque([Item.A], 2)"),
+        ("deque[Item]", "deque([Item.A])"),
+        ("defaultdict[str, list[Item]]", "defaultdict(list, a=[Item.A])"),
+        ("Counter[Item]", "Counter([Item.A])"),
+    ],
+)
+def test_the_items_of_a_container_are_converted(connect: Connect, hint: str, value: str) -> None:
+    source = "import enum\nfrom collections import *\nclass Item(enum.Enum): A = {}\nanswer = {}"
+    client = with_type(source.format(1, value), hint)
+    server = with_type(source.format(2, value), hint)
+
+    assert repr(client.answer) == repr(connect(client, server).get())
+
+
 def test_equal_interfaces_need_no_adapter(connect: Connect) -> None:
     shop = connect(with_parameters("name: str"), with_parameters("name: str"))
 

@@ -1,6 +1,5 @@
 """What a value decodes to is bounded by its size. The fuzz target `values` tries all names."""
 
-from collections import deque
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any
@@ -22,7 +21,7 @@ from tests.fuzz.value_targets import array_without_data, named
 
 class Numbers(pydantic.BaseModel):
     share: Fraction = Fraction(0)
-    recent: deque[int] = deque()
+    recent: pydantic.Secret[list[int]] | None = None
 
 
 class Box(msgspec.Struct):

@@ -213,7 +213,6 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (dt.datetime, Moment(2026, 1, 2), "Expected `datetime`, got `Moment`"),
     (dt.date, NOON, "Expected `date`, got `datetime`"),
     (dt.time, dt.time(1, tzinfo=ROME), "has no UTC offset"),
-    (dict[str, int], collections.Counter("a"), "Expected `dict`, got `Counter`"),
     (dict[str, int], {Name("a"): 1}, "got `Name`"),
     (tuple[int, int], Point(1), "Expected `tuple`, got `Point`"),
     (list[int], (1,), "got `tuple`"),

@@ -1,5 +1,6 @@
 """`Blob` as a part of a state: where it may be, and how it is found. See `replicated.blob`."""
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
@@ -10,7 +11,7 @@ from liferaft.rpc.wire.records import field_names
 
 _STEP_VALUES: Final = 4096
 _SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
-_COLLECTIONS: Final = (tuple, list, set, frozenset)
+_COLLECTIONS: Final = (tuple, list, set, frozenset, deque)
 
 
 class Blob(msgspec.Struct, frozen=True, gc=False, array_like=True):

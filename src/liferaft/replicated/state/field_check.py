@@ -13,6 +13,7 @@ snapshot has digests of the defaults of the class that wrote it (`default_digest
 import enum
 import hashlib
 import re
+from collections import Counter, OrderedDict, deque
 from collections.abc import Collection
 from typing import Any, Final
 
@@ -23,7 +24,10 @@ from liferaft.rpc.wire.converters import Compiler, encode, make_decoder
 from liferaft.rpc.wire.records import Field, Layout, validates_default, validator_changes_default
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 
-_CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, bytearray, int, float)
+_CONSTANT_FACTORIES: Final = (
+    *(list, dict, set, frozenset, tuple, Counter, OrderedDict, deque),
+    *(str, bytes, bytearray, int, float),
+)
 _EMPTY: Final = frozenset(map(encode, (None, "", b"", [], {})))
 _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `([^`]*)`")
 

@@ -5,6 +5,7 @@ and a trial encoding of too many would already need the memory that the limit is
 """
 
 import contextlib
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice, repeat
 from typing import Any, Final, NamedTuple, get_args, get_origin
@@ -47,17 +48,27 @@ def split(value: Any, hint: object, where: str, check: EncodingCheck) -> Iterato
         yield Slice(value, where)
         return
     cls = type(value)
-    if cls in (dict, list, set):
+    if cls not in (tuple, frozenset):
         check.note(value, where)
     # Sort a set, so that all replicas store the same bytes.
     items = sorted(value) if cls in (set, frozenset) else value
     start = 0
-    for batch in batches(value.items() if cls is dict else items, cls):
-        place = f"{where}[{start}:]" if start and cls in (list, tuple) else where
+    for batch in batches(value.items() if isinstance(value, dict) else items, _maker(value)):
+        place = f"{where}[{start}:]" if start and cls in (list, tuple, deque) else where
         for each in _split_batch(batch, hint, place, check):
             yield each._replace(depth=0) if start and each.depth is None else each
             check.forget(each.value)
         start += len(batch)
+
+
+def _maker(whole: Any) -> Callable[[list[Any]], Any]:
+    """Return a function that makes a slice of `whole` from items, or from pairs for a dict."""
+    cls: type = type(whole)
+    if cls is deque:
+        return lambda items: deque(items, whole.maxlen)
+    if cls is Counter:
+        return lambda pairs: Counter(dict(pairs))
+    return cls
 
 
 def _split_batch(batch: Any, hint: object, where: str, check: EncodingCheck) -> Iterator[Slice]:
@@ -65,11 +76,11 @@ def _split_batch(batch: Any, hint: object, where: str, check: EncodingCheck) -> 
     if len(batch) > 1:
         yield Slice(batch, where)
         return
-    cls = type(batch)
-    key, item = next(iter(batch.items() if cls is dict else enumerate(batch)))
-    item_hint = get_args(hint)[1 if cls is dict else 0]
+    is_dict = isinstance(batch, dict)
+    key, item = next(iter(batch.items() if is_dict else enumerate(batch)))
+    item_hint = int if type(batch) is Counter else get_args(hint)[1 if is_dict else 0]
     for each in split(item, item_hint, f"{where}[{key!r:.80}]", check):
-        wrapped = {key: each.value} if cls is dict else cls([each.value])
+        wrapped = _maker(batch)([(key, each.value) if is_dict else each.value])
         if each.depth is None:
             yield Slice(wrapped, where)
         else:
@@ -82,6 +93,8 @@ def _is_divisible(value: Any, hint: object) -> bool:
         return False
     if cls in (set, frozenset):
         return {*map(type, value)} in ({str}, {bytes}, {int})  # Others may have no order.
+    if cls in (Counter, OrderedDict, deque):
+        return codec_of(cls) is None
     return cls in (dict, list) or (cls is tuple and get_args(hint)[-1] is ...)
 
 
@@ -91,15 +104,17 @@ def join(whole: Any, more: Any, depth: int) -> Any:
     At depth 0, `more` has further items. At depth 1 its only item continues the last item of
     `whole`, and so on. A mutable collection is changed in place.
     """
-    if depth == 0 and isinstance(whole, list | tuple):
+    if depth == 0 and isinstance(whole, list | tuple | deque):
         whole += more
+    elif depth == 0 and isinstance(whole, Counter):
+        whole.update(more)  # `|=` would drop the counts below 1.
     elif depth == 0:
         whole |= more
     elif isinstance(whole, dict):
         (item,) = more.values()
         key = next(reversed(whole))
         whole[key] = join(whole[key], item, depth - 1)
-    elif isinstance(whole, list):
+    elif isinstance(whole, list | deque):
         whole[-1] = join(whole[-1], more[0], depth - 1)
     else:
         whole = (*whole[:-1], join(whole[-1], more[0], depth - 1))
@@ -156,7 +171,7 @@ def _measure(cls: type, values: Collection[Any]) -> tuple[int, list[Iterable[Any
         return sum(each.nbytes for each in values), []
     if codec_of(cls) is not None:
         return _encoded_bytes(values), []
-    if issubclass(cls, (dict, list, tuple, set, frozenset)):
+    if issubclass(cls, (dict, list, tuple, set, frozenset, deque)):
         columns: list[Iterable[Any]] = [chain.from_iterable(filter(None, values))]
         if issubclass(cls, dict):
             columns.append(chain.from_iterable(map(dict.values, values)))

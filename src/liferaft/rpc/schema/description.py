@@ -11,7 +11,7 @@ and server compare their signatures during the handshake.
 import contextlib
 import inspect
 import typing
-from collections import abc
+from collections import OrderedDict, abc
 from collections.abc import Callable, Mapping, Sequence
 from types import GenericAlias
 from typing import Any, Final
@@ -26,6 +26,7 @@ from liferaft.rpc.schema.members import (
     left_out_of,
 )
 from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replace_references
+from liferaft.rpc.wire import containers
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
 from liferaft.rpc.wire.constraints import CONSTRAINTS
 from liferaft.rpc.wire.converters import STAND_IN, UnsupportedType, unsupported_text
@@ -42,7 +43,7 @@ class Plain(msgspec.Struct, frozen=True, tag="plain"):
 
 
 class Items(msgspec.Struct, frozen=True, tag="items"):
-    """A collection: "list", "set", "frozenset", "Collection", or "tuple" of any length."""
+    """A collection: "list", "set", "frozenset", "deque", "Collection", or "tuple" of any length."""
 
     name: str
     item: "Type"
@@ -56,11 +57,19 @@ class Row(msgspec.Struct, frozen=True, tag="row"):
 
 
 class Mapped(msgspec.Struct, frozen=True, tag="dict"):
-    """A dictionary."""
+    """A dictionary. Only a "Counter", an "OrderedDict" and a "defaultdict" have a `name`."""
 
     key: "Type"
     value: "Type"
     constraints: dict[str, Any] = {}
+    name: str | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def arguments(self) -> list["Type"]:
+        """The type arguments in Python. Only a `Counter` without any has counts of any type."""
+        if self.name != "Counter":
+            return [self.key, self.value]
+        return [] if self.value == Plain("Any") else [self.key]
 
 
 class Union(msgspec.Struct, frozen=True, tag="union"):
@@ -401,6 +410,9 @@ class TypeDescriber:
                 return Plain(ARRAY_NAME, extra[ARRAY_NAME].constraints)
             case types.Metadata(extra=extra) if extra and UNCHECKED in extra:
                 return Plain("str", _constraints(info.type) | {"pattern": extra[UNCHECKED]})
+            case types.Metadata(extra=extra) if extra and containers.NAME_KEY in extra:
+                name = extra[containers.NAME_KEY]
+                return msgspec.structs.replace(self.known(info.type), name=name)
             case types.Metadata():
                 return self.known(info.type)
             case types.CustomType(cls=cls) if is_array_type(cls):
@@ -509,8 +521,12 @@ def _field_default(field: Field | None) -> Any:
 
 
 def _plain(value: object, hint: Any) -> Any:
+    if containers.setting_of(value) is not None:
+        raise ValueError("a description cannot hold its `maxlen` or its factory")
     return msgspec.to_builtins(
-        public_value(value, hint), builtin_types=_BUFFERS, order="deterministic"
+        public_value(value, hint),
+        builtin_types=_BUFFERS,
+        order=None if type(value) is OrderedDict else "deterministic",
     )
 
 
@@ -584,7 +600,7 @@ def type_text(kind: Type) -> str:
         case Row():
             text = f"tuple[{', '.join(map(type_text, kind.items)) or '()'}]"
         case Mapped():
-            text = f"dict[{type_text(kind.key)}, {type_text(kind.value)}]"
+            text = f"{kind.name or 'dict'}[{type_text(kind.key)}, {type_text(kind.value)}]"
         case Union():
             # Sorted, so that `int | None` and `None | int` have the same text.
             text = " | ".join(sorted(map(type_text, kind.members)))

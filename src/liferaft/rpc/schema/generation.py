@@ -21,7 +21,7 @@ import textwrap
 import types as python_types
 import typing
 import unicodedata
-from collections import Counter, abc
+from collections import Counter, abc, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -70,6 +70,7 @@ from liferaft.rpc.schema.members import (
     declared_method,
     methods_of,
 )
+from liferaft.rpc.wire import containers
 from liferaft.rpc.wire.array_types import MORE, ArrayType
 from liferaft.rpc.wire.arrays import array_type
 from liferaft.rpc.wire.constraints import CONSTRAINTS
@@ -97,7 +98,8 @@ _PLAIN: Final = {
     **_by_name(Any, bool, int, float, str, bytes, bytearray, memoryview),
     **_by_name(datetime, time, date, timedelta, UUID, Decimal, msgspec.Raw, msgspec.msgpack.Ext),
 }
-_ITEMS: Final = _by_name(list, set, frozenset, abc.Collection)
+_ITEMS: Final = _by_name(list, set, frozenset, deque, abc.Collection)
+_DICTS: Final = _by_name(dict, *containers.DICT_KINDS)
 _ENUMS: Final = _by_name(enum.Enum, enum.IntEnum, enum.StrEnum)
 _BUILT_IN_EXCEPTIONS: Final = _by_name(
     *(
@@ -243,6 +245,11 @@ class Classes:
         """
         if value is msgspec.UNSET:
             return value
+        if isinstance(kind, Items | Mapped) and kind.name in containers.BY_NAME:
+            base = list if isinstance(kind, Items) else dict
+            items = self.default(value, msgspec.structs.replace(kind, name=base.__name__))
+            cls = _look_up(_ITEMS if base is list else _DICTS, str(kind.name))
+            return containers.build(cls, items, None) if type(items) is base else items
         self.defaults_left -= 100 + len(repr(value))
         if self.defaults_left < 0:
             raise ProtocolError("the defaults of the description are too large")
@@ -287,9 +294,10 @@ class Classes:
             case Row():
                 return _subscript(tuple, *(self.type_of(item) for item in described.items))
             case Mapped():
-                key = self.type_of(described.key)
-                value = self.type_of(described.value)
-                return _constrained(_subscript(dict, key, value), described.constraints)
+                made = _look_up(_DICTS, described.name or "dict")
+                if described.arguments:
+                    made = _subscript(made, *map(self.type_of, described.arguments))
+                return _constrained(made, described.constraints)
             case Union():
                 return typing.Union[tuple(map(self.type_of, described.members))]  # noqa: UP007 - of any length
             case Literal():
@@ -559,6 +567,7 @@ _MODULES: Final[Mapping[str, str]] = {
     **dict.fromkeys(
         ("AsyncIterator", "Awaitable", "Callable", "Collection", "Iterator"), "collections.abc"
     ),
+    **dict.fromkeys(containers.BY_NAME, "collections"),
     **dict.fromkeys(("dataclass", "field"), "dataclasses"),
     **dict.fromkeys(("date", "datetime", "time", "timedelta"), "datetime"),
     **dict.fromkeys(("Enum", "IntEnum", "StrEnum"), "enum"),
@@ -894,9 +903,9 @@ class _Writer:
             case Row():
                 return self._row(map(self._unquoted, described.items))
             case Mapped():
-                key = self._unquoted(described.key)
-                value = self._unquoted(described.value)
-                text = f"{self._use('dict')}[{key}, {value}]"
+                text = self._use(described.name or "dict")
+                if described.arguments:
+                    text += f"[{', '.join(map(self._unquoted, described.arguments))}]"
                 return self._annotated(text, described.constraints)
             case Union():
                 return " | ".join(map(self._unquoted, described.members))
@@ -930,6 +939,9 @@ class _Writer:
             given = [f"{n}={self._value(v)}" for n, v in known if v is not msgspec.UNSET]
             return f"{name}({', '.join(given)})"
         match value:
+            case _ if containers.is_container(type(value)):
+                factory = "None, " if name == "defaultdict" else ""
+                text = f"{self._use(name)}({factory}{self._value(containers.items_of(value))})"
             case float() if not math.isfinite(value):
                 text = f"{self._use(name)}('{value}')"
             case None | int() | float() | str() | bytes():

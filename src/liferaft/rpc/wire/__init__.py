@@ -5,6 +5,7 @@ docs/reference/wire.md describes the format for other implementations. The modul
 - `frames`: one class for each kind of frame (`Hello`, `Call`, `Reply` and so on)
 - `codec`: encodes and decodes frames, arguments, results and exceptions
 - `values`: the codec of one annotation; a value arrives unchanged or is refused
+- `containers`: the encoded forms of `Counter`, `OrderedDict`, `deque` and `defaultdict`
 - `converters`: the checks and conversions of `values`, one class for each kind of annotation
 - `records`: the fields of dataclasses, pydantic models and similar classes
 - `generics`: resolves the type variables of generic classes

@@ -19,7 +19,7 @@ import inspect
 import sys
 import types
 import typing
-from collections import abc
+from collections import Counter, abc, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import is_dataclass
 from decimal import Decimal
@@ -34,7 +34,7 @@ import typing_extensions
 from msgspec import UNSET
 from msgspec.msgpack import Ext
 
-from liferaft.rpc.wire import arrays
+from liferaft.rpc.wire import arrays, containers
 from liferaft.rpc.wire.array_types import array_type_of
 from liferaft.rpc.wire.constraints import (
     Limits,
@@ -81,6 +81,7 @@ _TEXTUAL: Final = (dt.datetime, dt.date, dt.time, dt.timedelta, UUID, Decimal)
 _SCALARS: Final = (*_BASIC, *_BUFFERS, *_TEXTUAL, Ext, msgspec.Raw, msgspec.UnsetType)
 _UNIONS: Final = (typing.Union, types.UnionType)
 _QUALIFIERS: Final = (Final, typing.Required, typing.NotRequired, typing_extensions.ReadOnly)
+_VIEWS: Final = (abc.KeysView, abc.ValuesView, abc.ItemsView)
 _COLLECTIONS: Final[dict[Any, type]] = {
     **dict.fromkeys((list, abc.Collection, abc.Sequence, abc.MutableSequence), list),
     **dict.fromkeys((set, abc.Set, abc.MutableSet), set),
@@ -451,9 +452,7 @@ class _ModelEnum(Converter):
         self._choices = typing.get_args(hint)
         # Validation replaces a member by its value, and a strict model accepts only members. A
         # state is not validated.
-        self._restores_values = (
-            compiler.uses_enum_values and compiler.is_stored and not compiler.has_limits
-        )
+        self._restores_values = compiler.uses_enum_values and compiler.is_state
 
     def pack(self, value: Any) -> Any:
         members = self.parts[0]
@@ -546,6 +545,7 @@ class _Items(Converter):
         self._cls = _COLLECTIONS[self._declared]
         self.is_set = self._cls in (set, frozenset)
         self._is_list = self._cls is list
+        self._takes_views = self._is_list and not compiler.is_state
         self._item = compiler.compile((*typing.get_args(hint), Any)[0])
         self._constraints = constraints
         self.name = self._declared.__name__
@@ -558,6 +558,7 @@ class _Items(Converter):
         is_set = isinstance(value, (set, frozenset))
         if type(value) is not self._cls:
             is_allowed = self._declared is not self._cls and isinstance(value, self._declared)
+            is_allowed |= self._takes_views and isinstance(value, _VIEWS)
             if not is_allowed or isinstance(value, (str, bytes, abc.Mapping)):
                 raise self._mismatch(value, self._cls)
             value = tuple(value)
@@ -649,13 +650,15 @@ class _Dict(Converter):
     def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
         super().__init__(_constrained(hint, constraints), compiler)
         self._is_abstract = (typing.get_origin(hint) or hint) is not dict
+        self._subclasses = () if compiler.is_state else containers.DICT_KINDS
         self.parts = [compiler.compile(each) for each in typing.get_args(hint) or (Any, Any)]
         self._constraints = constraints
         self.needs_trial = bool(constraints)
 
     def pack(self, value: Any) -> Any:
         if type(value) is not dict:
-            if not (self._is_abstract and isinstance(value, abc.Mapping)):
+            is_allowed = self._is_abstract and isinstance(value, abc.Mapping)
+            if not is_allowed and type(value) not in self._subclasses:
                 raise self._mismatch(value, dict)
             value = dict(value)
         keys, items = self.parts
@@ -693,6 +696,45 @@ def _convert_dict(
             text = f"this `{type(key).__name__}` cannot be a key: send a list of pairs instead"
             raise Mismatch(text) from error
     return converted
+
+
+class StandardContainer(Converter):
+    """A `Counter`, `OrderedDict`, `deque` or `defaultdict`. Its only part is a list or a dict."""
+
+    is_native = False
+
+    def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
+        super().__init__(hint, compiler)
+        self.cls = typing.get_origin(hint) or hint
+        self.name = self.cls.__name__
+        self.outline = Any if self.cls in (deque, defaultdict) else dict
+        arguments = typing.get_args(hint)
+        if self.cls is Counter and arguments:
+            arguments = (arguments[0], int)
+        base = list if self.cls is deque else dict
+        items = types.GenericAlias(base, arguments) if arguments else base
+        self.parts = [compiler.compile(items, constraints)]
+
+    def pack(self, value: Any) -> Any:
+        """See `Converter`."""
+        if type(value) is not self.cls:
+            raise self._mismatch(value, self.cls)
+        items = self.parts[0].pack(containers.items_of(value))
+        setting = _call(containers.setting_of, value) if self.is_exact else None
+        return containers.wrap(self.cls, items, setting)
+
+    def unpack(self, value: Any) -> Any:
+        """See `Converter`."""
+        items, setting = _call(containers.unwrap, self.cls, value)
+        return _call(containers.build, self.cls, _call(self.parts[0].unpack, items), setting)
+
+    def _wire_type(self) -> Any:
+        items = self.parts[0].wire_type()
+        if not self.is_exact:
+            return typing.Annotated[items, msgspec.Meta(extra={containers.NAME_KEY: self.name})]
+        if self.cls is deque:
+            return items | types.GenericAlias(dict, (str, items | int))
+        return items | types.GenericAlias(tuple, (items, str)) if self.cls is defaultdict else items
 
 
 class _Record(Converter):
@@ -1026,6 +1068,8 @@ def _call(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 _CONTAINERS_BY_NAME: Final[dict[str, type]] = {c.__name__: c for c in (tuple, set, frozenset)}
+_CONTAINER_PREFIX: Final = "collections."
+"""Precedes the name of a standard container, because a user's class may be named `Counter` too."""
 _NUMPY_SCALAR: Final = "numpy"
 _STANDARD: Final = (*_TEXTUAL, bytearray, memoryview, *STANDARD_CODECS)
 
@@ -1085,6 +1129,11 @@ class Untyped(Converter):
         if arrays.is_scalar(value):
             array = sys.modules["numpy"].asarray(value)
             return self._named(_NUMPY_SCALAR, array if self.is_exact else value.item())
+        if containers.is_container(cls):
+            form = _call(containers.form_of if self.is_exact else containers.items_of, value)
+            return self._named(_CONTAINER_PREFIX + cls.__name__, self.pack(form))
+        if isinstance(value, _VIEWS) and not self._compiler.is_state:
+            return self.pack(list(value))
         return self._pack_instance(value)
 
     def _pack_instance(self, value: Any) -> Any:
@@ -1154,6 +1203,9 @@ class Untyped(Converter):
             if type(items) not in (list, tuple):
                 raise Mismatch(f"Expected the items of a `{name}`, got `{type(items).__name__}`")
             return _CONTAINERS_BY_NAME[name](items)
+        if name.startswith(_CONTAINER_PREFIX):
+            container = containers.BY_NAME[name.removeprefix(_CONTAINER_PREFIX)[:80]]
+            return containers.build(container, *containers.unwrap(container, self.unpack(packed)))
         if name == _NUMPY_SCALAR:
             return arrays.read_array(packed)[()]
         cls = self._class_named(name)
@@ -1229,6 +1281,8 @@ class Compiler:
         self.is_exact = is_exact
         self.has_limits = has_limits
         self.is_stored = is_stored
+        self.is_state = is_stored and not has_limits
+        """Whether the values are a state, in which a container has exactly its declared type."""
         self._is_translating = has_limits
         self.known = known
         self.may_drop = may_drop
@@ -1278,7 +1332,8 @@ class Compiler:
             )
         except (TypeError, ValueError, NameError, RecursionError) as error:
             raise UnsupportedType(str(error)) from error
-        if any(map(restricts, constraints)) and not isinstance(converter, _Scalar | _Items | _Dict):
+        is_checkable = isinstance(converter, _Scalar | _Items | _Dict | StandardContainer)
+        if any(map(restricts, constraints)) and not is_checkable:
             raise UnsupportedType(
                 f"the constraint on `{converter.name}` cannot be checked: set it on a number, a"
                 " string or a collection, as in `Annotated[int, msgspec.Meta(ge=0)] | None`"
@@ -1348,6 +1403,14 @@ class Compiler:
             return _Items(hint, self, constraints)
         if origin in _MAPPINGS:
             return _Dict(hint, self, constraints)
+        if containers.is_container(origin):
+            return StandardContainer(hint, self, constraints)
+        if origin in _VIEWS and not self.is_state:
+            if origin is abc.ItemsView and arguments:
+                arguments = (types.GenericAlias(tuple, arguments),)
+            view = _Items(types.GenericAlias(list, arguments or (Any,)), self, constraints)
+            view.is_native = False
+            return view
         return None
 
     def _compile_class(self, hint: Any, constraints: Sequence[Any]) -> Converter:
@@ -1449,6 +1512,8 @@ def _is_fixed_tuple(hint: Any) -> bool:
 def _has_length(hint: Any) -> bool:
     """Return whether msgspec can check the length of values of this type."""
     origin = typing.get_origin(hint) or hint
+    if containers.is_container(origin):
+        return True
     return origin in (str, *_BUFFERS, *_COLLECTIONS, *_MAPPINGS) and not _is_fixed_tuple(hint)
 
 

@@ -1,0 +1,80 @@
+"""The encoded forms of `Counter`, `OrderedDict`, `deque` and `defaultdict`.
+
+Each is encoded as a plain list or dict, unless it has a *setting*: a `maxlen` or a factory. Then a
+deque is `{"items": list, "maxlen": n}`, and a defaultdict is `[dict, name of the factory]`. The two
+forms of a container have different MessagePack types, so a decoder can tell them apart.
+"""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from typing import Any, Final
+
+from liferaft.rpc.wire.custom import CODECS
+
+DICT_KINDS: Final = (Counter, OrderedDict, defaultdict)
+_CLASSES: Final = (*DICT_KINDS, deque)
+BY_NAME: Final[dict[str, Any]] = {cls.__name__: cls for cls in _CLASSES}
+
+NAME_KEY: Final = "liferaft_container"
+"""The key of the container's name in the metadata of a public wire type."""
+
+_FACTORIES: Final = {cls.__name__: cls for cls in (int, float, str, list, dict, set)}
+
+
+def is_container(cls: object) -> bool:
+    """Return whether this is one of the four classes, and no codec replaces its encoding."""
+    return cls in _CLASSES and cls not in CODECS
+
+
+def items_of(value: Any) -> Any:
+    """Return a plain list or dict. msgspec would ignore the `move_to_end` of an `OrderedDict`."""
+    return list(value) if type(value) is deque else dict(value.items())
+
+
+def setting_of(value: object) -> int | str | None:
+    """Return the `maxlen` or the name of the factory; raises `ValueError` for another factory."""
+    if type(value) is deque:
+        return value.maxlen
+    if type(value) is not defaultdict or value.default_factory is None:
+        return None
+    if value.default_factory not in _FACTORIES.values():
+        raise ValueError(
+            f"the factory of a `defaultdict` must be None or one of {', '.join(_FACTORIES)}:"
+            " use a plain `dict`"
+        )
+    return value.default_factory.__name__
+
+
+def wrap(cls: type, items: Any, setting: object) -> Any:
+    """Return the encoded form of a container with these items."""
+    if setting is None:
+        return items
+    return {"items": items, "maxlen": setting} if cls is deque else [items, setting]
+
+
+def unwrap(cls: type, form: Any) -> tuple[Any, Any]:
+    """Return the items and the setting of an encoded form."""
+    if cls is deque and type(form) is dict:
+        return form["items"], form["maxlen"]
+    if cls is defaultdict and type(form) in (list, tuple):
+        items, factory = form
+        return items, factory
+    return form, None
+
+
+def form_of(value: object) -> Any:
+    """Return the encoded form of a container, with its items unchanged."""
+    return wrap(type(value), items_of(value), setting_of(value))
+
+
+def build(cls: type, items: Any, setting: Any) -> Any:
+    """Make a container from received data."""
+    # Other iterables, such as a `range` from a codec, can have far more items than bytes.
+    if type(items) is not (list if cls is deque else dict):
+        raise ValueError(f"Expected the items of a `{cls.__name__}`, got `{type(items).__name__}`")
+    if cls is defaultdict:
+        return defaultdict(None if setting is None else _FACTORIES[setting], items)
+    if cls is not deque:
+        return cls(items)
+    if setting is not None and len(items) > setting:
+        raise ValueError("the `deque` has more items than its `maxlen`")
+    return deque(items, setting)
