@@ -154,5 +154,8 @@ def test_each_call_has_the_same_outcome(way: Way, call: Call) -> None:
             continue
         with way.stalled() if row.is_late else nullcontext(), pytest.raises(row.expected) as raised:
             call(row, 2 if row.is_late else 60)
-        assert row.expected is raised.type, row
+        if row.expected is liferaft.RemoteError:
+            assert isinstance(raised.value, ZeroDivisionError), row
+        else:
+            assert row.expected is raised.type, row
         assert row.text in str(raised.value), row

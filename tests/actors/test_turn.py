@@ -42,6 +42,7 @@ async def test_an_exception_undoes_only_its_own_command(cluster: SimulatedCluste
 
     assert isinstance(error, liferaft.RemoteError)
     assert "KeyError" == error.remote_type
+    assert isinstance(error, KeyError)
     assert ["before", "after"] == last == await notes()
     assert [] == await notes("b")
 
@@ -76,6 +77,15 @@ async def test_no_exception_of_a_method_ends_its_worker(cluster: SimulatedCluste
                 await acall(method, scripted(fail))
 
     assert worker.is_running
+
+
+@simulated
+async def test_a_stop_iteration_arrives_as_a_plain_remote_error(cluster: SimulatedCluster) -> None:
+    cluster.worker([Probe])
+    with pytest.raises(liferaft.RemoteError) as raised:
+        await do(lambda _: next(iter(())))
+
+    assert liferaft.RemoteError is raised.type
 
 
 @simulated

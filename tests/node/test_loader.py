@@ -76,3 +76,17 @@ def test_a_constructor_gets_no_time_or_random_value(read: Callable[[], object]) 
     with pytest.raises(ConfigurationError, match="was called in __init__"):
         make_objects({"it": Started})
     Started()
+
+
+def test_a_module_that_a_server_lacks_is_not_reported_as_missing_here(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "calls_a_server.py").write_text(
+        "from liferaft.rpc.wire.remote_errors import remote_error\n"
+        "raise remote_error('ModuleNotFoundError', 'ModuleNotFoundError', 'torch', '')\n",
+        encoding="utf-8",
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+
+    with pytest.raises(ConfigurationError, match="raised RemoteError: ModuleNotFoundError: torch"):
+        load_objects(["calls_a_server:Thing"])

@@ -49,6 +49,10 @@ FRAMES: Final[tuple[tuple[str, Any], ...]] = (
         wire.Failure(3, "declared", "NotFound", "no 7", "", raw([["no 7"], 7])),
     ),
     ("another exception", wire.Failure(4, "remote", "ValueError", "bad", "Traceback ...", NIL)),
+    (
+        "an exception with its nearest built-in class",
+        wire.Failure(4, "remote", "shop.Missing", "tea", "", NIL, raw({"built_in": "KeyError"})),
+    ),
     ("a refusal with a hint", wire.Failure(5, "liferaft", "Overloaded", "full", "", raw([0.5]))),
     ("a method's own refusal", wire.Failure(6, "raised", "PermissionDenied", "no", "", NIL)),
     ("elsewhere", wire.Redirect(0, "127.0.0.1:7402")),

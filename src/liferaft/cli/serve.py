@@ -25,7 +25,7 @@ from liferaft.cli.supervisor import StopRequest, Supervisor, supervised_command
 from liferaft.client.client import has_only_nodes
 from liferaft.client.settings import find_config, read_client_settings, read_sources
 from liferaft.client.termination import catching_sigterm
-from liferaft.errors import AddressError, ConfigurationError
+from liferaft.errors import AddressError, ConfigurationError, RemoteError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
 from liferaft.rpc.context.django import call_like_a_request, set_up_django
@@ -195,7 +195,7 @@ async def _make(found: object, pool: ThreadPool) -> object:
             return found() if isinstance(found, type) else await found()
     except (Exception, SystemExit) as error:
         text = f"{found.__name__}() raised {type(error).__name__}: {error}"
-        if isinstance(error, TypeError):
+        if isinstance(error, TypeError) and not isinstance(error, RemoteError):
             text += (
                 ". If it needs arguments, write a function that returns the object, and serve it as"
                 " module:name"

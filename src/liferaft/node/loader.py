@@ -58,13 +58,12 @@ def find_named(path: str) -> object:
         raise ConfigurationError(f"{path!r} is not of the form module:name, {_EXAMPLE}")
     try:
         module = importlib.import_module(module_name)
-    except ModuleNotFoundError as error:
-        raise failed_to_load(
-            f"{path!r}: there is no module {error.name!r} in the current directory or installed",
-            error,
-        ) from error
     except (Exception, SystemExit) as error:
         raise_if_interrupt(error)
+        # The error of a remote call has no `name`: that module is missing in the server.
+        if isinstance(error, ModuleNotFoundError) and error.name:
+            problem = f"there is no module {error.name!r} in the current directory or installed"
+            raise failed_to_load(f"{path!r}: {problem}", error) from error
         # The user's module may raise anything; the message shows it.
         raise failed_to_load(
             f"{path!r}: importing {module_name} raised {type(error).__name__}: {error}", error

@@ -237,7 +237,8 @@ async def test_the_bytes_of_running_calls_are_limited_but_one_call_is_always_adm
     beside = await ask(dispatcher, 3, "fail", "x" * 2_000)
     small = await ask(dispatcher, 4, "increment", 1)
 
-    assert [RemoteError, Overloaded, int] == [type(answer) for answer in (alone, beside, small)]
+    assert isinstance(alone, RemoteError)
+    assert [Overloaded, int] == [type(answer) for answer in (beside, small)]
     assert dispatcher._execution_bytes < 100
 
 
@@ -319,7 +320,7 @@ async def test_a_result_that_cannot_be_encoded_arrives_as_remote_error() -> None
     dispatcher = await dispatcher_of(Blocking(), Blocking, threads=0)
     answer = await ask(dispatcher, 1, "broken")
 
-    assert RemoteError is type(answer)
+    assert isinstance(answer, RemoteError)
     assert "TypeError" == answer.remote_type
 
 

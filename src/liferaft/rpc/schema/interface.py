@@ -132,9 +132,10 @@ def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], Decorated
     The client raises these exceptions as instances of the declared classes, with their attributes,
     `args`, text, cause and notes; `__init__` is not called. `remote_traceback` has the server's
     traceback. If the method raises a subclass of a declared exception, the client gets the nearest
-    declared base class. Python's built-in exceptions keep their exact class.
+    declared or built-in base class. Python's built-in exceptions keep their exact class.
 
-    Any other exception of the method arrives as `RemoteError`.
+    Any other exception of the method arrives as a `RemoteError`, which is usually also an instance
+    of its nearest built-in class.
 
     Args:
         *exceptions: the exception classes. Several decorators add up.

@@ -1,7 +1,7 @@
 """Converts exceptions to `Failure` frames and back, with their attributes, notes and causes.
 
 The receiver creates only classes that the interface declares and Python's built-in exceptions. Any
-other exception becomes a `RemoteError`.
+other exception becomes a `RemoteError`; see `remote_errors`.
 """
 
 import builtins
@@ -21,6 +21,7 @@ import msgspec
 from liferaft.errors import RemoteError, escape_controls
 from liferaft.rpc.wire.converters import encode
 from liferaft.rpc.wire.frames import NOTHING, Failure
+from liferaft.rpc.wire.remote_errors import BuiltInRemoteError, nearest_built_in, remote_error
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 from liferaft.system.interrupts import raise_if_interrupt
 
@@ -56,7 +57,7 @@ class _Details(msgspec.Struct, omit_defaults=True):
     notes: list[str] = []
     exceptions: dict[str, Failure] = {}
     groups: dict[str, list[Failure]] = {}
-    built_in: str = ""
+    built_in: str | None = None
     unset: list[str] = []
     names: list[str] = []
 
@@ -94,7 +95,9 @@ def declared_codec(
     error: BaseException, declared: Sequence[ExceptionCodec]
 ) -> ExceptionCodec | None:
     """Return the codec of the nearest declared class of an exception, or None."""
-    return next((c for cls in type(error).__mro__ for c in declared if c.cls is cls), None)
+    # The undeclared `KeyError` of a nested call is not the `KeyError` that this method declares.
+    raised = RemoteError if issubclass(type(error), BuiltInRemoteError) else type(error)
+    return next((c for cls in raised.__mro__ for c in declared if c.cls is cls), None)
 
 
 @functools.cache
@@ -163,7 +166,9 @@ class _Writer:
                 text += f" (the attributes of {codec.name} cannot be sent: {text_of(reason)})"
         is_built_in = cls.__module__ == "builtins"
         name = cls.__qualname__ if is_built_in else f"{cls.__module__}.{cls.__qualname__}"
-        return Failure(0, "remote", _sendable(name), text, "", NOTHING)
+        built_in = nearest_built_in(error)
+        details = msgspec.Raw(encode(_Details(built_in=built_in))) if built_in else NOTHING
+        return Failure(0, "remote", _sendable(name), text, "", NOTHING, details)
 
     def _state(
         self, error: BaseException, codec: ExceptionCodec
@@ -173,8 +178,10 @@ class _Writer:
         # Drop the note with an earlier server's traceback: the new traceback includes it.
         earlier = escape_controls(_sendable(_traceback_note(str(vars(error).get(_TRACEBACK, "")))))
         details = _Details(notes=[note for note in notes if note != earlier])
-        if type(error) is not codec.cls and type(error) in _BUILT_IN.values():
-            details.built_in = type(error).__name__
+        is_built_in = type(error) in _BUILT_IN.values()
+        built_in = type(error).__name__ if is_built_in else nearest_built_in(error)
+        if built_in and built_in != codec.name and issubclass(_BUILT_IN[built_in], codec.cls):
+            details.built_in = built_in
         self._add_nested(_CAUSE, error.__cause__, details)
         args = [self._value(str(n), each, codec, details) for n, each in enumerate(_args_of(error))]
         for name, value in _attributes_of(error).items():
@@ -293,7 +300,9 @@ def exception_of(
     codec = next((each for each in declared if each.name == failure.type_name), None)
     if codec is None and is_nested and failure.type_name in _BUILT_IN:
         codec = _built_in_codec(failure.type_name)
-    remote = RemoteError(failure.type_name, failure.message, failure.traceback)
+    remote = remote_error(
+        _built_in_of(failure), failure.type_name, failure.message, failure.traceback
+    )
     if failure.kind == "declared" and codec is not None:
         try:
             return _recreate(failure, codec, declared)
@@ -303,6 +312,13 @@ def exception_of(
                 f"{codec.name} could not be recreated: {escape_controls(text_of(reason))}"
             )
     return remote
+
+
+def _built_in_of(failure: Failure) -> str | None:
+    try:
+        return msgspec.msgpack.decode(failure.details, type=_Details).built_in
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None  # The details are nil or invalid. The rest of the frame describes the error.
 
 
 def _recreate(
@@ -316,7 +332,7 @@ def _recreate(
     nested |= {key: list(map(read, group)) for key, group in details.groups.items()}
     decode = codec.untyped.decode
     args = tuple(nested.get(str(n), decode(each)) for n, each in enumerate(encoded_args))
-    cls = _BUILT_IN.get(details.built_in, codec.cls)
+    cls = _BUILT_IN.get(details.built_in or "", codec.cls)
     cls = cls if issubclass(cls, codec.cls) else codec.cls
     attributes = {
         name: nested.get(name, decode(value))

@@ -173,8 +173,8 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, tag=8):
     traceback: str
     fields: msgspec.Raw
     details: msgspec.Raw = NOTHING
-    """The unannotated attributes, the notes and the cause of a declared exception; or a
-    `codec.Deferral`."""
+    """The unannotated attributes, the notes and the cause of a declared exception; the nearest
+    built-in class of another exception; or a `codec.Deferral`."""
 
 
 class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):

@@ -1,0 +1,75 @@
+"""Creates a `RemoteError` that is also an instance of a built-in class, such as `KeyError`.
+
+A handler for a built-in class that encloses a remote call or a user's code also catches these
+errors. If it is meant for a local failure, it must check for `RemoteError` first.
+"""
+
+import builtins
+import functools
+from collections.abc import Mapping
+from typing import Any, Final
+
+from liferaft.errors import RemoteError
+
+# The table is fixed, so that it is the same for all versions of Python.
+_NAMES: Final = """
+    ArithmeticError FloatingPointError OverflowError ZeroDivisionError
+    AssertionError AttributeError BufferError EOFError ReferenceError SystemError TypeError
+    ImportError ModuleNotFoundError
+    LookupError IndexError KeyError
+    NameError UnboundLocalError
+    OSError BlockingIOError ChildProcessError FileExistsError FileNotFoundError InterruptedError
+    IsADirectoryError NotADirectoryError PermissionError ProcessLookupError
+    RuntimeError NotImplementedError RecursionError
+    SyntaxError IndentationError TabError
+    ValueError UnicodeError
+    Warning BytesWarning DeprecationWarning EncodingWarning FutureWarning ImportWarning
+    PendingDeprecationWarning ResourceWarning RuntimeWarning SyntaxWarning UnicodeWarning
+    UserWarning
+"""
+_CLASSES: Final[Mapping[str, type]] = {name: getattr(builtins, name) for name in _NAMES.split()}
+
+_MISLEADING: Final = (
+    StopIteration
+    | StopAsyncIteration
+    | TimeoutError
+    | ConnectionError
+    | MemoryError
+    | BaseExceptionGroup
+)
+"""A client would take these for events of its own loop, call, connection, process or tasks."""
+
+REPLACEMENT_MARK: Final = "__liferaft_replacement__"
+"""Marks the `RuntimeError` that liferaft raises in place of a `StopIteration`."""
+
+
+class BuiltInRemoteError(RemoteError):
+    """Base of the generated classes, each of which also derives from one built-in class."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # `copy` and process pools cannot find a generated class by its name.
+        texts = (self.remote_type, self.remote_message, self.remote_traceback)
+        return remote_error, (nearest_built_in(self), *texts), vars(self)
+
+
+def nearest_built_in(error: BaseException) -> str | None:
+    """Return the name of the nearest class in the table, or None for a plain `RemoteError`."""
+    is_replacement = type(error) is RuntimeError and REPLACEMENT_MARK in vars(error)
+    if is_replacement or issubclass(type(error), _MISLEADING):
+        return None
+    return next((cls.__name__ for cls in type(error).__mro__ if cls in _CLASSES.values()), None)
+
+
+def remote_error(built_in: str | None, type_name: str, message: str, traceback: str) -> RemoteError:
+    """Return a `RemoteError` that is also a `built_in`, if the table has that name."""
+    cls = _derived_from(built_in) if built_in in _CLASSES else RemoteError
+    error = cls(type_name, message, traceback)
+    if issubclass(cls, SyntaxError):  # Python prints this attribute, and not the error's text.
+        object.__setattr__(error, "msg", str(error))
+    return error
+
+
+@functools.cache
+def _derived_from(built_in: str) -> type[RemoteError]:
+    bases = (BuiltInRemoteError, _CLASSES[built_in])
+    return type(RemoteError.__name__, bases, {"__module__": RemoteError.__module__})
