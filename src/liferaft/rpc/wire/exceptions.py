@@ -166,8 +166,8 @@ class _Writer:
                 text += f" (the attributes of {codec.name} cannot be sent: {text_of(reason)})"
         is_built_in = cls.__module__ == "builtins"
         name = cls.__qualname__ if is_built_in else f"{cls.__module__}.{cls.__qualname__}"
-        built_in = nearest_built_in(error)
-        details = msgspec.Raw(encode(_Details(built_in=built_in))) if built_in else NOTHING
+        built_in = nearest_built_in(error) or "Exception"
+        details = msgspec.Raw(encode(_Details(built_in=built_in))) if built_in != name else NOTHING
         return Failure(0, "remote", _sendable(name), text, "", NOTHING, details)
 
     def _state(
@@ -315,10 +315,13 @@ def exception_of(
 
 
 def _built_in_of(failure: Failure) -> str | None:
+    if failure.kind != "remote":
+        return None
     try:
-        return msgspec.msgpack.decode(failure.details, type=_Details).built_in
+        details = msgspec.msgpack.decode(failure.details, type=_Details | None) or _Details()
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None  # The details are nil or invalid. The rest of the frame describes the error.
+        return None  # The rest of the frame still describes the error.
+    return details.built_in or failure.type_name
 
 
 def _recreate(
