@@ -64,9 +64,11 @@ class _DirectConnection(Connection):
             return reply
 
         try:
-            async with asyncio.timeout(request.time_left or time_left()):
+            async with asyncio.timeout(request.time_left or time_left()) as limit:
                 reply = await self._execute(run, method.is_query)
         except TimeoutError:
+            if not limit.expired():
+                raise  # `NotGranted` is a `TimeoutError` too.
             raise DeadlineExceeded(f"{self.interface.name}.{name} had no result in time") from None
         if request.on_reply is not None:
             request.on_reply(reply)
