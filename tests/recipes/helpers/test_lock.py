@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 import liferaft
-from liferaft.recipes import AsyncSession, LockLost
+from liferaft.recipes import AsyncSession, LockLost, Session
+from liferaft.testing import LocalActors
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import simulated
 
@@ -101,3 +102,31 @@ async def test_a_task_that_has_lost_a_shared_lock_never_gets_the_grant_of_the_ne
         with pytest.raises(LockLost):
             await asyncio.create_task(lock.release())
         assert lock.is_acquired
+
+
+def test_a_thread_that_waits_for_its_own_lock_is_warned_once(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    with LocalActors(), Session() as session, session.lock("a"):
+        assert not session.lock("a").acquire(timeout=0.01)
+        assert not session.lock("a").acquire(timeout=0.01)
+
+    assert 1 == caplog.text.count("reentrant=True")
+
+
+async def test_only_a_wait_for_the_tasks_own_lock_is_a_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def wait() -> None:
+        assert not await session.lock("a").acquire(timeout=0.01)
+
+    with LocalActors():
+        async with AsyncSession() as session, session.lock("a"):
+            await asyncio.create_task(wait())
+            assert not await session.lock("a").acquire(blocking=False)
+            for lock in (session.lock("b", reentrant=True), session.semaphore("c", 2)):
+                async with lock, lock:
+                    assert "reentrant=True" not in caplog.text
+
+            await wait()
+            assert "reentrant=True" in caplog.text

@@ -60,7 +60,10 @@ class _Held(Grant):
         self.kind: Kind = kind
         self.acquirer: object = None
         """The task or thread that has called `acquire`, or None for a block."""
+        self.owner: object = None
+        """The task or thread that has taken the lock, in either way."""
         self.reentries = 0
+        self.has_warned = False
 
 
 class AsyncSession(AsyncHelper[Coordination]):
@@ -224,18 +227,34 @@ class AsyncSession(AsyncHelper[Coordination]):
     ) -> AsyncLock:
         async def take(seconds: float | None, acquirer: object) -> Grant:
             self._check_open()
-            key = name, acquirer or current_owner()
+            owner = acquirer or current_owner()
+            key = name, owner
             if is_reentrant and (held := self._reentrant.get(key)):
                 held.check()
                 held.reentries += 1
                 return held
+            if kind == "lock" and seconds != 0:
+                self._warn_if_held_by(owner, name)
             held = await self._acquire(name, kind, size, value, seconds)
+            held.owner = owner
             held.acquirer = acquirer
             if is_reentrant:
                 self._reentrant[key] = held
             return held
 
         return AsyncLock(name, timeout, take, self._give_back)
+
+    def _warn_if_held_by(self, owner: object, name: str) -> None:
+        # This is no error, because another thread or task may release the lock.
+        for held in list(self._session.claims.values()) if self._session else ():
+            is_own = held.name == name and held.kind == "lock" and held.owner == owner
+            if is_own and not (held.is_lost or held.has_warned):
+                held.has_warned = True
+                log.warning(
+                    "this thread or task waits for the lock %r, which it has taken itself. To take"
+                    " it again, use `session.lock(name, reentrant=True)` in both places",
+                    name,
+                )
 
     async def _give_back(self, held: Grant) -> None:
         assert isinstance(held, _Held)
