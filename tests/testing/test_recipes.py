@@ -44,6 +44,11 @@ class Order:
         with Jobs("mails") as mails:
             mails.put(liferaft.key(), delay=HOUR)
 
+    def confirm(self) -> None:
+        with Jobs("mails") as mails, ThreadPoolExecutor() as pool:
+            mails.put("ann")
+            pool.submit(mails.put, "bob").result()
+
     async def note(self) -> None:
         await async_store.put("note", liferaft.key())
 
@@ -158,6 +163,51 @@ def test_work_runs_the_ready_jobs_on_the_thread_of_the_test() -> None:
         assert [threading.current_thread()] == threads
 
 
+def test_a_blocking_put_runs_its_job_on_any_thread() -> None:
+    done: list[Task] = []
+    with LocalActors() as world, Jobs("mails") as mails, ThreadPoolExecutor() as pool:
+        world.work(mails, done.append)
+        mails.put("ann")
+        assert 1 == len(done)
+        pool.submit(mails.put, "bob").result()
+        assert 2 == len(done)
+
+
+def test_the_jobs_of_an_actor_run_neither_at_a_delayed_put_nor_at_the_end() -> None:
+    done: list[Task] = []
+    with Jobs("mails") as mails, LocalActors(Order) as world:
+        world.work(mails, done.append)
+        orders["a"].confirm()
+        mails.put("eve", delay=1)
+
+    assert [] == done
+
+
+def test_a_put_in_a_handler_only_adds_the_job() -> None:
+    def report(_: Firing) -> None:
+        mails.put("job")
+        done.append("report")
+
+    done: list[str] = []
+    with LocalActors() as world, Jobs("mails") as mails, Jobs("other") as other:
+        world.work(mails, lambda task: done.append(task.value))
+        world.work(Cron("report", "0 3 * * *"), report)
+        world.advance(DAY)
+        other.put("ann")
+        with other.take():
+            mails.put("late")
+
+        assert ["report", "job"] == done
+
+
+async def test_a_put_on_an_event_loop_only_adds_the_job() -> None:
+    with LocalActors() as world, Jobs("mails") as mails:
+        world.work(mails, fail)
+        mails.put("ann")
+
+        assert 1 == mails.counts().ready
+
+
 def fail(_: object) -> None:
     raise OSError("down")
 
@@ -182,9 +232,9 @@ def test_an_allowed_failure_of_a_job_ends_as_a_dead_letter() -> None:
 def test_a_job_that_puts_itself_is_an_error() -> None:
     with LocalActors() as world, Jobs("mails") as mails:
         world.work(mails, lambda task: mails.put(task.value))
-        mails.put("ann")
+        mails.put("ann", delay=1)
         with pytest.raises(AssertionError, match="the last was a job of 'mails'"):
-            world.advance(0, mails_max=5)
+            world.advance(1, mails_max=5)
 
 
 def test_work_refuses_a_real_cluster_and_a_function_that_nothing_awaits() -> None:
@@ -230,6 +280,11 @@ def test_a_holder_keeps_its_grants_while_the_clock_jumps() -> None:
             assert session.is_held("report", grant.token)
             assert "yes" == store.get("alive")
             assert 1 == mails.counts().running
+
+
+def test_a_held_lock_is_refused_without_a_wait() -> None:
+    with LocalActors(), Session() as session, session.lock("report"):
+        assert not session.lock("report").acquire(blocking=False)
 
 
 def test_timeouts_pass_although_the_clock_stands_still() -> None:

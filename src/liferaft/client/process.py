@@ -50,6 +50,9 @@ class Process:
         """Return the duration to request for a lease of `seconds` that this process renews."""
         return seconds
 
+    def run_ready_jobs(self) -> None:
+        """Run jobs after a blocking `put`. Only `LocalActors` does: a cluster has workers."""
+
     def new_name(self) -> str:
         """Return a unique name that shows the host and the process, such as web-1:4711:9f3a1c07."""
         # Containers can have equal host names and process ids, so the name has a random part.

@@ -41,6 +41,7 @@ from liferaft.client.settings import ClientSettings
 from liferaft.errors import NotYet, StubClosed, UsageError
 from liferaft.recipes.errors import SECONDS_MAX, check_seconds
 from liferaft.recipes.helpers.base import describe
+from liferaft.recipes.helpers.blocking import is_in_handler
 from liferaft.recipes.helpers.cron import AsyncCron, Cron, Firing
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
 from liferaft.recipes.queue import JobQueue
@@ -68,7 +69,9 @@ class LocalActors:
     threads use the database connections of the thread that has entered the block.
 
     Calls and messages run at once. Timers, delays, leases and `liferaft.now()` wait for `advance`.
-    The end of the block calls `advance(0)`. Raises the errors of `liferaft.Worker`.
+    `Jobs.put` without a delay calls `advance(0)`, except in an actor, a handler or async code.
+    The end of the block waits for messages and reports failures, but starts no job or schedule.
+    Raises the errors of `liferaft.Worker`.
 
     Args:
         classes: the classes to run. Messages to other classes wait, and calls raise `NotStarted`.
@@ -79,9 +82,12 @@ class LocalActors:
     def __init__(
         self, *classes: type, start_wall: float = START_WALL, allow_failures: bool = False
     ) -> None:
-        self._client = _LocalClient(start_wall)
+        self._client = _LocalClient(start_wall, self._advance_after_put)
         self._worker = Worker(classes, cluster=self._client) if classes else None
         self._handlers: list[Handler] = []
+        self._running_handlers: list[Handler] = []
+        self._advancing = threading.RLock()  # Two threads must not both try to take one job.
+        self._test_thread = threading.current_thread()
         self._allow_failures = allow_failures
         self._reported = 0
         self._is_endless = False
@@ -104,6 +110,8 @@ class LocalActors:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         assert self._stack is not None
+        # The test's mocks may be gone by now, so a job could have real effects.
+        self._handlers = []
         try:
             with self._stack:
                 if kind is None and not self._is_endless:
@@ -159,14 +167,15 @@ class LocalActors:
         """
         __tracebackhide__ = True
         step = self._stepper(seconds, mails_max)
-        while isinstance(found := Threads().wait(self._client.wait_for(step)), Handler):
-            if not found.is_blocking and _is_in_async_code():
-                raise UsageError(
-                    f"{found.subject} is due, and its handler needs the event loop that this call"
-                    " blocks. It has not run: use `await world.aadvance(...)`"
-                )
-            with self._recording(found):
-                found.run(self._client.process.database)
+        with self._advancing:
+            while isinstance(found := Threads().wait(self._client.wait_for(step)), Handler):
+                if not found.is_blocking and _is_in_async_code():
+                    raise UsageError(
+                        f"{found.subject} is due, and its handler needs the event loop that this"
+                        " call blocks. It has not run: use `await world.aadvance(...)`"
+                    )
+                with self._recording(found):
+                    found.run(self._client.process.database)
         if found:
             raise AssertionError(found)
 
@@ -180,6 +189,17 @@ class LocalActors:
         if found:
             raise AssertionError(found)
 
+    def _advance_after_put(self) -> None:
+        __tracebackhide__ = True
+        # `advance` waits for actors and handlers, so none of them may wait for it.
+        if self._running_handlers or is_in_handler.get() or _is_in_async_code():
+            return
+        # While an actor runs, any other thread may be its own, or one that it waits for.
+        is_other = threading.current_thread() is not self._test_thread
+        if is_other and Threads().wait(self._client.wait_for(self._client.store.is_busy)):
+            return
+        self.advance(0)
+
     def _check_running(self) -> None:
         if self._stack is None:
             raise UsageError("these actors do not run: use `with LocalActors(...) as world:`")
@@ -188,11 +208,14 @@ class LocalActors:
     def _recording(self, handler: Handler) -> Iterator[None]:
         """Count the run of a handler like that of a message."""
         store = self._client.store
+        self._running_handlers.append(handler)
         try:
             yield
         except Exception as error:  # noqa: BLE001 - the next step reports it
             traceback = self._client.process.format_traceback(error)
             store.failures.append((f"{handler.subject}: {describe(error)}", traceback))
+        finally:
+            self._running_handlers.remove(handler)
         store.completed += 1
         store.last_completed = handler.subject
 
@@ -423,6 +446,11 @@ class _LocalProcess(Process):
         task.add_done_callback(self._tasks.discard)
         return task
 
+    @override
+    def run_ready_jobs(self) -> None:
+        __tracebackhide__ = True
+        self.client.after_put()
+
     async def end_tasks(self) -> None:
         """Cancel the sessions of all event loops, and wait for those of the running one."""
         tasks = self._tasks.copy()
@@ -436,7 +464,8 @@ class _LocalProcess(Process):
 class _LocalClient(Client):
     """A client whose cluster is one `_LocalStore`, and one object of each recipe that is used."""
 
-    def __init__(self, start_wall: float) -> None:
+    def __init__(self, start_wall: float, after_put: Callable[[], None]) -> None:
+        self.after_put: Final = after_put
         # The base class would read the configuration, which describes another cluster.
         self.address, self.timeout = "local_actors", ClientSettings.timeout
         self.process: _LocalProcess = _LocalProcess(self, start_wall)

@@ -46,6 +46,9 @@ HandOver: TypeAlias = Callable[[Any], Awaitable[Any]]
 calling_thread: Final[ContextVar[int | None]] = ContextVar("liferaft_thread", default=None)
 """The id of the thread for which an async helper runs, or None if a task uses it directly."""
 
+is_in_handler: Final = ContextVar("liferaft_is_in_handler", default=False)
+"""Whether the running code is a blocking attempt at a job or at a run."""
+
 _CLOSED: Final = "the helper is closed"
 _SIGNAL_DELAY: Final = 0.25
 
@@ -239,7 +242,18 @@ class Blocking(Generic[HelperT]):
 
 def _around_handler(*, is_attempt: bool) -> AbstractContextManager[None]:
     # Other blocks, such as that of a lock, are a part of their caller's request.
-    return like_a_request() if is_attempt else nullcontext()
+    return _as_handler() if is_attempt else nullcontext()
+
+
+@contextmanager
+def _as_handler() -> Iterator[None]:
+    before = is_in_handler.get()
+    is_in_handler.set(True)
+    try:
+        with like_a_request():
+            yield
+    finally:
+        is_in_handler.set(before)  # `reset` would fail for a block that ends on another thread.
 
 
 _inherited: Final[list[object]] = []

@@ -664,7 +664,7 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
             BadInput: if the value would not arrive unchanged, or an argument is out of range.
             QuotaExceeded: if the queues are full.
         """
-        return self._run(
+        job_id = self._run(
             lambda jobs: jobs.put(
                 value,
                 priority=priority,
@@ -675,6 +675,9 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
                 backoff=backoff,
             )
         )
+        if not delay:
+            self._helper._client.process.run_ready_jobs()  # noqa: SLF001 - the same helper
+        return job_id
 
     def take(self, *, timeout: float | None = None) -> "AbstractContextManager[Task[ValueT], None]":
         """Wait for a job, and hold it during a `with` block.
