@@ -106,7 +106,7 @@ def test_failed_messages_are_not_also_failing_calls() -> None:
 def test_a_queue_is_a_warning_until_its_last_dead_letter_is_gone_also_among_many() -> None:
     lab = Lab()
     for number in range(150):
-        lab.stub.put(f"+{number}", b"")
+        lab.stub.put(f"+{number}", b"", delay=1000)
     lab.stub.put("-q", b"", attempts=1)
     kill_ready_jobs(lab, "-q")
     lab.clock.advance(100)
@@ -116,6 +116,31 @@ def test_a_queue_is_a_warning_until_its_last_dead_letter_is_gone_also_among_many
     assert f"`{warning.kind}`" in PAGES["docs/reference/status.md"]
 
     lab.stub.retry_dead("-q")
+    assert [] == list(queue_warnings(lab.stub.status()))
+
+
+def test_jobs_that_have_been_ready_for_a_minute_without_a_worker_are_a_warning() -> None:
+    lab = Lab()
+    lab.stub.put("q", b"", delay=100)
+    lab.clock.advance(100)
+    lab.clock.advance(59)
+    assert [] == list(queue_warnings(lab.stub.status()))
+
+    lab.clock.advance(2)
+    (warning,) = queue_warnings(lab.stub.status())
+    assert "jobs of the queue q have waited for 61 s" == warning.text
+    assert f"`{warning.kind}`" in PAGES["docs/reference/status.md"]
+
+
+@pytest.mark.parametrize(("visibility", "seconds"), [(1000, 100), (1, 30)], ids=["busy", "recent"])
+def test_a_backlog_with_a_worker_is_no_warning(visibility: float, seconds: float) -> None:
+    lab = Lab()
+    lab.stub.put("q", b"")
+    lab.stub.put("q", b"")
+    lab.clock.advance(100)
+    lab.stub.take("q", visibility)
+    lab.clock.advance(seconds)
+
     assert [] == list(queue_warnings(lab.stub.status()))
 
 

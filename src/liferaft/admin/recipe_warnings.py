@@ -20,7 +20,7 @@ from liferaft.recipes.quota import Quota, QuotaKind
 from liferaft.rpc.runtime.typed_calls import acall
 
 STUCK_SECONDS: Final = 60.0
-"""A method that has run for this long causes a warning, and so does mail that has waited."""
+"""A method that has run for this long causes a warning, and so do mail and jobs that wait."""
 
 FULL_SHARE: Final = 0.9
 """A quota refuses a call that does not fit, so the use of a full one stays below its limit."""
@@ -110,7 +110,7 @@ def quota_warnings(
 
 
 def queue_warnings(queues: Iterable[QueueStatus]) -> Iterator[Problem]:
-    """Yield a warning for each queue that has dead letters."""
+    """Yield a warning for each queue that has dead letters, and for each that lacks a worker."""
     for each in queues:
         name = each.counts.queue
         if count := each.counts.dead:
@@ -123,6 +123,15 @@ def queue_warnings(queues: Iterable[QueueStatus]) -> Iterator[Problem]:
                 action="correct the cause, and then retry or drop each letter",
                 command=shlex.join(["liferaft", "queue", "dead", *arguments]),
                 section="jobs-fail-or-a-schedule-is-overdue",
+            )
+        if not each.workers and each.stalled_seconds >= STUCK_SECONDS:
+            yield Problem(
+                "jobs_wait",
+                facts={"queue": name, "count": each.counts.ready},
+                text=f"jobs of the queue {name} have waited for {each.stalled_seconds:,.0f} s",
+                cause="it has no worker",
+                action="start a worker with `Jobs.work` or `liferaft queue work NAME -- COMMAND`",
+                section="jobs-wait",
             )
 
 

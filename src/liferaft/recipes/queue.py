@@ -139,6 +139,7 @@ class QueueStatus(Struct, frozen=True):
     A queue knows its `workers` only by the jobs that they run or wait for.
     `retrying` counts the jobs that have failed, and wait or run again. Only differences of
     `attempts` have a meaning: it begins again at 0 once `QUEUES_MAX` other queues were active.
+    `stalled_seconds` is the time for which a job has been ready while no job was taken.
     """
 
     counts: Counts
@@ -146,6 +147,7 @@ class QueueStatus(Struct, frozen=True):
     retrying: int
     size_bytes: int
     attempts: int
+    stalled_seconds: float = 0.0
 
 
 class _Totals(Struct, frozen=True, gc=False, array_like=True):
@@ -466,8 +468,7 @@ class JobQueue:
             for state in get_args(State):
                 count = getattr(each, state)
                 yield Gauge("liferaft_queue_jobs", "Jobs.", count, labels | {"state": state})
-            oldest = next(table.rows(self._ready, (each.queue,), (each.queue + "\0",)), None)
-            age = 0.0 if oldest is None else max(0.0, now() - oldest.since_wall)
+            age = self._longest_wait(each.queue)
             yield Gauge("liferaft_queue_oldest_job_seconds", "Wait of a ready job.", age, labels)
         yield Gauge("liferaft_queue_keys", "Idempotency keys.", sum(map(len, self._keys)))
         others = table.count(self._places, (page[-1].queue + "\0",)) if page else 0
@@ -480,7 +481,14 @@ class JobQueue:
         workers = counts.running + counts.idle_workers
         if not workers and activity.age < _BETWEEN_JOBS_SECONDS:
             workers = 1
-        return QueueStatus(counts, workers, totals.retrying, totals.size_bytes, activity.attempts)
+        stalled_seconds = min(self._longest_wait(queue), activity.age)
+        return QueueStatus(
+            counts, workers, totals.retrying, totals.size_bytes, activity.attempts, stalled_seconds
+        )
+
+    def _longest_wait(self, queue: str) -> float:
+        oldest = next(table.rows(self._ready, (queue,), (queue + "\0",)), None)
+        return 0.0 if oldest is None else max(0.0, now() - oldest.since_wall)
 
     def _check_quota(self, added_bytes: int) -> None:
         if not self._quota.has_room(added_bytes):
