@@ -56,7 +56,7 @@ def test_existing_files_are_only_overwritten_with_force(
     assert 0 == main.run(["certs", "authority", directory])
     assert ExitStatus.USAGE == main.run(["certs", "authority", directory])
     assert 0 == main.run(["certs", "authority", directory, "--force"])
-    assert "make one with `liferaft certs authority`" in capsys.readouterr().err
+    assert "run `liferaft certs authority " in capsys.readouterr().err
 
 
 def test_a_certificate_that_is_issued_again_keeps_its_roles(tmp_path: Path) -> None:

@@ -236,7 +236,7 @@ def _read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurve
         certificate = x509.load_pem_x509_certificate(certificate_path.read_bytes())
         key = serialization.load_pem_private_key(key_path.read_bytes(), password=None)
     except FileNotFoundError as error:
-        text = f"there is no authority in {directory}: make one with `liferaft certs authority`"
+        text = f"there is no authority in {directory}: run `liferaft certs authority {directory}`"
         raise ConfigurationError(text) from error
     except (OSError, ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise ConfigurationError(f"the authority in {directory} cannot be read") from error

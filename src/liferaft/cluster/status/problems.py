@@ -118,7 +118,7 @@ class ProblemKind(Enum):
         "the nodes copy one state, but the class must be corrected"
         " (docs/guides/replicated/replicated-objects.md, Deterministic commands)",
         "the-replicas-differ",
-        "liferaft sim module:Class",
+        "liferaft sim module:Class --workload module:function",
     )
     CERTIFICATE_ENDING = _Wording("its certificate or that of the authority ends on {day}", *_RENEW)
     RELOAD_FAILED = _Wording(
