@@ -120,7 +120,8 @@ def test_a_coroutine_is_named_like_its_blocking_form_with_an_a() -> None:
         owner, _, last = name.rpartition(".")
         cls = owner.rpartition(".")[2]
         assert "is_async" not in inspect.signature(function).parameters, name
-        if not inspect.iscoroutinefunction(function) or cls in UNMARKED or cls.startswith("Async"):
+        is_awaited = inspect.iscoroutinefunction(function) or last in ("aconnect", "aserve")
+        if not is_awaited or cls in UNMARKED or cls.startswith("Async"):
             continue
         assert last.startswith("a"), name
         if name not in WITHOUT_BLOCKING_FORM:

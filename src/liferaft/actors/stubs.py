@@ -613,19 +613,20 @@ class _ActorConnection(Connection):
 
     def _timeout_of(self, mail: MailRequest) -> LiferaftError:
         subject = self._subject(mail.method)
+        limit = f"The limit is liferaft.deadline, or else timeout={self.runner.client.timeout:g} s"
         if mail.kind == "message":
             return CommandTimedOut(
                 f"{subject}: the cluster did not answer in time, and may have stored the message."
-                " liferaft.send_once can be repeated safely"
+                f" liferaft.send_once can be repeated safely. {limit}"
             )
         if mail.kind == "call":
             return CommandTimedOut(
                 f"{subject} has not answered by its deadline. If it has begun, it runs to its end"
-                " and is committed. Allow more time with liferaft.deadline, or use liferaft.send"
+                f" and is committed. {limit}. Allow more time, or use liferaft.send"
             )
         return DeadlineExceeded(
             f"{subject} had no new result by its deadline. Nothing was changed. `liferaft actors"
-            " show` prints the actor's state, timers and failures"
+            f" show` prints the actor's state, timers and failures. {limit}"
         )
 
     async def _first_result(self, query: MailRequest, end: float) -> Answer:

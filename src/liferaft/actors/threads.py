@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from typing import Any, Final, TypeVar
 
 from liferaft.client.process import Process
-from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.bridge import Bridge, warn_if_loop_runs
 from liferaft.rpc.runtime.threads import ThreadPool
 
 ResultT = TypeVar("ResultT")
@@ -76,6 +76,7 @@ class Threads:
             work.close()
             raise
         try:
+            warn_if_loop_runs()
             return bridge.run(work)
         finally:
             bridge.release()

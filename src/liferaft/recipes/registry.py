@@ -36,7 +36,7 @@ from liferaft.recipes.helpers.grant import RENEWALS_PER_LEASE
 from liferaft.recipes.helpers.session import AsyncSession
 from liferaft.rpc.client.router import Router
 from liferaft.rpc.context.deadline import deadline, time_left
-from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.runtime.stub import core_of, noticing_wait
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.rpc.transport.address import Address, parse_address, parse_addresses
 from liferaft.rpc.transport.tls import Tls, verification_error
@@ -202,12 +202,16 @@ class Servers:
         Raises `Unreachable` if there is none after `timeout` seconds, and the cluster's errors.
         """
         name, has_answered = self._name, False
+        subject = f"a server named {name!r} in the cluster at {self._cluster.address}"
         limit = nullcontext() if timeout is None or time_left() is not None else deadline(timeout)
         async with _Follower(self._cluster) as follower, aclosing(follower.watch(name)) as changes:
             try:
                 with limit:
-                    while not (addresses := _addresses_of(name, await anext(changes))):
-                        has_answered = True
+                    addresses = _addresses_of(name, await anext(changes))
+                    has_answered = True
+                    with noticing_wait(subject, time_left()):
+                        while not addresses:
+                            addresses = _addresses_of(name, await anext(changes))
             except (DeadlineExceeded, Unreachable) as error:
                 if not has_answered:
                     raise

@@ -72,11 +72,12 @@ async def test_a_call_without_a_limit_waits_for_the_cluster_until_close(
     client = Absent(error)
     async with make(client) as helper:
         waiting = asyncio.ensure_future(call(helper))
-        await asyncio.sleep(100)
+        await asyncio.sleep(105)
         assert not waiting.done()
 
     assert 0 == await seconds_until(liferaft.StubClosed, waiting)
-    assert ["waiting for the cluster at nodes.example:7000: no answer"] == caplog.messages
+    assert caplog.messages[0].startswith("waiting for the cluster at nodes.example:7000")
+    assert ["still no connection to nodes.example:7000: no answer"] == caplog.messages[1:]
     assert 11 == client.attempts
 
 
@@ -104,7 +105,7 @@ async def test_concurrent_calls_each_wait_for_their_own_time() -> None:
 
 @pytest.mark.parametrize(
     ("error", "seconds"),
-    [(liferaft.Unauthenticated, 0), (liferaft.NoSuchObject, 0), (liferaft.TlsFailed, 13)],
+    [(liferaft.Unauthenticated, 0), (liferaft.NoSuchObject, 0), (liferaft.TlsFailed, 10)],
 )
 async def test_a_wrong_configuration_ends_the_wait(error: type[Exception], seconds: int) -> None:
     async with AsyncSession(Absent(error)) as session:

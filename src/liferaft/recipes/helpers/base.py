@@ -5,7 +5,7 @@ import logging
 import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
 
 from liferaft.client.client import Client, stand_in_for
@@ -21,6 +21,7 @@ from liferaft.recipes.errors import Lost, NotGranted, check_seconds
 from liferaft.recipes.helpers.grant import RENEWALS_PER_LEASE, Renewal
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline, time_left
+from liferaft.rpc.runtime.stub import noticing_wait
 
 ObjectT = TypeVar("ObjectT")
 ResultT = TypeVar("ResultT")
@@ -44,8 +45,6 @@ pause_after: Final = _RETRIES.asleep
 RELEASE_WAIT: Final = 1.0
 """Seconds to wait for a release. In an outage it continues in the background."""
 
-QUIET_WAIT: Final = 3.0
-"""Seconds for which a call waits for the first connection before it logs the address."""
 
 inherited: Final[list[object]] = []
 """The state of the parent's helpers. Collecting it would run the cleanup of their tasks here."""
@@ -172,28 +171,29 @@ class AsyncHelper(Generic[ObjectT]):
         )
         while True:
             left = end - clock()
-            is_quiet = timeout != 0 and not self._has_warned
             # Concurrent calls share one attempt, but each leaves at its own time.
             attempt = self._connecting
             if attempt is None or attempt.done() or attempt.get_loop() is not loop:
-                seconds = min(left, self._client.timeout, QUIET_WAIT if is_quiet else math.inf)
+                seconds = min(left, self._client.timeout)
+                is_first = attempt is None
+                notice = noticing_wait(f"the cluster at {self._client.address}", seconds)
                 attempt = self._connecting = self._start(self._connect(seconds))
-                await asyncio.wait([attempt])
+                with notice if is_first else nullcontext():
+                    await asyncio.wait([attempt])
             else:
                 await asyncio.wait([attempt], timeout=None if left == math.inf else left)
             self._check_open()
             if self._stub is not None:
                 return
             error = (attempt.result() if attempt.done() else None) or error
-            # Only one node may have a wrong certificate while the others start, so the short
-            # first attempt does not decide that.
-            is_wrong = isinstance(error, TlsFailed) and not is_quiet
+            is_wrong = isinstance(error, TlsFailed)
             is_over = clock() > end - 0.01  # A timer may fire a little early.
             if is_over or is_wrong or not isinstance(error, TEMPORARY):
                 raise _with_advice(error)
-            if is_quiet and not self._has_warned:
+            if not self._has_warned:
+                # This call outlasts the timeout, so no exception tells the user the reason.
                 self._has_warned = True
-                log.warning("waiting for the cluster at %s: %s", self._client.address, error)
+                log.warning("still no connection to %s: %s", self._client.address, error)
 
     async def _connect(self, seconds: float) -> Exception | None:
         """Try to connect for `seconds`. Return the error, because its callers may have left."""

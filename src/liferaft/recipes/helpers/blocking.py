@@ -34,7 +34,7 @@ from liferaft.recipes.helpers.base import AsyncHelper, log
 from liferaft.recipes.helpers.grant import Grant, lose
 from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, ends_worker, is_interruption
 from liferaft.rpc.context.django import like_a_request
-from liferaft.rpc.runtime.bridge import BackgroundLoop
+from liferaft.rpc.runtime.bridge import BackgroundLoop, warn_if_loop_runs
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
 ResultT = TypeVar("ResultT")
@@ -128,6 +128,7 @@ class Blocking(Generic[HelperT]):
             self._track(asyncio.current_task())
             return await start(self._helper)
 
+        warn_if_loop_runs()
         try:
             return self._started().run(run())
         except concurrent.futures.CancelledError:

@@ -25,7 +25,7 @@ class _Deadline(msgspec.Struct, frozen=True):
 _current: ContextVar[_Deadline | None] = ContextVar("liferaft_deadline", default=None)
 
 
-def deadline(seconds: float) -> contextlib.AbstractContextManager[None]:
+def deadline(seconds: float) -> "_Block":
     """Set a deadline, `seconds` from now, for every call made inside the block.
 
     If an enclosing block has an earlier deadline, the earlier deadline applies.
@@ -37,7 +37,7 @@ def deadline(seconds: float) -> contextlib.AbstractContextManager[None]:
         seconds: the time for all calls together, or `math.inf`. It replaces the stubs' `timeout`.
 
     Returns:
-        A context manager for `with`, also in async code.
+        A context manager for `with` or `async with`.
 
     Raises:
         ConfigurationError: at the start of the block, if `seconds` is not a number.
@@ -56,6 +56,12 @@ class _Block(contextlib.ContextDecorator):
 
     def __exit__(self, *_: object) -> None:
         _current.reset(self._token)
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.__exit__()
 
     def _recreate_cm(self) -> "_Block":
         # Each call of a decorated function needs its own token.

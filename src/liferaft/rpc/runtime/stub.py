@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import logging
 import threading
 import types
 import weakref
@@ -16,6 +17,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, ClassVar, Final, NoReturn
 
 import msgspec
+from typing_extensions import override
 
 from liferaft.errors import InterfaceError, InvalidArgument, StubClosed, UsageError
 from liferaft.rpc.context import deadline as ambient
@@ -26,6 +28,7 @@ from liferaft.rpc.runtime.bridge import (
     LoopRunner,
     check_process,
     check_running_loop,
+    warn_if_loop_runs,
 )
 from liferaft.rpc.runtime.connection import CallRequest, Connection
 from liferaft.rpc.runtime.streams import BlockingStream
@@ -36,7 +39,12 @@ from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 from liferaft.rpc.wire.buffers import may_have_large
 from liferaft.system.operating_system import after_fork
 
+logger = logging.getLogger("liferaft.rpc")
+
 _CORE: Final = "_liferaft"
+
+NOTICE_AFTER: Final = 1.0
+"""Seconds after which a client logs that it still waits for its first connection."""
 
 IN_USE_INTERVAL: Final = 1.0
 """Seconds between checks whether the connection of a deleted stub can be closed."""
@@ -69,11 +77,13 @@ class StubCore:
         return cls(connection, _open_on_bridge(connection), new_connection)
 
     @classmethod
-    async def aconnect(cls, new_connection: Callable[[], Connection]) -> "StubCore":
+    async def aconnect(
+        cls, new_connection: Callable[[], Connection], *, is_quiet: bool = False
+    ) -> "StubCore":
         """Connect on the running loop; raises the exceptions of `Connection.wait_bound`."""
         check_process()
         connection = new_connection()
-        await _open(connection)
+        await _open(connection, is_quiet=is_quiet)
         return cls(connection, LoopRunner(asyncio.get_running_loop()), new_connection)
 
     @classmethod
@@ -165,6 +175,7 @@ class StubCore:
         request = CallRequest(method, self._encoded(method, values), ambient.time_left(), is_async)
         if method.is_oneway:
             return runner.do(functools.partial(connection.notify, request))
+        warn_if_loop_runs()
         if method.result_items is None:
             return connection.call_blocking(request, runner)
 
@@ -231,10 +242,24 @@ def _as_generator(items: Iterable[Any]) -> Iterator[Any]:
     return items if inspect.isgenerator(items) else (item for item in items)
 
 
-async def _open(connection: Connection) -> None:
+@contextlib.contextmanager
+def noticing_wait(subject: str, limit: float | None) -> Iterator[None]:
+    """Log what the block waits for after `NOTICE_AFTER`, unless its `limit` ends it by then."""
+    with contextlib.ExitStack() as stack:
+        if limit is None or limit > NOTICE_AFTER:
+            text = "waiting for %s; check that it runs, and that the address is right"
+            loop = asyncio.get_running_loop()
+            stack.callback(loop.call_later(NOTICE_AFTER, logger.warning, text, subject).cancel)
+        yield
+
+
+async def _open(connection: Connection, *, is_quiet: bool = False) -> None:
     connection.open()
+    subject = f"the server or cluster at {connection.address_text}"
+    limit = ambient.time_left() or connection.timeout
     try:
-        await connection.wait_bound()
+        with contextlib.nullcontext() if is_quiet else noticing_wait(subject, limit):
+            await connection.wait_bound()
     except BaseException:
         await connection.aclose()
         raise
@@ -310,6 +335,7 @@ def _make_class(interface: Interface, is_async: bool | None) -> type:
     """
     namespace: dict[str, Any] = {
         "__slots__": (_CORE, "__weakref__", "__dict__"),  # `mock.patch.object` needs the dictionary
+        "__getattr__": _missing_attribute,
         "__setattr__": _set_attribute,
         "__module__": interface.cls.__module__,
         "__doc__": interface.cls.__doc__,
@@ -346,7 +372,7 @@ def _make_class(interface: Interface, is_async: bool | None) -> type:
             setter = namespace.get(method.name + SETTER_MARK)
             if setter is not None and is_async:
                 setter = functools.partial(_refuse_assignment, method.name)
-            namespace[method.name] = property(namespace[method.name], setter)
+            namespace[method.name] = _RemoteProperty(namespace[method.name], setter)
     return type(f"{interface.name}Stub", (), namespace)
 
 
@@ -409,10 +435,40 @@ async def call_from_any_loop(stub: object, method: MethodSignature, values: tupl
     return await runner.arun(core.connection.call(CallRequest(method, values, left, False)))
 
 
+class _RemoteProperty(property):
+    """Keeps a getter's `AttributeError`, which Python drops before it calls `__getattr__`."""
+
+    failed: Final = threading.local()
+
+    @override
+    def __get__(self, instance: Any, owner: type | None = None, /) -> Any:
+        try:
+            return super().__get__(instance, owner)
+        except AttributeError as error:
+            self.failed.error = error
+            raise
+
+
+def _missing_attribute(self: Any, name: str) -> Any:
+    member = vars(type(self)).get(name)
+    if isinstance(member, _RemoteProperty):
+        raise vars(member.failed).pop("error")
+    if member is not None:
+        return member.__get__(self)  # A member that is left out raises its own reason.
+    raise _unknown_attribute(self, name)
+
+
+def _unknown_attribute(stub: object, name: str) -> AttributeError:
+    return AttributeError(
+        f"{stub!r} has no method or property {name!r}. If it is a plain attribute of the object,"
+        " make it a public @property. If it belongs to a subclass, use that as the interface"
+    )
+
+
 def _set_attribute(self: Any, name: str, value: object) -> None:
     # A misspelled property must not become an attribute that the server never sees.
     if not hasattr(type(self), name):
-        raise AttributeError(f"{self!r} has no method or property {name!r}")
+        raise _unknown_attribute(self, name)
     object.__setattr__(self, name, value)
 
 
