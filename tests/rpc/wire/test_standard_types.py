@@ -2,6 +2,7 @@
 
 import datetime as dt
 import re
+from collections import Counter, OrderedDict, defaultdict, deque
 from decimal import Decimal
 from fractions import Fraction
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Network
@@ -37,6 +38,10 @@ EXAMPLES: dict[Any, Any] = {
     dict: {"a": 1},
     set: {1},
     frozenset: frozenset({1}),
+    Counter: Counter("aab"),
+    OrderedDict: OrderedDict(b=1, a=2),
+    deque: deque([1, 2], maxlen=3),
+    defaultdict: defaultdict(list, a=[1]),
     dt.date: dt.date(2026, 1, 2),
     dt.time: dt.time(3, 4),
     dt.datetime: dt.datetime.fromisoformat("2026-01-02T03:04+01:00"),
