@@ -123,8 +123,7 @@ def test_a_counter_is_served(connect: Connect) -> None:
     assert 3 == len(words)
     assert "a" in words
     assert 0 == words.get("z", 0)
-    with pytest.raises(RemoteError, match=r"was executed, .*`dict_keys`.*convert the value to a"):
-        words.keys()
+    assert {"a": 2, "b": 3, "c": 5} == dict(words)
 
 
 @with_each_client

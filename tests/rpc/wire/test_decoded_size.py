@@ -19,9 +19,13 @@ from liferaft.rpc.wire.values import ValueCodec
 from tests.fuzz.value_targets import array_without_data, named
 
 
+class SecretList(pydantic.Secret[list[int]]):
+    """liferaft has no converter for a subclass, so pydantic decodes it."""
+
+
 class Numbers(pydantic.BaseModel):
     share: Fraction = Fraction(0)
-    recent: pydantic.Secret[list[int]] | None = None
+    recent: SecretList | None = None
 
 
 class Box(msgspec.Struct):
