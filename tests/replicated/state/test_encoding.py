@@ -272,10 +272,10 @@ class Forgetful:
     [
         (Untyped, r"Untyped\.items cannot be stored.* it is a dict without annotation: annotate"),
         (Undecided, r"Undecided\.owner cannot be stored.* it is a NoneType without annotation"),
-        (Locked, r"Locked\.lock cannot be stored.* msgspec does not know Thread"),
+        (Locked, r"Locked\.lock cannot be stored.* liferaft does not know Thread"),
         (Counting, r"Counting\.counts cannot be stored.* Expected `dict`, got `defaultdict`"),
         (Linked, r"Linked\.other is a list that is also in another part of the state"),
-        (Slotted, "Slotted keeps state in __slots__: take them out, or give the class snapshot"),
+        (Slotted, "Slotted keeps state in __slots__: take them out.* give the class snapshot"),
         (Board, "Board keeps state in a built-in type"),
         (Hollow, "Hollow keeps state in __slots__"),
         (Record, "Record keeps state in a built-in type"),

@@ -51,12 +51,8 @@ class Unsure(msgspec.Struct):
 def test_a_type_that_loses_information_is_refused_with_the_reason(
     hint: object, reason: str
 ) -> None:
-    with pytest.raises(
-        ConfigurationError, match=rf"^Bank\.it cannot be stored.*{reason}"
-    ) as caught:
+    with pytest.raises(ConfigurationError, match=rf"^Bank\.it cannot be stored.*{reason}"):
         check_restorable("Bank.it", hint)
-
-    assert "annotate the attribute" in str(caught.value)
 
 
 @pytest.mark.parametrize(

@@ -389,7 +389,7 @@ def test_plain_data_and_named_classes_travel_without_an_annotation(connect: Conn
 @pytest.mark.parametrize(
     ("value", "advice"),
     [
-        (collections.ChainMap(), "`ChainMap`.*name the type in the annotation"),
+        (collections.ChainMap(), "`ChainMap`.*use a supported type"),
         (len, "`builtin_function_or_method`.*Callable"),
         (iter([]), "`list_iterator`.*convert the value to a list"),
     ],

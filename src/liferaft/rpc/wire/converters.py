@@ -52,6 +52,7 @@ from liferaft.rpc.wire.records import (
     is_model,
     is_model_date,
     is_model_datetime,
+    is_record,
     layout_of,
     model_field_codec,
 )
@@ -1158,12 +1159,11 @@ class Untyped(Converter):
             return f"the interface has another class of this name. {_SAME_NAME}"
         if inspect.isroutine(value) or isinstance(value, functools.partial):
             return "to pass a function, use an annotation such as `Callable[[int], None]`"
-        if isinstance(value, abc.Iterator | abc.AsyncIterator | abc.MappingView | range):
+        if isinstance(value, abc.Iterator | abc.AsyncIterator | abc.MappingView):
             return "convert the value to a list, or annotate it as `Iterator` for a stream"
-        return (
-            "name the type in the annotation, convert the value, or register the type with"
-            " liferaft.codec"
-        )
+        if isinstance(value, enum.Enum) or is_record(type(value)):
+            return "name the type in the annotation"
+        return replacement_advice(type(value))
 
     def _pack_key(self, key: Any) -> Any:
         # A tuple that is a dictionary key needs no type name, because msgspec decodes such keys as
@@ -1533,10 +1533,16 @@ def unsupported_text(cls: Any) -> str:
             "the type Callable cannot be sent here: a function needs the form"
             " `Callable[[int], str]`, and cannot be a field of a class or an item of a stream"
         )
-    return (
-        f"the type {name} cannot be sent: use a supported type, or register it with"
-        f" liferaft.codec({name}, encode, decode)"
-    )
+    return f"the type {name} cannot be sent: {replacement_advice(cls)}"
+
+
+def replacement_advice(cls: Any) -> str:
+    """Return the advice for a class that no annotation can make sendable or storable."""
+    name = getattr(cls, "__name__", str(cls))
+    advice = "use a supported type such as str, list or dict"
+    if getattr(cls, "__module__", "").partition(".")[0] not in sys.stdlib_module_names:
+        advice = f"if the class is yours, make it a @dataclass and annotate with it; else {advice}"
+    return f"{advice}, or register it with liferaft.codec({name}, encode, decode)"
 
 
 def _constrained(hint: Any, constraints: Sequence[Any]) -> Any:

@@ -1,0 +1,191 @@
+"""Following the advice of a refusal works in one step.
+
+Each row has the refused code, a part of the advice, and the code that follows this advice.
+"""
+
+import enum
+import threading
+from collections import Counter, defaultdict
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+from typing import Any, NamedTuple, TypedDict
+
+import numpy as np
+import pandas as pd  # type: ignore[import-untyped] # its stubs are a separate package
+import pydantic
+import pytest
+
+import liferaft
+from liferaft.actors.classes import ActorClass
+from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.replicated.state.encoding import state_of
+from liferaft.replicated.state.encoding_check import EncodingCheck
+from tools.memory_network import MemoryNetwork
+
+
+class Plain:
+    pass
+
+
+@dataclass
+class Point:
+    x: int
+
+
+class Model(pydantic.BaseModel):
+    x: int
+
+
+class Pair(NamedTuple):
+    x: int
+
+
+class Color(enum.Enum):
+    RED = 1
+
+
+class Link(TypedDict):
+    url: str
+    hits: int
+
+
+class Code(NamedTuple):
+    """A value and its annotation, if it has one."""
+
+    value: object
+    hint: object = None
+
+
+async def echoed(code: Code) -> object:
+    class Echo:
+        async def echo(self, value: Any) -> Any:
+            return value
+
+    Echo.echo.__annotations__ = {"value": code.hint, "return": code.hint} if code.hint else {}
+    network = MemoryNetwork()
+    async with await liferaft.aserve(Echo(), Echo, "memory:echo", network=network):
+        stub = await liferaft.aconnect(Echo, "memory:echo", network=network)
+        try:
+            return await stub.echo(code.value)
+        finally:
+            await liferaft.aclose(stub)
+
+
+ANNOTATE = "name the type in the annotation"
+CONVERT = ": use a supported type such as str, list or dict"
+NETWORK = IPv4Network("10.0.0.0/8")
+LINK = {"url": "a", "hits": 1}
+
+CALLS = [
+    (Code(Point(1)), ANNOTATE, Code(Point(1), Point)),
+    (Code(Model(x=1)), ANNOTATE, Code(Model(x=1), Model)),
+    (Code(Pair(1)), ANNOTATE, Code(Pair(1), Pair)),
+    (Code(Color.RED), ANNOTATE, Code(Color.RED, Color)),
+    (Code(Plain()), "@dataclass and annotate", Code(Point(1), Point)),
+    (Code(Plain(), Plain), "@dataclass and annotate", Code(Point(1), Point)),
+    (Code(range(2)), CONVERT, Code([0, 1])),
+    (Code(range(2), range), CONVERT, Code([0, 1], list)),
+    (Code(NETWORK), CONVERT, Code(str(NETWORK))),
+    (Code(NETWORK, IPv4Network), CONVERT, Code(str(NETWORK), str)),
+    (Code(KeyError("a")), CONVERT, Code("a")),
+    (Code(KeyError("a"), KeyError), CONVERT, Code("a", str)),
+    (Code(iter([1])), "convert the value to a list", Code([1])),
+    (Code((1,), list[int]), "Expected `list`", Code([1], list[int])),
+    (Code(1, bool), "Expected `bool`", Code(True, bool)),
+    (Code(None, str), "Expected `str`", Code("", str)),
+    (Code(2**100, int), "as a `str`", Code(str(2**100), str)),
+    (Code({np.int64(1): 2}), "a list of pairs", Code([(np.int64(1), 2)])),
+    (Code(pd.DataFrame({"a": [1]})), "else use a supported type", Code({"a": [1]})),
+    (Code(pd.Timestamp("2020-01-01")), "else use a supported type", Code("2020-01-01")),
+]
+
+
+@pytest.mark.parametrize(("refused", "advice", "corrected"), CALLS)
+async def test_advice_for_a_value_in_a_call(refused: Code, advice: str, corrected: Code) -> None:
+    with pytest.raises((liferaft.InterfaceError, liferaft.InvalidArgument), match=advice):
+        await echoed(refused)
+
+    assert corrected.value == await echoed(corrected)
+
+
+class Base:
+    def ping(self) -> None:
+        pass
+
+
+def holder(body: dict[str, object] | None = None, /, **attributes: Code) -> Any:
+    """Return an object with these attributes, of a new class with this body."""
+    hints = {name: code.hint for name, code in attributes.items() if code.hint}
+    instance = type("Holder", (Base,), {"__annotations__": hints, **(body or {})})()
+    vars(instance).update({name: code.value for name, code in attributes.items()})
+    return instance
+
+
+def state(value: object, hint: object = None) -> Any:
+    return holder(it=Code(value, hint))
+
+
+def replicate(instance: object) -> None:
+    ReplicatedObject("holder", instance)
+
+
+STORED = [
+    (state({}), "`dict[str, int]`", state({"a": 1}, dict[str, int])),
+    (state(LINK), "TypedDict", state(LINK, Link)),
+    (state(Counter()), "`Counter[...]`", state(Counter("a"), Counter[str])),
+    (state(None), "`str | None`", state(None, str | None)),
+    (state(Point(1)), "annotate it as `Point`", state(Point(1), Point)),
+    (state(Plain()), "@dataclass and annotate", state(Point(1), Point)),
+    (state([], list[Plain]), "@dataclass", state([Point(1)], list[Point])),
+    (state(LINK, dict[str, object]), "TypedDict", state(LINK, Link)),
+    (state(NETWORK), CONVERT, state(str(NETWORK))),
+    (state(threading.Lock()), "remove the lock", holder()),
+    (state(threading.RLock()), "remove the lock", holder()),
+    (state(threading.Lock(), threading.Lock), "remove the lock", holder()),
+    (holder({"it": []}), "in __init__, with a type annotation", state([], list[int])),
+    (holder({"it": []}), "upper case", holder({"IT": []})),
+    (holder({"__slots__": ("it",)}), "take them out", holder()),
+]
+REPLICATED = [
+    (state({}, dict), "`dict[str, int]`", state({}, dict[str, int])),
+    (state(LINK, dict[str, Any]), "TypedDict", state(LINK, Link)),
+    (state(defaultdict(list)), "dict with `setdefault`", state({}, dict[str, list[int]])),
+    (state(defaultdict(int), defaultdict[str, int]), "Counter", state(Counter(), Counter[str])),
+    (state(set()), "`dict[str, None]`", state({}, dict[str, None])),
+    (state(set(), set[str]), "`dict[str, None]`", state({}, dict[str, None])),
+]
+ACTORS = [
+    (state(defaultdict(int)), "`defaultdict[...]`", state(defaultdict(int), defaultdict[str, int])),
+    (state(set()), "`set[...]`", state(set(), set[str])),
+]
+
+
+@pytest.mark.parametrize(
+    ("start", "refused", "advice", "corrected"),
+    [(replicate, *row) for row in STORED + REPLICATED]
+    + [(ActorClass, *row) for row in STORED + ACTORS],
+)
+def test_advice_for_state(start: Any, refused: object, advice: str, corrected: object) -> None:
+    with pytest.raises(liferaft.ConfigurationError) as caught:
+        start(refused)
+
+    assert advice in str(caught.value)
+    start(corrected)
+
+
+def test_one_error_names_all_refused_attributes() -> None:
+    with pytest.raises(liferaft.ConfigurationError, match=r"Holder\.urls .*\nHolder\.lock "):
+        replicate(holder(urls=Code({}, dict), lock=Code(threading.Lock())))
+
+
+@pytest.mark.parametrize("value", [None, 1])
+@pytest.mark.parametrize("is_in_body", [False, True])
+def test_an_attribute_that_starts_as_none_allows_none(is_in_body: bool, value: object) -> None:
+    body: dict[str, object] = {"__annotations__": {"it": int}, "it": None}
+    instance = holder(body) if is_in_body else state(None, int)
+    stored = state_of(instance)
+    instance.it = value
+
+    (piece,) = stored.pieces(EncodingCheck())
+
+    assert value == stored.decode("it", piece.body)
