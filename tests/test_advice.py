@@ -5,10 +5,12 @@ Each row has the refused code, a part of the advice, and the code that follows t
 
 import enum
 import threading
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Network
-from typing import Any, NamedTuple, TypedDict
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol, TypedDict
 
 import numpy as np
 import pandas as pd  # type: ignore[import-untyped] # its stubs are a separate package
@@ -20,6 +22,7 @@ from liferaft.actors.classes import ActorClass
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.encoding_check import EncodingCheck
+from liferaft.rpc.wire.custom import CODECS
 from tools.memory_network import MemoryNetwork
 
 
@@ -108,6 +111,108 @@ async def test_advice_for_a_value_in_a_call(refused: Code, advice: str, correcte
     assert corrected.value == await echoed(corrected)
 
 
+async def test_a_field_of_a_model_whose_default_is_none_allows_none() -> None:
+    model = pydantic.create_model("Vague", x=(int, None))
+
+    assert model() == await echoed(Code(model(), model))
+
+
+@pytest.mark.parametrize("hint", [None, IPv4Network])
+async def test_advice_to_register_a_codec(hint: object) -> None:
+    advice = r"liferaft.codec\(IPv4Network, encode, decode\)"
+    with pytest.raises(liferaft.LiferaftError, match=advice):
+        await echoed(Code(NETWORK, hint))
+    advice += "" if hint else " and annotate it as `IPv4Network`"
+    with pytest.raises(liferaft.ConfigurationError, match=advice):
+        replicate(state(NETWORK, hint))
+
+    liferaft.codec(IPv4Network, str, IPv4Network)
+    try:
+        assert await echoed(Code(NETWORK, hint)) == NETWORK
+        replicate(state(NETWORK, IPv4Network))
+    finally:
+        del CODECS[IPv4Network]
+
+
+class Refused:
+    def __init__(self) -> None:
+        self.size = 1
+
+    @staticmethod
+    def one() -> int:
+        return 1
+
+    def itself(self) -> Any:
+        return self
+
+    def child(self) -> Any:
+        return Refused()
+
+    def apply(self, function: Any) -> Any:
+        return function(0)
+
+    def total(self, numbers: Any) -> Any:
+        return sum(numbers)
+
+    def numbers(self) -> Any:
+        return (n for n in range(2))
+
+
+class HasOne(Protocol):
+    def one(self) -> int: ...
+
+
+class Corrected:
+    @property
+    def size(self) -> int:
+        return 1
+
+    def one(self) -> int:
+        return 1
+
+    def itself(self) -> HasOne:
+        return self
+
+    def child(self) -> HasOne:
+        return Corrected()
+
+    def apply(self, function: Callable[[int], int]) -> Any:
+        return function(0)
+
+    def total(self, numbers: Iterator) -> Any:  # type: ignore[type-arg] # as advised
+        return sum(numbers)
+
+    def numbers(self) -> Iterator:  # type: ignore[type-arg] # as advised
+        return (n for n in range(2))
+
+
+IDIOMS: list[tuple[Callable[[Any], int], str]] = [
+    (lambda stub: stub.size, "public @property"),
+    (lambda stub: stub.one(), "add an instance method"),
+    (lambda stub: stub.itself().one(), "annotate it with a Protocol"),
+    (lambda stub: stub.child().one(), "annotate it with a Protocol"),
+    (lambda stub: stub.apply(lambda n: n + 1), "annotation such as `Callable"),
+    (lambda stub: stub.total(n for n in range(2)), "annotate it as `Iterator`"),
+    (lambda stub: sum(stub.numbers()), "annotate it as `Iterator`"),
+]
+
+
+def used_remotely(cls: Any, use: Callable[[Any], int]) -> int:
+    with (
+        liferaft.serve(cls(), "127.0.0.1:0") as server,
+        liferaft.connect(cls, server.address) as stub,
+    ):
+        return use(stub)
+
+
+@pytest.mark.parametrize(("use", "advice"), IDIOMS)
+def test_advice_for_an_idiom(use: Callable[[Any], int], advice: str) -> None:
+    with pytest.raises((AttributeError, liferaft.LiferaftError), match=advice):
+        used_remotely(Refused, use)
+
+    assert 1 == used_remotely(Corrected, use)
+
+
 class Base:
     def ping(self) -> None:
         pass
@@ -138,6 +243,14 @@ STORED = [
     (state(Plain()), "@dataclass and annotate", state(Point(1), Point)),
     (state([], list[Plain]), "@dataclass", state([Point(1)], list[Point])),
     (state(LINK, dict[str, object]), "TypedDict", state(LINK, Link)),
+    (state("a", str | Path), "to one type", state(Path("a"), Path)),
+    (state([], deque[int] | list[int]), "to one type", state(deque(), deque[int])),
+    (state([], list[int] | tuple[int]), "to one type", state([], list[int])),
+    (
+        state(IPv4Address(1), IPv4Address | IPv6Address),
+        "one attribute for each type",
+        holder(v4=Code(IPv4Address(1), IPv4Address | None), v6=Code(None, IPv6Address | None)),
+    ),
     (state(NETWORK), CONVERT, state(str(NETWORK))),
     (state(threading.Lock()), "remove the lock", holder()),
     (state(threading.RLock()), "remove the lock", holder()),

@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import threading
+from collections import defaultdict, deque
 from collections.abc import Iterator
 from typing import Any
 
@@ -146,6 +147,45 @@ async def test_an_actor_is_migrated_once_when_it_is_loaded(cluster: SimulatedClu
     for _ in range(2):
         assert (["2: 1", "3: 1"], False) == await acall(carts["a"].touch)
     assert ([], True) == await acall(carts["new"].touch)
+
+
+class Visits:
+    def __init__(self) -> None:
+        self.counts: dict[str, int] = {}
+        self.recent: list[str] = []
+
+    def add(self, page: str) -> None:
+        self.counts[page] = 1
+        self.recent.append(page)
+
+
+class RecentVisits:
+    liferaft_name = "Visits"
+    liferaft_version = 2
+
+    def __init__(self) -> None:
+        self.counts: defaultdict[str, int] = defaultdict(int)
+        self.recent: deque[str] = deque(maxlen=2)
+
+    def liferaft_upgrade(self, version: int) -> None:
+        if version == 2:
+            self.counts = defaultdict(int, self.counts)
+            self.recent = deque(self.recent, maxlen=2)
+
+    def visit(self, page: str) -> list[str]:
+        self.counts[page] += 1
+        self.recent.append(page)
+        return list(self.recent)
+
+
+@simulated
+async def test_a_migration_sets_maxlen_and_factory(cluster: SimulatedCluster) -> None:
+    await on_worker(cluster, Visits, liferaft.Actors(Visits)["a"].add, "x")
+    cluster.worker([RecentVisits])
+    visits = liferaft.Actors(RecentVisits)["a"]
+
+    assert ["x", "y"] == await acall(visits.visit, "y")
+    assert ["y", "z"] == await acall(visits.visit, "z")
 
 
 @simulated

@@ -3,6 +3,7 @@
 from collections import Counter, OrderedDict, abc, defaultdict, deque
 from typing import Any
 
+import pydantic
 import pytest
 
 from liferaft.cli.remote import read_json
@@ -69,6 +70,16 @@ def test_dicts_and_views_arrive_plain() -> None:
 def test_json_has_only_the_items() -> None:
     assert b"[1]" == JsonCodec(deque[int]).encode(deque([1], 2))
     assert deque([1]) == read_json("[1]", deque[int], "it")
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_a_model_from_json_has_the_factory_that_pydantic_chooses(is_strict: bool) -> None:
+    class Index(pydantic.BaseModel, strict=is_strict):
+        pages: defaultdict[str, list[int]]
+
+    pages = JsonCodec(Index).decode('{"pages": {"a": [1]}}').pages
+
+    assert ([1], []) == (pages["a"], pages["b"])
 
 
 def test_another_factory_is_refused() -> None:

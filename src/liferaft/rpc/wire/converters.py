@@ -715,6 +715,9 @@ class StandardContainer(Converter):
         base = list if self.cls is deque else dict
         items = types.GenericAlias(base, arguments) if arguments else base
         self.parts = [compiler.compile(items, constraints)]
+        # JSON has no factory. In a model, pydantic derives one from the annotation.
+        lacks_factory = self.cls is defaultdict and compiler.is_validated and not self.is_exact
+        self._model_codec = model_field_codec(hint) if lacks_factory else None
 
     def pack(self, value: Any) -> Any:
         """See `Converter`."""
@@ -727,7 +730,10 @@ class StandardContainer(Converter):
     def unpack(self, value: Any) -> Any:
         """See `Converter`."""
         items, setting = _call(containers.unwrap, self.cls, value)
-        return _call(containers.build, self.cls, _call(self.parts[0].unpack, items), setting)
+        container = _call(containers.build, self.cls, _call(self.parts[0].unpack, items), setting)
+        if self._model_codec is not None:
+            container.default_factory = _call(self._model_codec.decode, {}).default_factory
+        return container
 
     def _wire_type(self) -> Any:
         items = self.parts[0].wire_type()
@@ -1163,7 +1169,10 @@ class Untyped(Converter):
             return "convert the value to a list, or annotate it as `Iterator` for a stream"
         if isinstance(value, enum.Enum) or is_record(type(value)):
             return "name the type in the annotation"
-        return replacement_advice(type(value))
+        advice = replacement_advice(type(value))
+        if self._compiler.is_stored or _is_standard(type(value)):
+            return advice
+        return f"{advice}. To pass a reference instead of a copy, annotate it with a Protocol"
 
     def _pack_key(self, key: Any) -> Any:
         # A tuple that is a dictionary key needs no type name, because msgspec decodes such keys as
@@ -1536,11 +1545,15 @@ def unsupported_text(cls: Any) -> str:
     return f"the type {name} cannot be sent: {replacement_advice(cls)}"
 
 
+def _is_standard(cls: Any) -> bool:
+    return getattr(cls, "__module__", "").partition(".")[0] in sys.stdlib_module_names
+
+
 def replacement_advice(cls: Any) -> str:
     """Return the advice for a class that no annotation can make sendable or storable."""
     name = getattr(cls, "__name__", str(cls))
     advice = "use a supported type such as str, list or dict"
-    if getattr(cls, "__module__", "").partition(".")[0] not in sys.stdlib_module_names:
+    if not _is_standard(cls):
         advice = f"if the class is yours, make it a @dataclass and annotate with it; else {advice}"
     return f"{advice}, or register it with liferaft.codec({name}, encode, decode)"
 

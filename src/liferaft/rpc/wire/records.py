@@ -309,7 +309,7 @@ def _model_layout(cls: Any, *, is_exact: bool, has_validators: bool) -> Layout:
         # field can have that default.
         Field(
             name,
-            f.annotation | None if f.default is None and not f.is_required else f.annotation,
+            f.annotation | None if f.default is None else f.annotation,
             f.is_required(),
             _factory_of(f),
             f.default,
