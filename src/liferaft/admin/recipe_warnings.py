@@ -125,12 +125,13 @@ def queue_warnings(queues: Iterable[QueueStatus]) -> Iterator[Problem]:
                 section="jobs-fail-or-a-schedule-is-overdue",
             )
         if not each.workers and each.stalled_seconds >= STUCK_SECONDS:
+            work = shlex.join(["liferaft", "queue", "work", name, "--", "COMMAND"])
             yield Problem(
                 "jobs_wait",
                 facts={"queue": name, "count": each.counts.ready},
                 text=f"jobs of the queue {name} have waited for {each.stalled_seconds:,.0f} s",
                 cause="it has no worker",
-                action="start a worker with `Jobs.work` or `liferaft queue work NAME -- COMMAND`",
+                action=f"start a worker with `Jobs.work` or `{work}`",
                 section="jobs-wait",
             )
 

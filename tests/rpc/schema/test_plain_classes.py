@@ -885,10 +885,68 @@ def test_a_result_that_cannot_be_sent_advises_a_wrapper(connect: Connect) -> Non
         def execute(self, sql: str) -> Any:
             return database.execute(sql).fetchall()
 
-    with pytest.raises(RemoteError, match=r"was executed.*Cursor.*serve a wrapper"):
+    with pytest.raises(RemoteError, match=r"was executed.*Cursor.*to a list\. If.*serve a wrapper"):
         connect(database).execute("create table t as select 7")
     assert [(7,)] == connect(Wrapper()).execute("select * from t")
     database.close()
+
+
+def test_a_stream_is_advised_for_a_generator(connect: Connect) -> None:
+    body = "(each for each in value)"
+
+    with pytest.raises(RemoteError, match="annotate it as `Iterator`"):
+        connect(echo_class("list", body=body)()).echo([1])
+    assert [1] == list(connect(echo_class("list", "Iterator", body)()).echo([1]))
+
+
+def test_no_codec_or_stream_is_advised_for_a_file_a_range_or_a_stub(connect: Connect) -> None:
+    stub = connect(echo_class("Any")())
+
+    for refused, advice, corrected in [
+        (io.BytesIO(b"a"), "its bytes", b"a"),
+        (range(2), "list or dict", [0, 1]),
+        (connect({}), "its address", "memory:a"),
+    ]:
+        with pytest.raises(InvalidArgument, match=f"{advice}(?!.*(codec|Iterator))"):
+            stub.echo(refused)
+        assert corrected == stub.echo(corrected)
+
+
+def test_a_protocol_is_advised_for_a_record_in_a_plain_dict(connect: Connect) -> None:
+    own = module_of("""
+        @dataclass
+        class Point:
+            x: int
+        class Points(Protocol):
+            def __setitem__(self, key: str, value: Point, /) -> None: ...
+            def __getitem__(self, key: str, /) -> Point: ...
+    """)
+    with pytest.raises(InvalidArgument, match="annotate the method in a Protocol"):
+        connect({})["p"] = own.Point(1)
+
+    points = connect({}, served_as=own.Points)
+    points["p"] = own.Point(1)
+
+    assert own.Point(1) == points["p"]
+
+
+def test_a_reference_is_advised_for_an_own_object(connect: Connect) -> None:
+    source = "class Tally:\n count = 0\n def add(self){}:\n  self.count += 1\n  return self"
+    with pytest.raises(RemoteError, match=r'For a reference.*with "Tally"'):
+        connect(module_of(source.format("")).Tally()).add()
+
+    tally = module_of(source.format(' -> "Tally"')).Tally()
+    connect(tally).add().add()
+
+    assert 2 == tally.count
+
+
+def test_no_wrapper_is_advised_for_the_result_of_a_callback(connect: Connect) -> None:
+    stub = connect(echo_class("Callable[[], int]", body="value()")())
+
+    with pytest.raises(RemoteError, match="invalid result") as raised:
+        stub.echo(lambda: "a")
+    assert "serve a wrapper" not in str(raised.value)
 
 
 def test_a_field_whose_default_is_none_allows_none(connect: Connect) -> None:

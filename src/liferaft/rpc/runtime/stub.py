@@ -37,11 +37,12 @@ from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.members import BLOCK_METHODS, SETTER_MARK
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 from liferaft.rpc.wire.buffers import may_have_large
+from liferaft.rpc.wire.converters import STUB_SLOT
 from liferaft.system.operating_system import after_fork
 
 logger = logging.getLogger("liferaft.rpc")
 
-_CORE: Final = "_liferaft"
+_CORE: Final = STUB_SLOT
 
 NOTICE_AFTER: Final = 1.0
 """Seconds after which a client logs that it still waits for its first connection."""

@@ -246,11 +246,10 @@ class ResultCodec(ValueCodec):
 
     def error(self, cause: Exception) -> TypeError:
         """Return the error to raise when the method's result cannot be packed or encoded."""
-        reason = _reason(cause)
-        return TypeError(
-            f"{self._method} was executed, but returned an invalid result: {reason}. If you cannot"
-            " change the class, serve a wrapper whose method returns plain values"
-        )
+        text = f"{self._method} was executed, but returned an invalid result: {_reason(cause)}"
+        if not self._method.startswith("Callable."):  # A function has no class to wrap.
+            text += ". If you cannot change the class, serve a wrapper that returns plain values"
+        return TypeError(text)
 
 
 def _reason(error: Exception) -> str:

@@ -16,6 +16,7 @@ import datetime as dt
 import enum
 import functools
 import inspect
+import io
 import sys
 import types
 import typing
@@ -24,6 +25,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import is_dataclass
 from decimal import Decimal
 from fractions import Fraction
+from ipaddress import IPv4Network, IPv6Network
 from itertools import chain, permutations, repeat
 from operator import attrgetter, or_
 from typing import Any, Final, Self
@@ -57,6 +59,9 @@ from liferaft.rpc.wire.records import (
     model_field_codec,
 )
 from liferaft.rpc.wire.standard_types import STANDARD_CODECS
+
+STUB_SLOT: Final = "_liferaft"
+"""The slot in which a stub keeps its core. This layer recognises a stub by it."""
 
 TYPE_EXTENSION: Final = 2
 """The MessagePack extension that names the type of a value whose annotation is `Any`."""
@@ -1165,14 +1170,33 @@ class Untyped(Converter):
             return f"the interface has another class of this name. {_SAME_NAME}"
         if inspect.isroutine(value) or isinstance(value, functools.partial):
             return "to pass a function, use an annotation such as `Callable[[int], None]`"
-        if isinstance(value, abc.Iterator | abc.AsyncIterator | abc.MappingView):
+        if hasattr(type(value), STUB_SLOT):
+            return "a stub is not a value: send its data, or its address for liferaft.connect"
+        # A stream that is dropped unread may never run. Only a generator's caller expects that.
+        if inspect.isgenerator(value) or inspect.isasyncgen(value):
             return "convert the value to a list, or annotate it as `Iterator` for a stream"
-        if isinstance(value, enum.Enum) or is_record(type(value)):
-            return "name the type in the annotation"
-        advice = replacement_advice(type(value))
-        if self._compiler.is_stored or _is_standard(type(value)):
-            return advice
-        return f"{advice}. To pass a reference instead of a copy, annotate it with a Protocol"
+        if isinstance(value, io.IOBase):
+            return "read the file, and send its bytes or text"
+        if isinstance(value, abc.Iterator | abc.AsyncIterator | abc.MappingView):
+            return "convert the value to a list"
+        return self._advice_for_class(type(value))
+
+    def _advice_for_class(self, cls: type) -> str:
+        if issubclass(cls, enum.Enum) or is_record(cls):
+            advice = "name the type in the annotation"
+            if_served = (
+                "For a served class that you cannot change, annotate the method in a Protocol, and"
+                " pass that to serve and connect"
+            )
+        elif _is_standard(cls):
+            return replacement_advice(cls)
+        else:
+            advice = replacement_advice(cls)
+            if_served = (
+                "These send a copy. For a reference to the object, annotate the served method with"
+                f' "{cls.__name__}", and annotate the results of the methods of that plain class'
+            )
+        return advice if self._compiler.is_stored else f"{advice}. {if_served}"
 
     def _pack_key(self, key: Any) -> Any:
         # A tuple that is a dictionary key needs no type name, because msgspec decodes such keys as
@@ -1553,9 +1577,15 @@ def replacement_advice(cls: Any) -> str:
     """Return the advice for a class that no annotation can make sendable or storable."""
     name = getattr(cls, "__name__", str(cls))
     advice = "use a supported type such as str, list or dict"
+    if cls in (range, IPv4Network, IPv6Network):
+        return advice  # With a codec, a few bytes could stand for billions of items.
     if not _is_standard(cls):
         advice = f"if the class is yours, make it a @dataclass and annotate with it; else {advice}"
     return f"{advice}, or register it with liferaft.codec({name}, encode, decode)"
+
+
+def _is_standard(cls: Any) -> bool:
+    return getattr(cls, "__module__", "").partition(".")[0] in sys.stdlib_module_names
 
 
 def _constrained(hint: Any, constraints: Sequence[Any]) -> Any:
