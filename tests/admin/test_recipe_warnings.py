@@ -129,6 +129,7 @@ def test_jobs_that_have_been_ready_for_a_minute_without_a_worker_are_a_warning()
     lab.clock.advance(2)
     (warning,) = queue_warnings(lab.stub.status())
     assert "jobs of the queue q have waited for 61 s" == warning.text
+    assert "`liferaft queue work q -- COMMAND`" in warning.action
     assert f"`{warning.kind}`" in PAGES["docs/reference/status.md"]
 
 
