@@ -167,3 +167,33 @@ async def test_no_thread_no_task_and_no_state_remains() -> None:
         # The session of this loop is cancelled, and ends as soon as the loop runs.
         await asyncio.wait(asyncio.all_tasks() - tasks, timeout=IDLE_SECONDS / 2)
         assert tasks == asyncio.all_tasks()
+
+
+class Shelf:
+    def __init__(self) -> None:
+        self.loans = 0
+
+    @liferaft.query
+    def find(self) -> None:
+        raise KeyError("book")
+
+    @liferaft.raises(KeyError)
+    def lend(self) -> None:
+        self.loans += 1
+        shelves["other"].find()
+
+    @liferaft.query
+    def count(self) -> int:
+        return self.loans
+
+
+shelves = liferaft.Actors(Shelf)
+
+
+def test_the_undeclared_error_of_a_nested_call_undoes_a_command_that_declares_it() -> None:
+    with LocalActors(Shelf):
+        with pytest.raises(liferaft.RemoteError, match="book") as caught:
+            shelves["a"].lend()
+
+        assert isinstance(caught.value, KeyError)
+        assert 0 == shelves["a"].count()

@@ -26,6 +26,7 @@ from liferaft.recipes import (
     Task,
 )
 from liferaft.recipes.counter import Counter
+from liferaft.rpc.runtime import bridge
 from liferaft.testing import (
     LocalActors,
     LocalActorsFactory,
@@ -217,6 +218,41 @@ def test_a_failed_job_fails_the_test() -> None:
         mails.put("ann")
         with pytest.raises(AssertionError, match=r"(?s)^a job of 'mails': OSError: down.*in fail"):
             world.work(mails, fail)
+
+
+def test_the_end_reports_a_job_that_has_failed_in_put() -> None:
+    def sign_up() -> None:
+        with LocalActors() as world, Jobs("mails") as mails:
+            world.work(mails, fail)
+            added.extend([mails.put("ann"), mails.put("bob")])
+
+    added: list[object] = []
+    with pytest.raises(AssertionError, match="OSError: down"):
+        sign_up()
+    assert 2 == len(added)
+
+
+def test_a_later_call_of_work_lets_a_job_take_the_lock_of_its_producer() -> None:
+    def handle(task: Task) -> None:
+        with session.lock("order"):
+            done.append(task.value)
+
+    done: list[str] = []
+    with LocalActors() as world, Jobs("mails") as mails, Session() as session:
+        with session.lock("order"):
+            mails.put("ann")
+        world.work(mails, handle)
+
+    assert ["ann"] == done
+
+
+async def test_actors_and_helpers_warn_of_a_blocked_loop(caplog: pytest.LogCaptureFixture) -> None:
+    with LocalActors(Order), Jobs("mails") as mails:
+        for call in (orders["a"].ship, mails.counts):
+            bridge._warn_of_blocked_loop.cache_clear()
+            caplog.clear()
+            call()
+            assert "stops the running event loop" in caplog.text
 
 
 def test_an_allowed_failure_of_a_job_ends_as_a_dead_letter() -> None:

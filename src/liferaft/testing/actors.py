@@ -90,6 +90,7 @@ class LocalActors:
         self._test_thread = threading.current_thread()
         self._allow_failures = allow_failures
         self._reported = 0
+        self._problem_of_put: str | None = None
         self._is_endless = False
         self._stack: ExitStack | None = None
 
@@ -114,7 +115,7 @@ class LocalActors:
         self._handlers = []
         try:
             with self._stack:
-                if kind is None and not self._is_endless:
+                if kind is None and (self._problem_of_put or not self._is_endless):
                     self.advance(0)
         finally:
             self._stack = None
@@ -198,7 +199,11 @@ class LocalActors:
         is_other = threading.current_thread() is not self._test_thread
         if is_other and Threads().wait(self._client.wait_for(self._client.store.is_busy)):
             return
-        self.advance(0)
+        try:
+            self.advance(0)
+        except AssertionError as error:
+            # The application might catch it, so the next `advance` or the end reports it.
+            self._problem_of_put = str(error)
 
     def _check_running(self) -> None:
         if self._stack is None:
@@ -230,6 +235,9 @@ class LocalActors:
         end, before = round(client.process.monotonic() + seconds, 6), store.completed
 
         def step() -> Handler | str:
+            if problem := self._problem_of_put:
+                self._problem_of_put = None
+                return problem
             is_endless = store.completed - before > mails_max
             while not store.is_busy():
                 if problem := self._new_failures():
