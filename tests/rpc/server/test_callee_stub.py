@@ -443,3 +443,56 @@ def test_a_method_removes_other_objects_but_not_its_own() -> None:
         with pytest.raises(liferaft.LiferaftError, match="cannot remove itself"):
             rack.unplug("Rack")
         liferaft.close(rack)
+
+
+async def test_no_other_object_takes_the_place_of_a_removed_one() -> None:
+    network = MemoryNetwork()
+    async with await serve_slow(network, "a", SlowObject()) as server:
+        server.host(SlowObject(), Slow, name="other")
+        await server.aunhost("Slow")
+        for _ in range(2):
+            with pytest.raises(NoSuchObject, match="name="):
+                await liferaft.aconnect(Slow, "memory:a", network=network)
+            await server.astop()
+            await server.astart()
+
+
+async def test_a_stop_waits_for_an_object_that_is_being_removed() -> None:
+    has_begun, is_cancelled, has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    class Device:
+        async def run(self) -> None:
+            has_begun.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                is_cancelled.set()
+                await asyncio.sleep(0.1)
+                has_ended.set()
+
+    network = MemoryNetwork()
+    server = await liferaft.aserve(Device(), "memory:a", network=network)
+    async with liferaft.aconnect(Device, "memory:a", network=network) as device:
+        running = asyncio.create_task(device.run())
+        await has_begun.wait()
+        removal = asyncio.create_task(server.aunhost("Device"))
+        await is_cancelled.wait()
+        await server.astop()
+
+        assert has_ended.is_set()
+        await removal
+    with pytest.raises(liferaft.LiferaftError):
+        await running
+
+
+async def test_old_sessions_of_removed_objects_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.rpc.server.server.ORPHANS_MAX", 1)
+    network = MemoryNetwork()
+    async with await serve_slow(network, "a", SlowObject()) as server:
+        for _ in range(4):
+            async with liferaft.aconnect(Slow, "memory:a", network=network):
+                await server.aunhost("Slow")
+            server.host(SlowObject(), Slow)
+
+        assert server._server is not None
+        assert 2 == len(server._server._orphans)

@@ -133,6 +133,9 @@ class CalleeStub:
         self._stopped = threading.Event()
         self._makers: dict[str, Callable[[], ObjectDispatcher]] = {}
         self._dispatchers: dict[str, ObjectDispatcher] = {}
+        # Removed objects whose methods may still run. The lock serializes the stops of each.
+        self._removing: dict[ObjectDispatcher, asyncio.Lock] = {}
+        self._has_removed = False
         self._address = parse_address(address)
         if network is not None and insecure:
             raise ConfigurationError("network= ignores insecure=: give it to the SystemNetwork")
@@ -261,17 +264,27 @@ class CalleeStub:
         """
         if runner := self._runner:
             runner.check()
-        self._forget(name)
+        dispatcher = self._forget(name)
         if runner and (server := self._server):
-            runner.run(server.unhost(name))
+            runner.run(self._unhost(server, name, dispatcher))
 
     async def aunhost(self, name: str) -> None:
         """Do the same as `unhost` on an event loop."""
-        self._forget(name)
+        dispatcher = self._forget(name)
         if (runner := self._runner) and (server := self._server):
-            await runner.arun(server.unhost(name))
+            await runner.arun(self._unhost(server, name, dispatcher))
 
-    def _forget(self, name: str) -> None:
+    async def _unhost(self, server: Server, name: str, dispatcher: ObjectDispatcher) -> None:
+        server.unhost(name)
+        await self._stop_removed(dispatcher)
+
+    async def _stop_removed(self, dispatcher: ObjectDispatcher) -> None:
+        if lock := self._removing.get(dispatcher):
+            async with lock:
+                await dispatcher.stop()
+                self._removing.pop(dispatcher, None)
+
+    def _forget(self, name: str) -> ObjectDispatcher:
         if name not in self._dispatchers:
             raise ConfigurationError(f"{self!r} has no object named {name!r}")
         if self._dispatchers[name].workers.is_own_call:
@@ -279,8 +292,11 @@ class CalleeStub:
                 f"{name!r} cannot remove itself, because this call would lose its reply: remove it"
                 " from a method of another object"
             )
-        del self._dispatchers[name]
+        if self.is_running:
+            self._removing[self._dispatchers[name]] = asyncio.Lock()
+        self._has_removed = True
         del self._makers[name]
+        return self._dispatchers.pop(name)
 
     async def astart(self) -> Self:
         """Do the same as `start`, but serve on the running event loop."""
@@ -296,6 +312,7 @@ class CalleeStub:
             registered_as=self._registered_as,
         )
         serve_directory(server)
+        server.has_removed = self._has_removed
         for name, dispatcher in list(self._dispatchers.items()):
             if dispatcher.session_count:
                 # The server is being restarted. Replace the dispatcher to drop the sessions of the
@@ -334,7 +351,8 @@ class CalleeStub:
             await task  # The loop must not end before the reply is sent.
 
     def _is_own_call(self) -> bool:
-        return any(each.workers.is_own_call for each in self._dispatchers.values())
+        dispatchers = (*self._dispatchers.values(), *self._removing)
+        return any(each.workers.is_own_call for each in dispatchers)
 
     def _begin_stop(self, loop: asyncio.AbstractEventLoop | None) -> LoopRunner | None:
         """Mark the server as stopped and return its runner, or None if it does not run.
@@ -388,6 +406,8 @@ class CalleeStub:
             await server.stop()
             for dispatcher in list(self._dispatchers.values()):
                 await dispatcher.stop()
+            for dispatcher in list(self._removing):
+                await self._stop_removed(dispatcher)
             self._stopped.set()
 
     def start(self) -> Self:

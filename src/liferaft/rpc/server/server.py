@@ -87,6 +87,8 @@ TOKENS_INTERVAL: Final = 1.0
 END_SESSION_AFTER: Final = (3.0, 1.0)
 """Seconds after which a session without a connection loses its streams and references. A server
 that was blocked during the first wait reads the waiting connections during the second."""
+ORPHANS_MAX: Final = 10_000
+"""The number of sessions from earlier removals that a server keeps when it removes an object."""
 
 TOO_MANY: Final = "it has too many connections"
 REJECT_WITHIN: Final = 0.1
@@ -190,6 +192,8 @@ class Server:
         self._reserved_names: set[str] = set()
         # The sessions of removed objects, each with the name of its object.
         self._orphans: dict[bytes, str] = {}
+        self.has_removed = False
+        """Whether an object was removed, also before a restart; see `find`."""
         self._refused_clients = 0
         # Connections that were closed to make room for new ones. They stay here until their sockets
         # are closed.
@@ -244,18 +248,21 @@ class Server:
         if is_reserved:
             self._reserved_names.add(name)
 
-    async def unhost(self, name: str) -> None:
-        """Remove an object, close the connections of its clients, and stop its dispatcher."""
+    def unhost(self, name: str) -> None:
+        """Remove an object and close its connections. The caller stops its dispatcher."""
         self.end_loan()
         dispatcher = self.dispatchers.pop(name)
         assert isinstance(dispatcher, ObjectDispatcher)
+        self.has_removed = True
+        # Forget the oldest sessions. If such a client returns, it finds its session expired.
+        for session in list(self._orphans)[:-ORPHANS_MAX]:
+            del self._orphans[session]
         # These sessions must not reach a later object of this name. It would not know which of
         # their calls were executed.
         self._orphans.update(dict.fromkeys(dispatcher.session_ids, name))
         for served in list(self._transports):
             if served.session in self._orphans:
                 served.end("the object was removed", is_final=False)
-        await dispatcher.stop()
 
     def refuse_orphan(self, session: bytes) -> None:
         """Raise `NoSuchObject` if the object of this session was removed."""
@@ -389,11 +396,16 @@ class Server:
         an empty name selects the object that is named like the interface in `bind`, or else the
         only object that has the methods of that interface. A name that is only a suffix, such as
         "@stale", is resolved like an empty name and adds that read mode.
+
+        After a removal, a new session gets only the object that is named like its interface,
+        because it may mean the removed one.
         """
         public = self.object_names
         candidates = public
         if name[:1] in ("", READ_MODE_MARK):
-            if bind is not None and len(public) > 1:
+            if bind is not None and self.has_removed and not bind.is_resumed:
+                candidates = [each for each in public if each == bind.interface]
+            elif bind is not None and len(public) > 1:
                 candidates = [each for each in public if each == bind.interface] or [
                     each for each in public if _has_methods_of(bind, self.dispatchers[each])
                 ]
