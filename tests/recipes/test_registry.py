@@ -118,6 +118,7 @@ async def test_a_stub_waits_for_the_first_server_and_ignores_other_members(
         await liferaft.aconnect(Model, "name:model", timeout=2)
     for value in values:
         assert f"the member {value!r} of 'model' is not" in caplog.text
+    assert 1 == caplog.text.count("waiting for a server named 'model'")
 
     connecting = asyncio.ensure_future(liferaft.aconnect(Model, "name:model", timeout=None))
     async with await liferaft.aserve(Model("a"), ANY_PORT, register="model"):

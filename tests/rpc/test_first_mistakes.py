@@ -94,3 +94,10 @@ def test_only_an_unknown_attribute_names_the_likely_causes() -> None:
             with pytest.raises(AttributeError, match="no sensor"):
                 _ = stub.target
     assert heater.reads == 1
+
+
+def test_a_direct_call_of_getattr_reads_a_property() -> None:
+    with liferaft.serve(Heater(), "127.0.0.1:0") as server:
+        stub: Any = liferaft.connect(Heater, server.address)
+        with stub, pytest.raises(AttributeError, match="no sensor"):
+            type(stub).__getattr__(stub, "target")

@@ -453,6 +453,8 @@ class _RemoteProperty(property):
 def _missing_attribute(self: Any, name: str) -> Any:
     member = vars(type(self)).get(name)
     if isinstance(member, _RemoteProperty):
+        if not hasattr(member.failed, "error"):  # A proxy has called `__getattr__` directly.
+            return getattr(self, name)
         raise vars(member.failed).pop("error")
     if member is not None:
         return member.__get__(self)  # A member that is left out raises its own reason.
