@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TypedDict
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pandas as pd  # type: ignore[import-untyped] # its stubs are a separate package
@@ -117,21 +118,22 @@ async def test_a_field_of_a_model_whose_default_is_none_allows_none() -> None:
     assert model() == await echoed(Code(model(), model))
 
 
-@pytest.mark.parametrize("hint", [None, IPv4Network])
+@pytest.mark.parametrize("hint", [None, ZoneInfo])
 async def test_advice_to_register_a_codec(hint: object) -> None:
-    advice = r"liferaft.codec\(IPv4Network, encode, decode\)"
+    zone = ZoneInfo("UTC")
+    advice = r"liferaft.codec\(ZoneInfo, encode, decode\)"
     with pytest.raises(liferaft.LiferaftError, match=advice):
-        await echoed(Code(NETWORK, hint))
-    advice += "" if hint else " and annotate it as `IPv4Network`"
+        await echoed(Code(zone, hint))
+    advice += "" if hint else " and annotate it as `ZoneInfo`"
     with pytest.raises(liferaft.ConfigurationError, match=advice):
-        replicate(state(NETWORK, hint))
+        replicate(state(zone, hint))
 
-    liferaft.codec(IPv4Network, str, IPv4Network)
+    liferaft.codec(ZoneInfo, str, ZoneInfo)
     try:
-        assert await echoed(Code(NETWORK, hint)) == NETWORK
-        replicate(state(NETWORK, IPv4Network))
+        assert await echoed(Code(zone, hint)) == zone
+        replicate(state(zone, ZoneInfo))
     finally:
-        del CODECS[IPv4Network]
+        del CODECS[ZoneInfo]
 
 
 class Refused:
@@ -189,8 +191,8 @@ class Corrected:
 IDIOMS: list[tuple[Callable[[Any], int], str]] = [
     (lambda stub: stub.size, "public @property"),
     (lambda stub: stub.one(), "add an instance method"),
-    (lambda stub: stub.itself().one(), "annotate it with a Protocol"),
-    (lambda stub: stub.child().one(), "annotate it with a Protocol"),
+    (lambda stub: stub.itself().one(), "For a reference to the object"),
+    (lambda stub: stub.child().one(), "For a reference to the object"),
     (lambda stub: stub.apply(lambda n: n + 1), "annotation such as `Callable"),
     (lambda stub: stub.total(n for n in range(2)), "annotate it as `Iterator`"),
     (lambda stub: sum(stub.numbers()), "annotate it as `Iterator`"),
