@@ -232,6 +232,17 @@ def test_the_end_reports_a_job_that_has_failed_in_put() -> None:
     assert 2 == len(added)
 
 
+def test_a_failed_test_shows_the_job_that_has_failed_in_put() -> None:
+    def sign_up() -> None:
+        with LocalActors() as world, Jobs("mails") as mails:
+            world.work(mails, fail)
+            mails.put("ann")
+            raise LookupError("no mail")
+
+    with pytest.raises(LookupError, match="OSError: down"):
+        sign_up()
+
+
 def test_a_later_call_of_work_lets_a_job_take_the_lock_of_its_producer() -> None:
     def handle(task: Task) -> None:
         with session.lock("order"):

@@ -109,13 +109,15 @@ class LocalActors:
             self._stack = stack.pop_all()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         assert self._stack is not None
+        if error is not None and self._problem_of_put:
+            error.add_note(self._problem_of_put)
         # The test's mocks may be gone by now, so a job could have real effects.
         self._handlers = []
         try:
             with self._stack:
-                if kind is None and (self._problem_of_put or not self._is_endless):
+                if error is None and (self._problem_of_put or not self._is_endless):
                     self.advance(0)
         finally:
             self._stack = None
