@@ -457,6 +457,15 @@ async def test_no_other_object_takes_the_place_of_a_removed_one() -> None:
             await server.astart()
 
 
+async def test_the_removal_of_an_unrelated_object_changes_no_selection() -> None:
+    network = MemoryNetwork()
+    async with await serve_slow(network, "a", SlowObject()) as server:
+        server.host({"a": 1}, name="table", threads=0)
+        await server.aunhost("Slow")
+        async with liferaft.aconnect(dict, "memory:a", network=network) as table:
+            assert 1 == await liferaft.acall(table.__len__)
+
+
 async def test_a_stop_waits_for_an_object_that_is_being_removed() -> None:
     has_begun, is_cancelled, has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
 

@@ -135,7 +135,7 @@ class CalleeStub:
         self._dispatchers: dict[str, ObjectDispatcher] = {}
         # Removed objects whose methods may still run. The lock serializes the stops of each.
         self._removing: dict[ObjectDispatcher, asyncio.Lock] = {}
-        self._has_removed = False
+        self._removed_interfaces: set[Interface] = set()
         self._address = parse_address(address)
         if network is not None and insecure:
             raise ConfigurationError("network= ignores insecure=: give it to the SystemNetwork")
@@ -253,8 +253,8 @@ class CalleeStub:
     def unhost(self, name: str) -> None:
         """Stop serving one object, and return when none of its methods runs any more.
 
-        Its running calls are cancelled, as by `stop`. Its stubs raise `NoSuchObject` from now on,
-        also if another object gets the name.
+        Its running calls are cancelled, as by `stop`. Its stubs raise `NoSuchObject` until the
+        server restarts, also if another object gets the name.
 
         Args:
             name: the name of the object; see `host`.
@@ -294,7 +294,7 @@ class CalleeStub:
             )
         if self.is_running:
             self._removing[self._dispatchers[name]] = asyncio.Lock()
-        self._has_removed = True
+        self._removed_interfaces.add(self._dispatchers[name].interface)
         del self._makers[name]
         return self._dispatchers.pop(name)
 
@@ -312,7 +312,7 @@ class CalleeStub:
             registered_as=self._registered_as,
         )
         serve_directory(server)
-        server.has_removed = self._has_removed
+        server.removed_interfaces = self._removed_interfaces
         for name, dispatcher in list(self._dispatchers.items()):
             if dispatcher.session_count:
                 # The server is being restarted. Replace the dispatcher to drop the sessions of the

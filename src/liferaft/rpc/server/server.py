@@ -46,6 +46,7 @@ from liferaft.rpc.protocol.dispatch import (
 from liferaft.rpc.runtime.limited_log import LimitedLog
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.compatibility import encoded_description
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import (
     TokenEntry,
     Tokens,
@@ -192,8 +193,8 @@ class Server:
         self._reserved_names: set[str] = set()
         # The sessions of removed objects, each with the name of its object.
         self._orphans: dict[bytes, str] = {}
-        self.has_removed = False
-        """Whether an object was removed, also before a restart; see `find`."""
+        self.removed_interfaces: set[Interface] = set()
+        """The interfaces of the objects that were removed, also before a restart; see `find`."""
         self._refused_clients = 0
         # Connections that were closed to make room for new ones. They stay here until their sockets
         # are closed.
@@ -253,7 +254,6 @@ class Server:
         self.end_loan()
         dispatcher = self.dispatchers.pop(name)
         assert isinstance(dispatcher, ObjectDispatcher)
-        self.has_removed = True
         # Forget the oldest sessions. If such a client returns, it finds its session expired.
         for session in list(self._orphans)[:-ORPHANS_MAX]:
             del self._orphans[session]
@@ -397,17 +397,23 @@ class Server:
         only object that has the methods of that interface. A name that is only a suffix, such as
         "@stale", is resolved like an empty name and adds that read mode.
 
-        After a removal, a new session gets only the object that is named like its interface,
-        because it may mean the removed one.
+        If a removed object had these methods, a new session may mean that one. So it gets only the
+        object that is named like its interface.
         """
         public = self.object_names
         candidates = public
         if name[:1] in ("", READ_MODE_MARK):
-            if bind is not None and self.has_removed and not bind.is_resumed:
+            if (
+                bind is not None
+                and not bind.is_resumed
+                and any(_has_methods_of(bind, each) for each in list(self.removed_interfaces))
+            ):
                 candidates = [each for each in public if each == bind.interface]
             elif bind is not None and len(public) > 1:
                 candidates = [each for each in public if each == bind.interface] or [
-                    each for each in public if _has_methods_of(bind, self.dispatchers[each])
+                    each
+                    for each in public
+                    if _has_methods_of(bind, self.dispatchers[each].interface)
                 ]
             if len(candidates) == 1:
                 name = candidates[0] + name
@@ -895,9 +901,8 @@ class ServedConnection:
         self.end("the handshake took too long", is_final=False)
 
 
-def _has_methods_of(bind: wire.Bind, dispatcher: Dispatcher) -> bool:
+def _has_methods_of(bind: wire.Bind, interface: Interface) -> bool:
     """Return whether a client whose class has another name may mean this object."""
-    interface = dispatcher.interface
     asked = bind.signatures
     # Most clusters have the recipes, whose methods have common names. Without this rule, the `add`
     # of a class that the cluster does not host would change a `Counter`.
@@ -925,7 +930,7 @@ def _description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
         )
     # Unrelated classes often share a method such as `health`, and the client can try other servers.
     is_chosen = frame.object or frame.interface == interface.name
-    if frame.registered_as and not (is_chosen or _has_methods_of(frame, dispatcher)):
+    if frame.registered_as and not (is_chosen or _has_methods_of(frame, dispatcher.interface)):
         raise InterfaceMismatch(
             f"this server has a {interface.name}, which lacks methods of the client's class: it has"
             f" {', '.join(interface.methods)}. If that is another version of the class, pass the"

@@ -1569,10 +1569,6 @@ def unsupported_text(cls: Any) -> str:
     return f"the type {name} cannot be sent: {replacement_advice(cls)}"
 
 
-def _is_standard(cls: Any) -> bool:
-    return getattr(cls, "__module__", "").partition(".")[0] in sys.stdlib_module_names
-
-
 def replacement_advice(cls: Any) -> str:
     """Return the advice for a class that no annotation can make sendable or storable."""
     name = getattr(cls, "__name__", str(cls))
