@@ -16,7 +16,6 @@ import datetime as dt
 import enum
 import functools
 import inspect
-import io
 import sys
 import types
 import typing
@@ -1175,7 +1174,7 @@ class Untyped(Converter):
         # A stream that is dropped unread may never run. Only a generator's caller expects that.
         if inspect.isgenerator(value) or inspect.isasyncgen(value):
             return "convert the value to a list, or annotate it as `Iterator` for a stream"
-        if isinstance(value, io.IOBase):
+        if hasattr(type(value), "readable"):
             return "read the file, and send its bytes or text"
         if isinstance(value, abc.Iterator | abc.AsyncIterator | abc.MappingView):
             return "convert the value to a list"
