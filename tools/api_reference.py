@@ -23,6 +23,11 @@ PRIVATE: Final = {
     "Client.stub_creator",
     "LocalCluster.admin",
     "LocalCluster.spawn",
+    "RaftCore.can_wait",
+    "RaftCore.followers",
+    "RaftCore.is_disk_stalled",
+    "RaftCore.on_step",
+    "RaftCore.state",
     "SimulatedClient.aclose",
     "SimulatedClient.process",
 }

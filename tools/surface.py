@@ -31,6 +31,7 @@ MODULES: Final = (
     "liferaft.interceptors",
     "liferaft.http",
     "liferaft.http.dashboard",
+    "liferaft.raft",
 )
 PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}
 

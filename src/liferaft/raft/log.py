@@ -20,12 +20,12 @@ entry that is not on stable storage. The window contains only entries that are s
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Sequence
-from itertools import accumulate, pairwise
+from itertools import accumulate, groupby, pairwise
 
 import msgspec
 
 from liferaft.errors import InvariantViolated
-from liferaft.raft.types import Entry, EntryId, TermRun
+from liferaft.raft.types import CONFIGURATION, Entry, EntryId, Snapshot, TermRun
 
 ENTRY_OVERHEAD_BYTES = 32
 """A fixed overhead per entry, so that byte limits also bound the number of empty entries."""
@@ -53,6 +53,29 @@ class LogSummary(msgspec.Struct, frozen=True):
     tail: tuple[Entry, ...] = ()
     prior_term: int = 0
     configurations: tuple[Entry, ...] = ()
+
+    @classmethod
+    def of(cls, entries: Sequence[Entry], snapshot: Snapshot | None = None) -> "LogSummary":
+        """Summarize all stored entries, given in order, for a start with the latest `snapshot`.
+
+        `tail` has the entries that continue the snapshot. The driver must delete all others from
+        its disk before it writes new ones.
+        """
+        base = EntryId(0, 0) if snapshot is None else EntryId(snapshot.term, snapshot.index)
+        tail = tuple(entry for entry in entries if entry.index > base.index)
+        if any(entry.index == base.index and entry.term != base.term for entry in entries):
+            # The node stored a fetched snapshot, and crashed before step 7 of Figure 13: "Discard
+            # the entire log."
+            tail = ()
+        by_term = groupby(tail, key=lambda entry: entry.term)
+        return cls(
+            first=base.index + 1,
+            last=base.index + len(tail),
+            runs=tuple(TermRun(term, next(run).index) for term, run in by_term),
+            tail=tail,
+            prior_term=base.term,
+            configurations=tuple(entry for entry in tail if entry.kind == CONFIGURATION),
+        )
 
 
 class Piece(msgspec.Struct, frozen=True):

@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, ProtocolError
 from liferaft.raft.configuration import checked, decoded
 from liferaft.raft.types import COMMAND, CONFIGURATION, Entry, NodeId, Snapshot
 
@@ -200,6 +200,25 @@ Message: TypeAlias = (
     | ReadIndex
     | ReadIndexReply
 )
+"""Any message between nodes. Each has the fields `term`, `source` and `target`."""
+
+_DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
+
+
+def encode_message(message: Message) -> bytes:
+    """Encode a message as MessagePack, without a length, a checksum or authentication."""
+    return msgspec.msgpack.encode(message)
+
+
+def decode_message(data: bytes) -> Message:
+    """Decode the result of `encode_message`. Raises `ProtocolError` if `data` is no message."""
+    try:
+        return _DECODER.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ProtocolError(
+            f"these {len(data)} bytes are not a Raft message ({error}). Drop them, and check that"
+            " the network delivers each result of encode_message in one piece"
+        ) from error
 
 
 def is_valid(message: Message) -> bool:
