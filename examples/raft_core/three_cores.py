@@ -1,18 +1,45 @@
-"""Drives three Raft cores by hand: an election, a write, and a crash of the leader.
-
-`liferaft.raft` is private: any release may change the names and signatures that are used here.
-"""
+"""Drives three Raft cores by hand: an election, a write, a crash of the leader, and its restart."""
 
 import argparse
 from collections import deque
 from random import Random
 
-from liferaft.raft.config import RaftConfig
-from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import Apply, Persist, RoleChanged, Send
-from liferaft.raft.events import Event, Proposed, Received, Stored, TimePassed
-from liferaft.raft.log import LogSummary
-from liferaft.raft.types import Configuration, EntryKind, HardState
+from liferaft.raft import (
+    Apply,
+    Configuration,
+    Entry,
+    EntryKind,
+    Event,
+    HardState,
+    LogSummary,
+    Persist,
+    Proposed,
+    RaftConfig,
+    RaftCore,
+    Received,
+    RoleChanged,
+    Send,
+    Stored,
+    TimePassed,
+)
+
+MEMBERS = Configuration(voters=("n1", "n2", "n3"))
+
+
+class Disk:
+    """The part of a node that survives a crash."""
+
+    def __init__(self) -> None:
+        self.hard_state = HardState()
+        self.entries: list[Entry] = []
+
+    def write(self, effect: Persist) -> None:
+        """Store the term, the vote and the entries. A real driver also syncs its file here."""
+        if effect.hard_state is not None:
+            self.hard_state = effect.hard_state
+        if effect.entries:
+            # The new entries replace the log from the index of the first one. Indexes begin at 1.
+            self.entries[effect.entries[0].index - 1 :] = effect.entries
 
 
 class Driver:
@@ -20,13 +47,19 @@ class Driver:
 
     def __init__(self, random: Random) -> None:
         self.now = 0.0
-        members = Configuration(voters=("n1", "n2", "n3"))
-        self.cores = {
-            name: RaftCore(
-                name, RaftConfig(), members, HardState(), LogSummary(), now=self.now, random=random
-            )
-            for name in members.voters
-        }
+        self.random = random
+        self.disks = {name: Disk() for name in MEMBERS.voters}
+        self.cores: dict[str, RaftCore] = {}
+        for name in MEMBERS.voters:
+            self.start(name)
+
+    def start(self, name: str) -> None:
+        """Create a core from the contents of its disk, which is empty at the first start."""
+        disk = self.disks[name]
+        log = LogSummary.of(disk.entries)
+        self.cores[name] = RaftCore(
+            name, RaftConfig(), MEMBERS, disk.hard_state, log, now=self.now, random=self.random
+        )
 
     def deliver(self, name: str, event: Event) -> None:
         """Pass an event to a core, and then all events that result from it."""
@@ -39,7 +72,7 @@ class Driver:
             for effect in self.cores[name].take_effects():
                 match effect:
                     case Persist(mark, hard_state):
-                        # A real driver writes and syncs here. These nodes never start again.
+                        self.disks[name].write(effect)
                         events.append((name, Stored(mark)))
                         if hard_state and hard_state.voted_for:
                             self.report(name, f"votes for {hard_state.voted_for}")
@@ -63,8 +96,8 @@ class Driver:
             self.deliver(name, TimePassed())
 
     def report(self, name: str, text: str) -> None:
-        """Print what a node does, with the time and its term."""
-        print(f"{self.now:.2f} s  term {self.cores[name].current_term}  {name} {text}")
+        """Print what a node does, with its term."""
+        print(f"term {self.cores[name].current_term}  {name} {text}")
 
 
 if __name__ == "__main__":
@@ -85,3 +118,8 @@ if __name__ == "__main__":
     driver.report(leader, "crashes")
     del driver.cores[leader]
     driver.run_until(7.0)
+
+    print("\nA restart")
+    driver.start(leader)
+    driver.report(leader, "starts again")
+    driver.run_until(10.0)

@@ -36,9 +36,8 @@ def annotations_of(function: Any) -> dict[str, Any]:
 def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> None:
     root = Path(__file__).parents[2]
     pages = set(root.glob("docs/**/*.md")) - set(root.glob("docs/development/*.md"))
+    pages.add(root / "docs/development/core.md")
     allowed = {*surface.MODULES, "liferaft.recipes.todo"}  # The to-do list is an example itself.
-    # This example shows the Raft core, and tells its readers that the core is private.
-    exempt = root / "examples" / "raft_core"
     statement = re.compile(r"^ *(?:from|import) (liferaft\.[\w.]+)", re.MULTILINE)
 
     assert [] == [
@@ -46,7 +45,6 @@ def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> No
         for file in sorted([root / "README.md", *pages, *root.glob("examples/**/*.py")])
         for module in statement.findall(file.read_text(encoding="utf-8"))
         if module not in allowed
-        if not (file.parent == exempt and module.startswith("liferaft.raft."))
     ]
 
 
@@ -56,6 +54,15 @@ def test_a_new_program_can_import_each_public_name(module: str) -> None:
     # No static check reads the tables. `*` loads each name of `__all__`, and in a new process no
     # earlier import hides a cycle.
     subprocess.run([sys.executable, "-c", f"from {module} import *"], check=True)
+
+
+@pytest.mark.processes
+def test_the_raft_core_loads_neither_rpc_nor_asyncio() -> None:
+    program = "import sys; from liferaft.raft import *; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+
+    assert "liferaft.rpc" not in modules
+    assert "asyncio" not in modules
 
 
 @pytest.mark.parametrize("package", [liferaft, recipes, testing], ids=lambda each: each.__name__)
