@@ -102,7 +102,7 @@ class Driver:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seed", type=int, default=1, help="seed of the election timeouts")
+    parser.add_argument("--seed", type=int, default=3, help="seed of the election timeouts")
     driver = Driver(Random(parser.parse_args().seed))
 
     print("An election")
