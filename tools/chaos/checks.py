@@ -12,7 +12,13 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cli.demo.verification import PROBLEMS_MAX, ClientResults, NodeView, find_problems
+from liferaft.cli.demo.verification import (
+    PROBLEMS_MAX,
+    ClientResults,
+    NodeView,
+    find_problems,
+    longest_gap,
+)
 from liferaft.raft.types import NodeId
 from tools.chaos.history import Call
 from tools.check.history import Operation
@@ -111,6 +117,17 @@ def write_times(calls: Sequence[Call]) -> list[float]:
         for call in calls
         if call.function in WRITES and call.returned_at is not None
     )
+
+
+def longest_gap_with_majority(
+    times: Sequence[float], start: float, stop: float, outages: Sequence[tuple[float, float]]
+) -> float:
+    """Return `longest_gap` on a clock that stops during the outages, which must not overlap."""
+
+    def clock(time: float) -> float:
+        return time - sum(min(time, end) - begin for begin, end in outages if begin < time)
+
+    return longest_gap([clock(time) for time in times], clock(start), clock(stop))
 
 
 def tally(calls: Sequence[Call]) -> dict[str, int]:

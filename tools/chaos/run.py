@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from liferaft import api
-from liferaft.cli.demo.verification import PROBLEMS_MAX, NodeView, inspect, longest_gap
+from liferaft.cli.demo.verification import PROBLEMS_MAX, NodeView, inspect
 from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.testing.processes import LocalCluster
-from tools.chaos.checks import check_round, tally, write_times
+from tools.chaos.checks import check_round, longest_gap_with_majority, tally, write_times
 from tools.chaos.client_pool import ClientPool
 from tools.chaos.faults.context import Fault, FaultContext, Lane
 from tools.chaos.faults.schedule import chosen, shuffled_rounds, skipped
@@ -209,7 +209,9 @@ class ChaosRound:
             faults=dict(self._made),
             skipped=self._skipped,
             operations=tally(calls),
-            longest_gap=longest_gap(write_times(calls), self._began_at, ended_at),
+            longest_gap=longest_gap_with_majority(
+                write_times(calls), self._began_at, ended_at, self._contexts[Lane.NODES].outages
+            ),
             terms=max(self._terms, default=0),
             items=max((len(view.items) for view in views), default=0),
             digests={view.node_id: view.digest for view in views},

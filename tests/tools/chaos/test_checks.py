@@ -4,7 +4,14 @@ from pathlib import Path
 
 from liferaft.cli.demo.verification import NodeView
 from liferaft.recipes.todo import Item
-from tools.chaos.checks import CheckResult, check_round, client_results_of, tally, write_times
+from tools.chaos.checks import (
+    CheckResult,
+    check_round,
+    client_results_of,
+    longest_gap_with_majority,
+    tally,
+    write_times,
+)
 from tools.chaos.history import Call, write_history
 from tools.check.linearizability import Outcome, check
 from tools.check.models import KeyValue
@@ -113,3 +120,13 @@ def test_the_history_file_of_a_round_can_be_checked_again(tmp_path: Path) -> Non
     ]
 
     assert [Outcome.LINEARIZABLE, Outcome.VIOLATION] == verdicts
+
+
+def test_a_gap_has_the_time_before_and_after_an_outage_but_not_the_outage() -> None:
+    assert 15 == longest_gap_with_majority([1, 16], 0, 17, [])
+    assert 3 == longest_gap_with_majority([1, 16], 0, 17, [(2, 14)])
+    assert 4 == longest_gap_with_majority([1, 16], 0, 17, [(2, 7), (8, 14)])
+
+
+def test_a_write_that_is_acknowledged_during_an_outage_ends_a_gap() -> None:
+    assert 3 == longest_gap_with_majority([3], 0, 17, [(2, 14)])

@@ -62,7 +62,7 @@ def test_the_report_of_a_round_lists_injected_and_skipped_faults() -> None:
         "Faults survived: 2 (2 kill, 0 power).",
         "Not tried: full, because mounting file systems needs root.",
         "Operations: 11 (10 add, 1 without an answer).",
-        "Longest time without an acknowledged write: 1.23 s.",
+        "Longest time with a running majority and no write: 1.23 s.",
         "Violations: 0, in 60 s.",
     ) == sentences(summed([ROUND]))
 

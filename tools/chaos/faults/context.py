@@ -7,6 +7,7 @@ clients.
 import asyncio
 import random as random_module
 import shutil
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
@@ -32,7 +33,8 @@ class FaultContext:
     """The cluster and clients that a fault acts on. `disks` is empty without loop devices.
 
     `log` reports progress and `add_violation` a violation. `marks` describes the active fault
-    of each affected node; such a node may be down.
+    of each affected node; such a node may be down. `outages` has the start and the end of each
+    time without a running majority, on the monotonic clock.
     """
 
     def __init__(
@@ -52,6 +54,7 @@ class FaultContext:
         self.log = log
         self.add_violation = add_violation
         self.marks: dict[NodeId, str] = {}
+        self.outages: list[tuple[float, float]] = []
         self._traces = 0
 
     @contextmanager
@@ -63,6 +66,16 @@ class FaultContext:
         finally:
             for node in nodes:
                 del self.marks[node]
+
+    @contextmanager
+    def down(self, mark: str, *nodes: NodeId) -> Iterator[None]:
+        """Mark nodes that do not run during the block; record an outage if no majority is left."""
+        size = len(self.cluster.nodes)
+        began_at = time.monotonic()
+        with self.marked(mark, *nodes):
+            yield
+        if size - len(nodes) <= size // 2:
+            self.outages.append((began_at, time.monotonic()))
 
     async def hold(self, shortest: float, longest: float) -> None:
         """Wait for a random time between `shortest` and `longest` seconds."""

@@ -173,7 +173,7 @@ async def _cut_power_before_syncs(context: FaultContext) -> bool:
 
 
 async def _cut_power_of(context: FaultContext, *nodes: NodeId) -> None:
-    with context.marked("no power", *nodes):
+    with context.down("no power", *nodes):
         await cut_power(context.cluster, {node: context.disks[node] for node in nodes})
         context.log(f"the power of {', '.join(nodes)} is cut: unsynced data is lost")
         await context.start(*nodes)

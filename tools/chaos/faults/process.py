@@ -85,7 +85,7 @@ async def _ends(pid: int) -> bool:
 
 async def _kill_all(context: FaultContext) -> bool:
     nodes = context.cluster.nodes
-    with context.marked("killed", *nodes):
+    with context.down("killed", *nodes):
         await context.cluster.kill(*nodes)
         context.log("all nodes are killed with SIGKILL at once")
         await context.start(*nodes)
@@ -107,7 +107,7 @@ async def _pause(context: FaultContext) -> bool:
     """Pause one or more nodes, while time passes for the clients and the other nodes."""
     count = context.random.randint(1, len(context.cluster.nodes))
     nodes = context.random.sample(context.cluster.nodes, count)
-    with context.marked("paused", *nodes):
+    with context.down("paused", *nodes):
         for node in nodes:
             context.cluster.pause(node)
         context.log(f"{', '.join(nodes)} paused with SIGSTOP")
