@@ -4,6 +4,9 @@ The parts share the time and run one after the other: simulations of clusters, t
 replicated objects and for `--auto-join`, the state machines of hypothesis, fuzzing, bit flips in
 files of a node, hostile clients, and fault injection on real processes. `--part` gives all the time
 to one part. The exit status is 1 if a part has found a fault; its output shows how to repeat it.
+
+The first part, `core`, runs random schedules of the Raft core. `--part core` also takes `--seeds`,
+`--first-seed` and `--jobs`.
 """
 
 import argparse
@@ -20,7 +23,8 @@ from tests.fuzz.targets import TARGETS
 from tests.replicated.schedules.harness import SEEDS
 
 SHARES = {
-    "clusters": 0.35,
+    "core": 0.05,
+    "clusters": 0.3,
     "schedules": 0.1,
     "machines": 0.1,
     "fuzz": 0.1,
@@ -56,12 +60,20 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     parser.add_argument("--seconds", type=int, default=600)
     parser.add_argument("--part", choices=SHARES)
-    options = parser.parse_args(arguments)
+    options, others = parser.parse_known_args(arguments)
     seconds = max(SECONDS_MIN, options.seconds)
+    if options.part == "core":
+        return 0 if _core(seconds, *others) else 1
+    if others:
+        parser.error(f"only --part core takes further arguments: {' '.join(others)}")
     shares = {options.part: 1.0} if options.part else SHARES
     found = [name for name, share in shares.items() if not _PARTS[name](seconds * share)]
     print(f"faults found by: {', '.join(found)}" if found else "no faults found")  # noqa: T201
     return 1 if found else 0
+
+
+def _core(seconds: float, *arguments: str) -> bool:
+    return _run("tests.raft.soak", "--seconds", str(round(seconds)), "--jobs", JOBS, *arguments)
 
 
 def _clusters(seconds: float) -> bool:
@@ -130,6 +142,7 @@ def _run(module: str, *arguments: str) -> bool:
 
 
 _PARTS: Mapping[str, Callable[[float], bool]] = {
+    "core": _core,
     "clusters": _clusters,
     "schedules": _schedules,
     "machines": _machines,

@@ -1,6 +1,6 @@
 """Random faults during membership changes, leadership transfers, snapshots and follower reads.
 
-The faults are those of test_random_runs.py.
+The faults are those of test_random_runs.py. `make soak PART=core` runs new seeds.
 """
 
 from collections import Counter
@@ -16,6 +16,7 @@ from liferaft.raft.types import Configuration, Promotion
 from tests.raft.test_random_runs import RUNS_PER_SIZE, STEPS, TIGHT, RandomRun
 
 CONFIG = msgspec.structs.replace(TIGHT, keep_entries=3)
+SIZES = (1, 3, 5)
 
 
 class ChangingRun(RandomRun):
@@ -29,6 +30,20 @@ class ChangingRun(RandomRun):
         for node_id in list(self.cluster.nodes):
             self.cluster.nodes[node_id].is_up = False
             self.cluster.restart(node_id)
+
+    def check(self) -> None:
+        """Inject the faults, end them, and check that all members apply one more command."""
+        self.go()
+        self.heal()
+        (leader,) = [n for n in self.running if self.cluster[n].role == "leader"]
+        self.cluster.propose(leader, b"last")
+        for _ in range(4):
+            self.cluster.settle(rounds=20_000)
+            self.cluster.pass_time(0.1)
+        for name in members(self.cluster[leader].configuration):
+            assert b"last" == self.cluster.nodes[name].commands[-1], (
+                f"{name} lacks the last command"
+            )
 
     def go(self) -> None:
         actions = [self.network] * 28 + [self.disk] * 20 + [self.time] * 6
@@ -157,25 +172,17 @@ class ChangingRun(RandomRun):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("size", [1, 3, 5])
+@pytest.mark.parametrize("size", SIZES)
 def test_safety_holds_with_faults_and_membership_changes(size: int) -> None:
     """Section 6, with snapshots (section 7), transfers and follower reads (dissertation)."""
     seen: Counter[str] = Counter()
     for seed in range(RUNS_PER_SIZE):
         run = ChangingRun(size, seed)
         try:
-            run.go()
-            run.heal()
+            run.check()
         except (InvariantViolated, AssertionError, ValueError) as error:
             raise AssertionError(f"seed {seed} of {size} nodes: {error}") from error
         seen += run.seen
-        (leader,) = [n for n in run.running if run.cluster[n].role == "leader"]
-        run.cluster.propose(leader, b"last")
-        for _ in range(4):
-            run.cluster.settle(rounds=20_000)
-            run.cluster.pass_time(0.1)
-        for name in members(run.cluster[leader].configuration):
-            assert b"last" == run.cluster.nodes[name].commands[-1], (seed, name)
     for what in ("change accepted", "change refused", "transfer done", "snapshot installed"):
         assert seen[what] > RUNS_PER_SIZE // 4, seen
     assert seen["follower answered a read"] > RUNS_PER_SIZE // 4, seen
