@@ -272,8 +272,11 @@ def test_a_follower_of_lower_priority_waits_longer_before_an_election() -> None:
     cluster.crash("a")
     timeout = cluster.config.election_timeout
 
-    assert timeout < cluster["c"].deadline - cluster.now + 0.05 < 2 * timeout + 0.05
-    assert 2 * timeout < cluster["b"].deadline - cluster.now + 0.05 < 3 * timeout + 0.05
+    assert cluster["c"].deadline < cluster["b"].deadline
+
+    for _ in range(5):  # Unanswered pre-votes return to the random timeout.
+        cluster.time_out("b")
+    assert 2 * timeout <= cluster["b"].deadline - cluster.now < 3 * timeout
 
 
 def test_failed_transfers_to_a_preferred_voter_are_rare() -> None:

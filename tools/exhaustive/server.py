@@ -101,7 +101,8 @@ def new_core(node_id: NodeId, hard_state: HardState, entries: tuple[Entry, ...])
             runs.append(TermRun(entry.term, entry.index))
     return RaftCore(
         node_id,
-        RaftConfig(),
+        # The search tries every order of the timeouts, and treats the names as interchangeable.
+        RaftConfig(has_early_elections=False),
         Configuration(voters=NODES),
         hard_state,
         LogSummary(first=1, last=len(entries), runs=tuple(runs), tail=entries),

@@ -44,7 +44,7 @@ MUTANTS = (
     ),
     Mutant(
         "keep_the_timer_running_despite_the_leader",
-        Edit("follow_leader", "state.restart_election_timer()", "pass"),
+        Edit("follow_leader", "_plan_prevote(state, state.role, after_timeouts=1)", "pass"),
         failure=2,
         test="test_a_rejected_append_of_the_current_leader_restarts_the_timer",
     ),
