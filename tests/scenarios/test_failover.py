@@ -38,17 +38,45 @@ def gap(seed: int, *, is_reset: bool) -> float:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_reset", [True, False])
 def test_writes_resume_as_soon_as_a_leader_is_elected(is_reset: bool) -> None:
-    """Followers begin at once after a kill, and otherwise after 1 to 2 s of silence.
+    """Followers begin at once after a kill, and otherwise after 1.01 s of silence.
 
-    The median for the earlier of two followers is then 1.3 s. The client finds the new leader at
-    once. If its connection was not reset, it does so by asking the other nodes.
+    The client finds the new leader at once. If its connection was not reset, it does so by asking
+    the other nodes.
     """
     gaps = sorted(gap(seed, is_reset=is_reset) for seed in range(SEEDS))
 
-    least, median, most = (0.01, 0.08, 0.2) if is_reset else (0.95, 1.5, 2.1)
+    least, median, most = (0.01, 0.08, 0.2) if is_reset else (0.95, 1.1, 1.2)
     assert least < gaps[0]
     assert gaps[len(gaps) // 2] < median, gaps
     assert sum(each > most for each in gaps) <= 1, f"votes are seldom split: {gaps}"
+
+
+def test_a_client_that_starts_during_the_silence_is_not_sent_to_the_frozen_leader() -> None:
+    with SimulatedCluster(TodoList) as cluster:
+        leader = cluster.run(cluster.wait_leader())
+        cluster.sleep(0.5)
+        cluster.pause(leader)
+        paused_at = cluster.now
+        cluster.sleep(0.3)
+        followers = [each for each in cluster.nodes if each != leader]
+        cluster.run(stub_of(cluster, TodoList, nodes=followers).add("after"))
+        cluster.resume(leader)
+
+        assert cluster.now - paused_at < 1.15
+
+
+@pytest.mark.parametrize(("seconds", "elections"), [(0.6, 0), (0.9, 0), (1.2, 1)])
+def test_only_a_pause_above_the_timeout_causes_an_election(seconds: float, elections: int) -> None:
+    with SimulatedCluster(TodoList) as cluster:
+        leader = cluster.run(cluster.wait_leader())
+        cluster.sleep(0.5)
+        before = cluster.world.safety.elections
+        cluster.pause(leader)
+        cluster.sleep(seconds)
+        cluster.resume(leader)
+        cluster.sleep(1)
+
+        assert elections == cluster.world.safety.elections - before
 
 
 def test_failover_stays_fast_after_many_leader_changes() -> None:

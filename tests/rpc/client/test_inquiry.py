@@ -10,9 +10,10 @@ from unittest import mock
 import pytest
 
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, find_server, find_successor
+from liferaft.rpc.client.inquiry import ANSWER_WITHIN, find_server, find_successor
 from liferaft.rpc.protocol.dispatch import Redirected
 from liferaft.rpc.protocol.handshake import Handshake
+from liferaft.rpc.protocol.liveness import SILENCE_MIN
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from liferaft.errors import AddressError, LiferaftError, ProtocolError
 from liferaft.rpc.client.addresses import AddressBook
+from liferaft.rpc.protocol.liveness import SILENCE_MIN
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.retransmission import POLL_RESEND, RESEND_FIRST
 from liferaft.rpc.transport.address import Address, parse_address
@@ -13,8 +14,6 @@ from liferaft.rpc.transport.base import Network, Transport
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 
-SILENCE_MIN: Final = 0.15
-"""Seconds without a frame from the server before the client pings it."""
 PINGS: Final = 2
 PING_WITHIN: Final = 0.1
 """Seconds to wait for the answer to each ping.
@@ -28,7 +27,7 @@ NEXT_SERVER_AFTER: Final = 1.0
 ANSWER_WITHIN: Final = 2.5
 """Seconds to wait for each server's answer.
 
-It needs up to five round trips. During an election, a server delays it by half a second.
+It needs up to five round trips. During an election, a server delays it by up to a second.
 """
 
 
@@ -40,7 +39,7 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
     if not calls.handshake.is_durable or not calls.state.is_bound:
         return False
     if not calls.session.pending:
-        return calls.is_waiting_unconfirmed and now - calls.waiting.listed_at >= SILENCE_MIN
+        return calls.is_waiting_unconfirmed and now >= calls.waiting.listed_at + SILENCE_MIN
     if now - calls.liveness.received_at < SILENCE_MIN:
         return False
     # A server is silent about a poll that waits. It owes an answer only to its repetition.

@@ -1,10 +1,14 @@
 """Decides when a client pings its server, and when the server has been silent for too long."""
 
 import math
+from typing import Final
 
 import msgspec
 
 from liferaft.rpc.protocol.retransmission import CONGESTED_FOR
+
+SILENCE_MIN: Final = 0.15
+"""Seconds without an answer from a cluster's node before the client checks whether it is gone."""
 
 
 class Timing(msgspec.Struct, frozen=True):

@@ -35,6 +35,8 @@ class WaitingCalls(Generic[WaiterT]):
         # The time of the last ping that listed the waiting queries. Before that ping, the time at
         # which the first query began to wait.
         self.listed_at = 0.0
+        # When the connection must wake up to notice that this ping has no answer.
+        self.answer_due = math.inf
         self.missing: Final[OrderedDict[int, None]] = OrderedDict()
         """The numbers of the queries that the server does not have, in the order of their return.
         Some of them may no longer be in `calls`."""
@@ -78,9 +80,9 @@ class WaitingCalls(Generic[WaiterT]):
         return None
 
     def due(self) -> float:
-        """Return the time of the next ping or the next deadline, whichever is first."""
+        """Return the time of the next ping, check of its answer, or deadline."""
         deadline = self._deadlines[0][0] if self._deadlines else math.inf
-        return min(deadline, self.listed_at + LIST_INTERVAL)
+        return min(deadline, self.answer_due, self.listed_at + LIST_INTERVAL)
 
     def overdue(self, now: float) -> list[PendingCall[WaiterT]]:
         """Return the queries whose deadline has passed since the last call of this method."""
