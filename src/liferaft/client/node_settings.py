@@ -96,8 +96,7 @@ class NodeSettings:
     their clients instead. See docs/reference/limits.md."""
 
     profile: Literal["default", "lan", "wan"] = "default"
-    """Election timeout: 1 to 2 s (default), 0.1 to 0.2 s (lan) or 3 to 6 s (wan). Must be
-    equal on all nodes."""
+    """Election timeout: 1 s (default), 0.1 s (lan) or 3 s (wan). Must be equal on all nodes."""
 
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Lowest level of log messages on stderr. "info" reports changes of the leader, the members and
