@@ -79,15 +79,16 @@ def write_plot(path: Path, results: dict[str, dict[str, list[float]]]) -> None:
     from matplotlib.figure import Figure  # noqa: PLC0415
 
     figure = Figure(figsize=(8, 4.8), layout="constrained")
-    grid = figure.subplots(2, 3, sharex=True, sharey=True)
+    grid = figure.subplots(2, 3, sharex="row", sharey=True)
     for axes, (name, times) in zip(grid.flat, results.items(), strict=True):
         axes.ecdf(times["random"], label="random", color="dimgray", linestyle="--")
         axes.ecdf(times["ranked"], label="ranked", linewidth=2)
         axes.set_title(name, size=10)
         axes.yaxis.set_major_formatter("{x:.0%}")
         axes.grid(alpha=0.3)
-    figure.axes[0].set(xlim=(0, None), ylim=(0, 1.03))
-    figure.axes[0].legend(loc="lower right", title="timeouts")
+    for axes in figure.axes:
+        axes.set(xlim=(0, None), ylim=(0, 1.03))
+    figure.axes[-1].legend(loc="lower right", title="timeouts")
     figure.supxlabel("time without a leader, s (election timeout: 1 s)", size=10)
     figure.supylabel("cumulative share of the runs", size=10)
     # A constant salt gives stable ids, so that equal results produce the same file.
