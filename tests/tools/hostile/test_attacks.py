@@ -50,6 +50,9 @@ ENOUGH = {
 TLS_CONNECTIONS_MAX = 10
 """The attackers share the server's event loop. On a slow machine, 1,000 TLS handshakes at once
 would block it for longer than a client waits."""
+PLAIN_CONNECTIONS_MAX = CONNECTIONS_MAX + RESERVED_MAX + 50
+"""Enough to fill the server. The loop accepts four connections per iteration. Behind 1,000 others,
+a client on a slow machine would give up each handshake before the server accepts it."""
 
 
 class AttackedServer:
@@ -146,10 +149,11 @@ async def test_honest_calls_succeed_under_attack_and_bounds_hold(
 ) -> None:
     attack = ATTACKS[name]
     enough = ENOUGH[name]
-    if has_tls and attack.connections > TLS_CONNECTIONS_MAX:
-        smaller = msgspec.structs.replace(attack, connections=TLS_CONNECTIONS_MAX)
+    most = TLS_CONNECTIONS_MAX if has_tls else PLAIN_CONNECTIONS_MAX
+    if attack.connections > most:
+        smaller = msgspec.structs.replace(attack, connections=most)
         monkeypatch.setitem(ATTACKS, name, smaller)
-        enough = enough * TLS_CONNECTIONS_MAX // attack.connections
+        enough = enough * most // attack.connections
     async with serving(Files(tmp_path) if has_tls else None) as host:
         async with attacked(host, name) as attacker:
             calls = await call_until(host, attacker, enough)
