@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from liferaft.errors import NoLeader
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.simulated import SimulatedCluster
 from tests.stubs import stub_of
@@ -63,6 +64,16 @@ def test_a_client_that_starts_during_the_silence_is_not_sent_to_the_frozen_leade
         cluster.resume(leader)
 
         assert cluster.now - paused_at < 1.15
+
+
+def test_a_node_without_a_leader_tells_a_new_client_soon() -> None:
+    with SimulatedCluster(TodoList) as cluster:
+        survivor = cluster.run(cluster.wait_leader())
+        cluster.kill(*(each for each in cluster.nodes if each != survivor))
+        cluster.sleep(3)
+
+        with pytest.raises(NoLeader):
+            cluster.run(stub_of(cluster, TodoList, nodes=[survivor], timeout=0.75).add("milk"))
 
 
 @pytest.mark.parametrize(("seconds", "elections"), [(0.6, 0), (0.9, 0), (1.2, 1)])
