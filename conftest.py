@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import logging
 import os
 import signal
 import sys
@@ -26,6 +27,9 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 os.environ["BROWSER"] = "true"
 
 ROOT = Path(__file__).parent
+
+WAIT_LOG = logging.getLogger("liferaft.rpc.waiting")
+"""On a slow machine, any client may log that it waits. Only `wait_notices` enables that."""
 
 NEED_MORE_TOOLS = {
     ROOT / "tests" / name
@@ -80,6 +84,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    WAIT_LOG.disabled = True
     for mark in item.iter_markers("linux"):
         (reason,) = mark.args
         if sys.platform != "linux":
@@ -107,6 +112,12 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     that is never closed, and the resulting warning would fail the next test.
     """
     asyncio.set_event_loop(None)
+
+
+@pytest.fixture
+def wait_notices() -> None:
+    """Let clients log that they wait for their first connection."""
+    WAIT_LOG.disabled = False
 
 
 @pytest.fixture

@@ -1,10 +1,20 @@
 """Real processes that a test starts, and that never outlive it."""
 
+import re
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
+
+WAIT_NOTICE = re.compile(
+    r"^.*waiting for .*; check that it runs, and that the address is right\n", re.MULTILINE
+)
+
+
+def without_wait_notices(output: str) -> str:
+    """Remove the line that any client prints if a slow machine delays its first connection."""
+    return WAIT_NOTICE.sub("", output)
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from liferaft.actors import loops, session
 from liferaft.actors.session import MailSession
 from liferaft.actors.store import ActorStore as RealStore
 from liferaft.testing import LocalClusterFactory
+from tests.running import without_wait_notices
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -171,7 +172,7 @@ def test_a_script_exits_although_the_background_loop_is_blocked(client: liferaft
     command = [sys.executable, "-c", SCRIPT + BLOCK, client.address]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
-    assert (0, "") == (done.returncode, done.stderr)
+    assert (0, "") == (done.returncode, without_wait_notices(done.stderr))
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")

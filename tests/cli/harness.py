@@ -15,7 +15,7 @@ import pytest
 from liferaft.cli import run_node
 from liferaft.node import log_format, runner
 from liferaft.testing.processes import free_addresses
-from tests.running import output_of, running
+from tests.running import output_of, running, without_wait_notices
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"
 DEADLINE = 60.0
@@ -24,7 +24,9 @@ DEADLINE = 60.0
 def run(*arguments: object) -> subprocess.CompletedProcess[str]:
     """Run a `liferaft` command to its end."""
     command = [sys.executable, "-m", "liferaft", *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=DEADLINE)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=DEADLINE)
+    done.stderr = without_wait_notices(done.stderr)
+    return done
 
 
 @contextmanager

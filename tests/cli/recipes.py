@@ -11,7 +11,7 @@ from pathlib import Path
 from liferaft.testing.processes import free_addresses
 from tests.cli.harness import DEADLINE
 from tests.docs.pages import BIN
-from tests.running import output_of, running
+from tests.running import output_of, running, without_wait_notices
 
 LIFERAFT = (sys.executable, "-m", "liferaft")
 
@@ -36,7 +36,7 @@ class Up:
         return running(*command, stdin=subprocess.PIPE, env=self.env, cwd=self.directory)
 
     def run(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
+        done = subprocess.run(
             [*LIFERAFT, *arguments],
             input=stdin,
             capture_output=True,
@@ -46,10 +46,13 @@ class Up:
             env=self.env,
             cwd=self.directory,
         )
+        done.stderr = without_wait_notices(done.stderr)
+        return done
 
 
 def line_of(process: subprocess.Popen[str]) -> str:
-    return output_of(process).readline().strip()
+    lines = (line for line in output_of(process) if without_wait_notices(line))
+    return next(lines, "").strip()
 
 
 def is_alive(pid: int) -> bool:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.running import without_wait_notices
+
 pytestmark = pytest.mark.processes
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"
@@ -15,13 +17,15 @@ TIMEOUT = 60.0
 
 
 def liferaft(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+    done = subprocess.run(
         [sys.executable, "-m", "liferaft", *arguments],
         capture_output=True,
         text=True,
         timeout=TIMEOUT,
         check=False,
     )
+    done.stderr = without_wait_notices(done.stderr)
+    return done
 
 
 @pytest.fixture

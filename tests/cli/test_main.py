@@ -12,7 +12,7 @@ from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import NoLeader
 from liferaft.recipes.todo import Todo, TodoList
-from tests.running import output_of, running
+from tests.running import output_of, running, without_wait_notices
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,8 @@ def test_a_short_output_into_a_closed_pipe_causes_no_message(words: str) -> None
             check=False,
         )
 
-    assert (ExitStatus.OUTPUT_CLOSED, b"") == (done.returncode, done.stderr)
+    errors = without_wait_notices(done.stderr.decode())
+    assert (ExitStatus.OUTPUT_CLOSED, "") == (done.returncode, errors)
 
 
 @pytest.mark.parametrize(

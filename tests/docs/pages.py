@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from liferaft.testing.processes import free_addresses
+from tests.running import without_wait_notices
 
 ROOT = Path(__file__).parents[2]
 PAGES = {
@@ -53,6 +54,7 @@ def blocks_of(page: str) -> list[Block]:
 
 
 def matches(shown: str, printed: str, note: str = "") -> bool:
+    shown, printed = without_wait_notices(shown), without_wait_notices(printed)
     if note == "any order":
         # Two threads can also print their texts before their newlines.
         return sorted(shown) == sorted(printed)

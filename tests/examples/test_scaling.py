@@ -8,6 +8,7 @@ import pytest
 from examples.scaling.sharded import cluster_of
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.local import LocalClusterFactory
+from tests.running import without_wait_notices
 
 
 @pytest.mark.slow
@@ -24,7 +25,7 @@ def test_each_key_is_stored_by_one_of_two_clusters(local_cluster: LocalClusterFa
     )
     sizes = {name: cluster.connect(KeyValue).status().keys for name, cluster in clusters.items()}
 
-    assert (0, "") == (done.returncode, done.stderr)
+    assert (0, "") == (done.returncode, without_wait_notices(done.stderr))
     assert 100 == sum(sizes.values())
     assert min(sizes.values()) > 20
     assert [f"cluster {name} stores {size} keys" for name, size in sizes.items()] == (

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from liferaft.testing.processes import free_addresses
-from tests.running import output_of, running
+from tests.running import output_of, running, without_wait_notices
 
 pytestmark = pytest.mark.processes
 
@@ -45,7 +45,7 @@ def client(address: str, *words: str) -> str:
         timeout=TIMEOUT,
         check=False,
     )
-    assert (0, "") == (result.returncode, result.stderr)
+    assert (0, "") == (result.returncode, without_wait_notices(result.stderr))
     return result.stdout
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.running import output_of, running
+from tests.running import output_of, running, without_wait_notices
 
 pytestmark = pytest.mark.processes
 
@@ -30,7 +30,7 @@ def address() -> Iterator[str]:
 
 
 def run(script: str, *words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+    done = subprocess.run(
         [sys.executable, f"{EXAMPLES}/{script}", *words],
         input=typed,
         capture_output=True,
@@ -38,6 +38,8 @@ def run(script: str, *words: str, typed: str = "") -> subprocess.CompletedProces
         timeout=TIMEOUT,
         check=False,
     )
+    done.stderr = without_wait_notices(done.stderr)
+    return done
 
 
 @pytest.mark.slow

@@ -105,6 +105,7 @@ async def test_a_stub_of_a_name_has_the_timeout_of_its_cluster(session: Session)
     assert [77, 77] == timeouts
 
 
+@pytest.mark.usefixtures("wait_notices")
 async def test_a_stub_waits_for_the_first_server_and_ignores_other_members(
     session: Session, caplog: pytest.LogCaptureFixture
 ) -> None:

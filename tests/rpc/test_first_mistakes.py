@@ -27,6 +27,7 @@ class Heater:
 @pytest.mark.parametrize(
     ("interface", "seconds", "count"), [(Counter, 10, 1), (Counter, 1, 0), (NodeAdmin, 10, 0)]
 )
+@pytest.mark.usefixtures("wait_notices")
 async def test_an_application_logs_a_long_wait_once(
     interface: Any, seconds: int, count: int, socket_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

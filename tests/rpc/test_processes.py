@@ -9,6 +9,8 @@ from pathlib import Path
 import httpx
 import pytest
 
+from tests.running import without_wait_notices
+
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 START = """
@@ -41,7 +43,7 @@ def output_of(*parts: str) -> str:
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", source]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode >= 0, done.stderr
-    return (done.stdout + done.stderr).strip()
+    return (done.stdout + without_wait_notices(done.stderr)).strip()
 
 
 def test_a_child_can_serve_an_object_that_was_busy_during_the_fork() -> None:

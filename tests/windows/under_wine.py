@@ -20,6 +20,7 @@ import httpx
 import pytest
 
 from tests.docs.pages import PAGES, blocks_of, matches
+from tests.running import without_wait_notices
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -80,7 +81,7 @@ class Terminal:
             for line in lines:
                 print(line, end="")  # noqa: T201
                 with self._printed:
-                    self.output += line
+                    self.output += without_wait_notices(line)
                     self._printed.notify()
         with self._printed:
             self._has_ended = True

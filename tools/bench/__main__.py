@@ -16,6 +16,7 @@ from cyclopts.validators import Number
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
+from liferaft.rpc.runtime.stub import wait_log
 from liferaft.system.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.concurrency import IN_FLIGHT, compare_cpu_times
@@ -239,4 +240,5 @@ def leader_change(
 
 
 if __name__ == "__main__":
+    wait_log.disabled = True  # Clients connect during elections and under load.
     sys.exit(run_app(APP, sys.argv[1:]))

@@ -6,6 +6,7 @@ module, so that they do not delay the client whose calls are measured.
 
 import asyncio
 import contextlib
+import logging
 import os
 import sys
 import threading
@@ -175,6 +176,8 @@ def _exit_with_stdin() -> None:
 
 
 if __name__ == "__main__":
+    # Clients connect under load. An older build has no `wait_log` to import.
+    logging.getLogger("liferaft.rpc.waiting").disabled = True
     first, end, step, count = map(int, sys.argv[2:])
     threading.Thread(target=_exit_with_stdin, daemon=True).start()
     # On a busy machine, some watches would always be renewing, and could not be counted as waiting.

@@ -4,6 +4,7 @@ Requests and results are lines of JSON. The process ends when its standard input
 """
 
 import asyncio
+import logging
 import pkgutil
 import sys
 from asyncio.subprocess import PIPE, Process
@@ -77,4 +78,6 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    # Clients connect under load. An older build has no `wait_log` to import.
+    logging.getLogger("liferaft.rpc.waiting").disabled = True
     main()

@@ -16,6 +16,7 @@ from rich.console import Console
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
+from liferaft.rpc.runtime.stub import wait_log
 from tools.chaos.actors import ActorsMode, ActorsRun
 from tools.chaos.faults.schedule import chosen, skipped
 from tools.chaos.large_state import STATE_BYTES_MIN, LargeStateRun
@@ -267,4 +268,5 @@ APP: Final = App(
 )
 
 if __name__ == "__main__":
+    wait_log.disabled = True  # The faults are deliberate.
     sys.exit(run_app(APP, sys.argv[1:]))

@@ -20,6 +20,7 @@ import liferaft
 from liferaft.errors import LiferaftError, Refused, RemoteError, Unreachable
 from liferaft.node.child import watch_stdin_in_thread
 from liferaft.recipes.todo import Todo
+from liferaft.rpc.runtime.stub import wait_log
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.transport.system import SystemNetwork
@@ -184,4 +185,5 @@ def _connect_with_retries(
 
 
 if __name__ == "__main__":
+    wait_log.disabled = True  # The faults are deliberate.
     main()

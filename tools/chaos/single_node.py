@@ -26,6 +26,7 @@ from liferaft.errors import LiferaftError
 from liferaft.raft.config import RaftConfig
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.replicated.node_factory import replicated_node
+from liferaft.rpc.runtime.stub import wait_log
 from liferaft.storage.disk import Disk, SystemDisk
 from liferaft.system.operating_system import new_event_loop
 from tools.memory_network import MemoryNetwork
@@ -121,5 +122,6 @@ async def _main(options: ScriptOptions) -> None:
 
 
 if __name__ == "__main__":
+    wait_log.disabled = True  # The faults are deliberate.
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(_main(msgspec.json.decode(sys.argv[1], type=ScriptOptions)))

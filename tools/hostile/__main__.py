@@ -14,6 +14,7 @@ from collections.abc import Sequence
 import msgspec
 
 from liferaft.node.child import watch_stdin
+from liferaft.rpc.runtime.stub import wait_log
 from liferaft.rpc.transport.tls import Tls
 from liferaft.system.operating_system import new_event_loop
 from tools.hostile.attacks import ATTACKS, Target
@@ -91,4 +92,5 @@ def _print(text: str) -> None:
 
 
 if __name__ == "__main__":
+    wait_log.disabled = True  # The faults are deliberate.
     sys.exit(main(sys.argv[1:]))

@@ -14,6 +14,7 @@ from liferaft.cli.output import Json, report
 from liferaft.client.client import local_client
 from liferaft.errors import ConfigurationError
 from liferaft.http.dashboard.app import Dashboard
+from liferaft.rpc.runtime.stub import wait_log
 from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.exposure import Exposure
 
@@ -89,6 +90,7 @@ async def for_local_cluster(address: str) -> AsyncIterator[str]:
 async def _serving(
     app: Dashboard, listen: str, certificate: str = "", key: str = ""
 ) -> AsyncIterator[str]:
+    wait_log.disabled = True  # The page shows an outage.
     exposure = Exposure(
         name="the dashboard",
         advice="Pass --certificate and --key. Or leave out --listen, and reach it with `ssh -L`",

@@ -10,7 +10,8 @@ import pytest
 
 import liferaft
 from liferaft.node.embedded.main import QUEUED_RECORDS_MAX
-from tests.running import output_of, running
+from tests.cli.recipes import line_of
+from tests.running import running, without_wait_notices
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -48,7 +49,7 @@ def application(
 
 def output(directory: Path, program: str, *arguments: str) -> str:
     with application(directory, program, *arguments) as process:
-        return process.communicate()[0]
+        return without_wait_notices(process.communicate()[0])
 
 
 def test_the_program_of_a_script_runs_once(tmp_path: Path) -> None:
@@ -106,7 +107,7 @@ with liferaft.Node(app.Counter, data="data") as node:
     print(node.stub(app.Counter).add(1))
 """
     with application(tmp_path, program, "-Wignore", "app.py") as process:
-        assert "1\n" == output_of(process).readline()
+        assert "1" == line_of(process)
         process.kill()
 
         assert "2\n" == output(tmp_path, program, "-c", again)
@@ -158,7 +159,7 @@ if __name__ == "__main__":
 """
     records = 2 * QUEUED_RECORDS_MAX
     with application(tmp_path, program) as process:
-        address = output_of(process).readline()
+        address = line_of(process)
         process.send_signal(signal.SIGSTOP)
         counter = liferaft.connect(Counter, address, timeout=60)
 

@@ -63,6 +63,7 @@ async def seconds_until(error: type[Exception], call: Awaitable[object]) -> int:
     ],
 )
 @pytest.mark.parametrize("error", [liferaft.Unreachable, liferaft.NoLeader])
+@pytest.mark.usefixtures("wait_notices")
 async def test_a_call_without_a_limit_waits_for_the_cluster_until_close(
     make: Callable[[liferaft.Client], AsyncHelper[Any]],
     call: Callable[[Any], Awaitable[object]],
@@ -77,7 +78,7 @@ async def test_a_call_without_a_limit_waits_for_the_cluster_until_close(
 
     assert 0 == await seconds_until(liferaft.StubClosed, waiting)
     assert caplog.messages[0].startswith("waiting for the cluster at nodes.example:7000")
-    assert ["still no connection to nodes.example:7000: no answer"] == caplog.messages[1:]
+    assert ["still waiting for the cluster at nodes.example:7000: no answer"] == caplog.messages[1:]
     assert 11 == client.attempts
 
 

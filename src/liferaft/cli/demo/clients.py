@@ -20,6 +20,7 @@ from liferaft.cli.demo.verification import ClientResults
 from liferaft.errors import LiferaftError, Refused, Unreachable
 from liferaft.node.child import ChildProcess, finish_children, watch_stdin_in_thread
 from liferaft.recipes.todo import Todo
+from liferaft.rpc.runtime.stub import wait_log
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.transport.system import SystemNetwork
@@ -170,6 +171,7 @@ def _print_report(report: Report) -> None:
 
 def main() -> None:
     """Make calls until standard input ends."""
+    wait_log.disabled = True  # The faults are deliberate.
     options = msgspec.json.decode(sys.argv[1], type=ClientOptions)
     stopping = threading.Event()
     watch_stdin_in_thread(stopping)

@@ -12,6 +12,7 @@ from liferaft.cli.demo.display import Display, PlainDisplay, RichDisplay, Silent
 from liferaft.cli.demo.scenario import OBJECT, Demo, DemoOptions, Summary
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.up import optional_dashboard
+from liferaft.rpc.runtime.stub import wait_log
 from liferaft.system.operating_system import on_signal
 from liferaft.testing.processes import LocalCluster
 
@@ -54,6 +55,7 @@ def demo(
     """
     options = DemoOptions(nodes=nodes, loss=loss, delay_max=delay_max, seconds=seconds, seed=seed)
     options.check()
+    wait_log.disabled = True  # The faults are deliberate.
     try:
         summary = asyncio.run(_run(options, is_kept=keep, is_json=json, is_shown=dashboard))
     except asyncio.CancelledError:  # SIGTERM; everything was stopped as after Ctrl-C

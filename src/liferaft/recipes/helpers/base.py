@@ -193,7 +193,7 @@ class AsyncHelper(Generic[ObjectT]):
             if not self._has_warned:
                 # This call outlasts the timeout, so no exception tells the user the reason.
                 self._has_warned = True
-                log.warning("still no connection to %s: %s", self._client.address, error)
+                log.warning("still waiting for the cluster at %s: %s", self._client.address, error)
 
     async def _connect(self, seconds: float) -> Exception | None:
         """Try to connect for `seconds`. Return the error, because its callers may have left."""

@@ -40,7 +40,8 @@ from liferaft.rpc.wire.buffers import may_have_large
 from liferaft.rpc.wire.converters import STUB_SLOT
 from liferaft.system.operating_system import after_fork
 
-logger = logging.getLogger("liferaft.rpc")
+wait_log: Final = logging.getLogger("liferaft.rpc.waiting")
+"""Has only the notices of `noticing_wait`, so a program that expects to wait can disable it."""
 
 _CORE: Final = STUB_SLOT
 
@@ -250,7 +251,7 @@ def noticing_wait(subject: str, limit: float | None) -> Iterator[None]:
         if limit is None or limit > NOTICE_AFTER:
             text = "waiting for %s; check that it runs, and that the address is right"
             loop = asyncio.get_running_loop()
-            stack.callback(loop.call_later(NOTICE_AFTER, logger.warning, text, subject).cancel)
+            stack.callback(loop.call_later(NOTICE_AFTER, wait_log.warning, text, subject).cancel)
         yield
 
 
