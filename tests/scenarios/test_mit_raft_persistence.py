@@ -160,7 +160,8 @@ def test_churn(conditions: NetworkConditions) -> None:
 
     At the end, every server has each acknowledged command, in log order.
     """
-    lab = Lab(5, conditions=conditions, disk_seconds=DISK_SECONDS)
+    # With some seeds, the faults leave too few acknowledged commands for a meaningful check.
+    lab = Lab(5, seed=0, conditions=conditions, disk_seconds=DISK_SECONDS)
     seen: list[bytes] = []
     for _ in range(20):
         let_servers_come_and_go(lab)

@@ -55,7 +55,7 @@ def disconnect(network: LeakyNetwork) -> None:
     network.transports[-1]._transport.abort()
 
 
-@pytest.mark.parametrize(("has_goodbye", "within"), [(True, 0.1), (False, 5.0)])
+@pytest.mark.parametrize(("has_goodbye", "within"), [(True, 0.1), (False, 4.5)])
 async def test_the_stream_of_a_client_that_has_left_is_closed_and_blocks_no_other(
     *, has_goodbye: bool, within: float
 ) -> None:
