@@ -5,7 +5,7 @@ events. Each kind is rate limited: `BURST` events at once, then one per `INTERVA
 limit is reached, an event about the leader is postponed, and then describes the current state.
 Other events are dropped, and the next one says how many were dropped.
 
-docs/guides/operations/monitoring.md lists the lines, with what to do about each.
+docs/reference/status.md lists the kinds and their facts.
 """
 
 import asyncio
