@@ -132,7 +132,7 @@ class Actors(Generic[ActorT]):
 
     A call raises `NotStarted` if it has not begun by its deadline. If it may have begun, a command
     raises `CommandTimedOut`, and a query `DeadlineExceeded`. For the other errors, see
-    docs/guides/actors/actors.md.
+    docs/reference/actors.md.
 
     The methods of this class itself need no worker, and those with an `a` are for asyncio.
 
