@@ -66,7 +66,7 @@ def serve(
     Its state is lost when the process ends. After a signal, the server answers the running calls,
     and its clients move to other servers; a second signal interrupts that. The server uses the TLS
     settings of the connection options. See
-    docs/guides/remote-objects/servers-clients-and-failover.md.
+    docs/guides/remote-objects/served-objects.md.
 
     Parameters
     ----------

@@ -1,4 +1,4 @@
-"""The guide's table of standard types is true. A new type there needs a value in `EXAMPLES`."""
+"""The reference's table of standard types is true. A new type there must be in `EXAMPLES`."""
 
 import datetime as dt
 import re
@@ -22,7 +22,7 @@ from liferaft.rpc.wire.converters import Mismatch, UnsupportedType, encode
 from liferaft.rpc.wire.custom import CODECS, CustomCodec
 from liferaft.rpc.wire.values import ENCODING_ERRORS, JsonCodec, ValueCodec
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/remote-objects/interfaces-and-types.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/types.md"
 
 EXAMPLES: dict[Any, Any] = {
     None: None,
@@ -62,8 +62,8 @@ EXAMPLES: dict[Any, Any] = {
 
 
 def types_with(column: str, answer: str) -> list[Any]:
-    """Return the types that have this answer in a column of the guide's table."""
-    section = GUIDE.read_text(encoding="utf-8").split("### Standard types")[1].split("\n#")[0]
+    """Return the types that have this answer in a column of the reference's table."""
+    section = PAGE.read_text(encoding="utf-8").split("### Standard types")[1].split("\n#")[0]
     head, _, *rows = (re.split(r" *\| *", row) for row in re.findall(r"(?m)^\| ?(.*)", section))
     by_name = {getattr(cls, "__name__", "None"): cls for cls in EXAMPLES}
     cells = [row[0] for row in rows if row[head.index(column)] == answer]
