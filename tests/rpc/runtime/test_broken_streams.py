@@ -252,6 +252,7 @@ async def test_the_reader_of_a_broken_download_gets_an_error(
                 await liferaft.aclose(stub)
             case "stopped server":
                 await server.astop()
+                skipped.append(60)  # The client waits for the server to return.
         try:
             for _ in range(2):
                 with pytest.raises(liferaft.LiferaftError):
