@@ -70,7 +70,7 @@ def find(name: str, directory: Path) -> tuple[Path, str]:
         file
         for file in files_by_name(directory).get(qualified.rpartition(".")[2], ())
         if not prefix or prefix in file.relative_to(directory).with_suffix("").parts
-        if qualified in _names_in(file)
+        if qualified in _sources_in(file)
     ]
     if len(files) != 1:
         raise InvalidMutant(f"{name} must be defined in one file, but is in {files}")
@@ -88,8 +88,20 @@ def files_by_name(directory: Path) -> dict[str, set[Path]]:
 
 
 @cache
-def _names_in(file: Path) -> frozenset[str]:
-    return frozenset(_functions(ast.parse(file.read_bytes())))
+def _sources_in(file: Path) -> dict[str, str]:
+    """Return the source of each function alone, which compiles much faster than its module.
+
+    It keeps its line numbers, and its classes, which `super()` and private names need.
+    """
+    text = file.read_text(encoding="utf-8")
+    lines = text.split("\n")
+    sources = {}
+    for name, function in _functions(ast.parse(text)).items():
+        classes = [f"{' ' * depth}class {each}:" for depth, each in enumerate(name.split(".")[:-1])]
+        start = min(node.lineno for node in (function, *function.decorator_list)) - 1
+        padding = [""] * (start - len(classes))
+        sources[name] = "\n".join(classes + padding + lines[start : function.end_lineno])
+    return sources
 
 
 def _functions(scope: ast.Module | ast.ClassDef, prefix: str = "") -> dict[str, Function]:
@@ -126,7 +138,7 @@ def applied(mutant: Mutant, source: Path = SOURCE) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in {edit.function for edit in mutant.edits}:
             file, qualified = find(name, source)
-            tree = ast.parse(file.read_bytes())
+            tree = ast.parse(_sources_in(file)[qualified])
             definition = _functions(tree)[qualified]
             for edit in mutant.edits:
                 if edit.function == name:
