@@ -29,7 +29,7 @@ def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_lat
         cluster.run(stub_of(cluster, KeyValue).put(b"k", b"v"))
 
 
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 @pytest.mark.parametrize("others", [2, 1])
 async def test_a_leader_hands_over_at_once_and_stays_until_another_leads(others: int) -> None:
     """If there is only one other node, that node needs the vote of the old leader."""
@@ -51,7 +51,7 @@ async def test_a_leader_hands_over_at_once_and_stays_until_another_leads(others:
     assert [follows] == leads
 
 
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 async def test_a_follower_or_a_single_node_stops_without_delay() -> None:
     cluster = NodeCluster()
     await cluster.start()
@@ -73,7 +73,7 @@ async def test_a_follower_or_a_single_node_stops_without_delay() -> None:
     assert times[3] - times[2] <= 3 * leader.config.raft.election_timeout
 
 
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 async def test_a_stopping_node_stops_its_driver_first() -> None:
     """The node leads, and is about to write information about the members to the log."""
     cluster = NodeCluster()

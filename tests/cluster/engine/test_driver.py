@@ -105,7 +105,7 @@ async def driven(
 ) -> AsyncIterator[World]:
     disk = make_disk(Random(1), latency=lambda: disk_seconds)
     world = World(machine or Machine(), disk)
-    log, _ = await WriteAheadLog.open(disk, "/data")
+    log, _ = await WriteAheadLog.open(disk, "/data", segment_bytes=64 * 1024)
     core = RaftCore(
         "a",
         config,

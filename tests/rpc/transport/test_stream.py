@@ -418,7 +418,7 @@ class TestRestricted:
         assert not granted.is_closed
 
 
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 class TestPressure:
     """A peer that does not read."""
 
@@ -509,7 +509,7 @@ class Ignore:
     def sending_resumed(self) -> None: ...
 
 
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 class TestHalfFrames:
     async def test_an_incomplete_frame_closes_the_connection_after_the_timeout(self) -> None:
         transport = make_transport()
@@ -643,7 +643,7 @@ class TestHalfFrames:
         assert not stream.is_closing()
 
 
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 class TestClosing:
     async def test_a_peer_that_accepts_no_data_cannot_keep_the_socket_open(self) -> None:
         transport = make_transport()

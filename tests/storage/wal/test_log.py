@@ -23,7 +23,7 @@ from liferaft.storage.wal.recovery import Recovered
 from liferaft.testing.sim.environment.faulty_disk import FAST_LATENCY, FaultyDisk, Operation
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries, open_log, read_log
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 FIRST = HardState(1, "n1")
 
