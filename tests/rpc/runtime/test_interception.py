@@ -340,6 +340,36 @@ async def test_cancelling_a_call_cancels_the_intercepted_method() -> None:
     assert ["server before", "server CancelledError", "server after"] == events
 
 
+async def test_a_method_in_a_task_of_an_interceptor_notices_its_cancellation() -> None:
+    calls = asyncio.Queue[tuple[Invocation, Proceed]]()
+
+    class Slow:
+        async def is_cancelled(self) -> bool:
+            await asyncio.sleep(1)
+            return liferaft.cancelled()
+
+    async def work() -> Any:
+        invocation, proceed = await calls.get()
+        return await proceed(invocation)
+
+    async def hand_over(invocation: Invocation, proceed: Proceed) -> Any:
+        calls.put_nowait((invocation, proceed))
+        await asyncio.wait([worker])
+        return worker.result()
+
+    worker = asyncio.create_task(work())  # It is older than the call, and inherits nothing from it.
+    network = MemoryNetwork()
+    async with (
+        await liferaft.aserve(Slow(), "memory:a", network=network, interceptors=[hand_over]),
+        liferaft.aconnect(Slow, "memory:a", network=network) as stub,
+    ):
+        call = asyncio.create_task(stub.is_cancelled())
+        await asyncio.sleep(0.1)
+        call.cancel()
+
+        assert await worker
+
+
 async def test_one_deadline_covers_all_attempts() -> None:
     attempts = 0
 
