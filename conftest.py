@@ -39,7 +39,6 @@ NEED_MORE_TOOLS = {
         "deploy/test_kubernetes.py",
         "docs/test_site.py",
         "examples/test_chat_rooms.py",
-        "test_advice.py",
     )
 }
 """Modules that import packages which `make test` does not install. All their tests are slow."""

@@ -4,6 +4,7 @@ Each row has the refused code, a part of the advice, and the code that follows t
 """
 
 import enum
+import importlib
 import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator
@@ -14,7 +15,6 @@ from typing import Any, NamedTuple, Protocol, TypedDict
 from zoneinfo import ZoneInfo
 
 import numpy as np
-import pandas as pd  # type: ignore[import-untyped] # its stubs are a separate package
 import pydantic
 import pytest
 
@@ -99,8 +99,6 @@ CALLS = [
     (Code(None, str), "Expected `str`", Code("", str)),
     (Code(2**100, int), "as a `str`", Code(str(2**100), str)),
     (Code({np.int64(1): 2}), "a list of pairs", Code([(np.int64(1), 2)])),
-    (Code(pd.DataFrame({"a": [1]})), "else use a supported type", Code({"a": [1]})),
-    (Code(pd.Timestamp("2020-01-01")), "else use a supported type", Code("2020-01-01")),
 ]
 
 
@@ -110,6 +108,19 @@ async def test_advice_for_a_value_in_a_call(refused: Code, advice: str, correcte
         await echoed(refused)
 
     assert corrected.value == await echoed(corrected)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "plain"), [("DataFrame", {"a": [1]}), ("Timestamp", "2020-01-01")]
+)
+async def test_advice_for_a_value_of_pandas(kind: str, plain: object) -> None:
+    pandas = importlib.import_module("pandas")  # `make test` does not install it.
+
+    with pytest.raises(liferaft.InvalidArgument, match="else use a supported type"):
+        await echoed(Code(getattr(pandas, kind)(plain)))
+
+    assert plain == await echoed(Code(plain))
 
 
 async def test_a_field_of_a_model_whose_default_is_none_allows_none() -> None:
