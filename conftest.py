@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from functools import cache
 from pathlib import Path
 
@@ -63,7 +63,29 @@ def is_left_to_slow_tests(path: Path) -> bool:
     return path in NEED_MORE_TOOLS or not BEYOND_THE_LIBRARY.isdisjoint([path, *path.parents])
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def worker_of(config: pytest.Config) -> str | None:
+    """Return the name of this process if it is a worker of xdist."""
+    return config.workerinput["workerid"] if hasattr(config, "workerinput") else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let the second worker collect the folders from the last to the first.
+
+    In a new clone, each worker then compiles half of the modules, and finds the rest compiled.
+    """
+    report = yield
+    if collector.nodeid == "tests" and worker_of(collector.config) == "gw1":
+        report.result.reverse()
+    return report
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if worker_of(config):
+        items.sort(key=lambda item: item.path.parts)  # xdist needs the same order in all workers.
     items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
 
 
