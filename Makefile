@@ -29,8 +29,14 @@ demo: $(VENV)/.cli $(if $(DASHBOARD),$(VENV)/.http) ## Run three nodes and four 
 playground: $(VENV)/.http ## Watch and break Raft in the browser: make playground [ARGS=module:Class]
 	@PYTHONPATH="addons/playground/src$${PYTHONPATH:+:$$PYTHONPATH}" $(BIN)/python -m liferaft_playground $(ARGS)
 
+# mypy gets the CPU while tests wait, and its errors follow their report. The trap ends it,
+# because a background job ignores Ctrl-C.
 test: lint-quick ## Quick static checks, the fast tests, and a sample of the slow ones
-	@$(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)
+	@nice $(BIN)/mypy src >$(VENV)/mypy.log 2>&1 & \
+	  trap 'kill $$! 2>/dev/null; exit 130' INT; \
+	  $(PYTEST) -n 2 -m 'not slow or sample' $(ARGS); tests=$$?; \
+	  wait $$! || { echo 'mypy failed:'; cat $(VENV)/mypy.log; exit 1; }; \
+	  exit $$tests
 
 # As on macOS, TMPDIR has 48 characters, and is a link to a path with 56.
 test-macos: $(VENV)/.test ## The types and the tests of `make test`, in an imitation of macOS
@@ -51,7 +57,6 @@ lint-quick: $(VENV)/.test
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --check --quiet .
 	@$(BIN)/lint-imports --no-logo
-	@$(BIN)/mypy src
 
 lint: lint-quick setup ## All static checks: also JavaScript, add-ons, and the types of tests, tools and examples
 	@$(BIN)/deno lint --quiet --rules-exclude=require-await,no-window $(JS)
@@ -84,9 +89,11 @@ setup: $(GROUPS:%=$(VENV)/.%) $(VENV)/.etcd ## Install liferaft with all extras,
 clean: ## Delete .venv and the caches
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .fuzz dist
 
+# An existing pip installs pip in half the time that venv needs. If it cannot, venv does.
 $(BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "liferaft needs Python 3.11 or newer: add PYTHON=python3.12 to this command" >&2; exit 1; }
-	@$(PYTHON) -m venv $(VENV) || { echo "the venv module is missing: apt install python3-venv" >&2; exit 1; }
+	@{ $(PYTHON) -m venv --without-pip $(VENV) && $(PYTHON) -m pip --python $(BIN)/python install --no-compile --retries 0 pip && test -x $@; } >/dev/null 2>&1 || \
+	  $(PYTHON) -m venv $(VENV) || { echo "the venv module is missing: apt install python3-venv" >&2; exit 1; }
 
 $(VENV)/.cli: pyproject.toml constraints.txt | $(BIN)/pip
 	@echo 'Installing liferaft into $(VENV)'
