@@ -24,6 +24,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.status import ActorClassStatus, ActorCode
 from liferaft.actors.store import ActorStore
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing import ManualClock
 
 numbers = itertools.count(1)
@@ -66,6 +67,9 @@ class Bench:
                 worker.commit()
             self.clock.advance(min(seconds, 4))
             seconds -= 4
+
+    def snapshot(self) -> bytes:
+        return b"".join(ReplicatedMachine({"ActorStore": self.instance}).snapshot())
 
     def restore(self) -> None:
         self.clock._commands.generation = 10**15

@@ -6,7 +6,6 @@ from contextlib import suppress
 from dataclasses import make_dataclass
 from datetime import datetime
 from functools import partial
-from itertools import chain
 from typing import Any
 from unittest import mock
 
@@ -19,7 +18,7 @@ from liferaft import History, InvalidState, LimitReached, acall
 from liferaft.actors.classes import ActorClass, history_heads
 from liferaft.actors.histories import UnfitPage
 from liferaft.actors.history_end import HistoryEnd, summary_of
-from liferaft.actors.mail import Done, MailEffects, Page, PageDrop, Result
+from liferaft.actors.mail import Done, HistoryId, MailEffects, Page, PageDrop, Result
 from liferaft.actors.store import ActorStore, report_check
 from liferaft.actors.store import pages as store_pages
 from liferaft.actors.threads import threads_for
@@ -94,12 +93,30 @@ async def aread(room: Room) -> str:
     return short(await room.lines.aread())
 
 
+committed: set[tuple[str, HistoryId, int]] = set()
+"""The actor, the history and the first index of each page that the running test has written."""
+
+
+@pytest.fixture(autouse=True)
+def note_committed_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    commit = store_pages.Pages.commit
+
+    def note(pages: store_pages.Pages, actor: str, made: MailEffects) -> None:
+        committed.update((actor, page.history, page.first) for page in made.pages)
+        commit(pages, actor, made)
+
+    committed.clear()
+    monkeypatch.setattr(store_pages.Pages, "commit", note)
+
+
 async def stored(cluster: SimulatedCluster) -> list[tuple[int, int]]:
-    """Return the first and the last index of each page."""
+    """Return the first and the last index of each page that a client can still read."""
     await asyncio.sleep(0.5)
-    (objects,) = cluster.world.instances.values()
-    store: Any = objects["ActorStore"]
-    return [(each.first, each.last) for each in chain(*store._pages._table)]
+    store = cluster.stub(ActorStore)
+    pages: list[Page] = []
+    for actor, history, first in sorted(committed):
+        pages += await acall(store.pages, actor, history, first, first + 1)
+    return [(each.first, each.last) for each in pages]
 
 
 async def shown() -> Any:

@@ -241,9 +241,11 @@ def test_a_silent_client_is_forgotten_with_its_answers_and_waits(bench: Bench) -
     worker = Hand(bench)
     bench.submit(mail(), wait("b"))
     worker.commit(report(worker.turn(), answer=Result(b"never fetched")))
+    assert b"never fetched" in bench.snapshot()
     bench.clock.advance(31)
 
-    assert ({}, {}) == (bench.instance._clients.by_id, bench.instance._clients._waiting)
+    assert b"never fetched" not in bench.snapshot()
+    assert b"A/b" not in bench.snapshot()
     with pytest.raises(Lost):
         bench.submit(mail())
 

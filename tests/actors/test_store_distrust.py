@@ -250,9 +250,11 @@ def test_fewer_replies_wait_without_room(bench: Bench, monkeypatch: pytest.Monke
 
 def test_a_client_that_leaves_is_forgotten_at_once(bench: Bench) -> None:
     bench.submit(wait())
+    assert b"A/a" in bench.snapshot()
     bench.store.remove_client(bench.client)
 
-    assert ({}, 0) == (bench.instance._clients._waiting, bench.clock.pending_timers)
+    assert b"A/a" not in bench.snapshot()
+    assert 0 == bench.clock.pending_timers
 
 
 def test_queries_and_waits_take_no_room_from_commands(bench: Bench) -> None:
@@ -271,8 +273,10 @@ def test_a_day_of_ten_idempotency_keys_a_second_needs_a_fifth_of_the_quota(bench
         bench.store.delete("A/a")
         return answers
 
+    empty_bytes = len(bench.snapshot())
     assert [] == send_all()
     assert [Stored(is_new=False)] * 600 == send_all()
     assert 24 * 60 * bench.store.quota().used_bytes < 256 * 2**20 / 5
     bench.clock.advance(86_400)
-    assert (0, {}) == (bench.store.quota().used_bytes, bench.instance._keys._buckets)
+    assert 0 == bench.store.quota().used_bytes
+    assert len(bench.snapshot()) < empty_bytes + 600  # Not even one byte remains of each key.

@@ -13,6 +13,7 @@ import liferaft
 from liferaft import acall, asend
 from liferaft.actors.store import ActorStore
 from liferaft.actors.threads import Threads
+from liferaft.actors.worker.runner import WorkerSetup
 from liferaft.actors.worker.turn import RunningTurn
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
@@ -380,18 +381,18 @@ def test_a_worker_that_cannot_start_a_thread_ends_with_that_error() -> None:
 async def test_a_worker_whose_loop_hangs_gives_its_turns_to_another(
     cluster: SimulatedCluster,
 ) -> None:
-    hanging: Any = cluster.worker([Probe])
-    await notes()
-    inbox = hanging._worker._life_cycle._setup.application
-    inbox._is_scheduled = True  # From now on, the application's loop runs nothing.
-    await asend(probes["a"].slow, "moved", 0)
-    other = cluster.worker([Probe])
+    with mock.patch("liferaft.actors.worker.worker.WorkerSetup", wraps=WorkerSetup) as setup:
+        cluster.worker([Probe])
+        await notes()
+    inbox = setup.call_args.kwargs["application"]
+    with mock.patch.object(inbox, "flush"):  # The application's loop runs nothing.
+        await asend(probes["a"].slow, "moved", 0)
+        other = cluster.worker([Probe])
 
-    assert ["moved"] == await notes("a", 1)
-    assert [0, 64] == [each.slots for each in (await probes.astatus()).workers]
-    other.stop()
-    inbox._is_scheduled = False
-    inbox.post(lambda: None)
+        assert ["moved"] == await notes("a", 1)
+        assert [0, 64] == [each.slots for each in (await probes.astatus()).workers]
+        other.stop()
+    inbox.flush()
     await asyncio.sleep(1)
     await probes["a"].slow("back", 0)
     assert ["moved", "back"] == effects

@@ -19,6 +19,7 @@ import pytest
 import liferaft
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.rpc.protocol.dispatch import Deferred, Request
+from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.server.access import add_token
@@ -239,16 +240,14 @@ async def test_the_client_keeps_an_idle_connection(package: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_the_client_opens_a_new_session_after_its_session_expired(package: Path) -> None:
-    async def forget(call: Invocation, proceed: Proceed) -> object:
-        if call.method == "total":
-            asyncio.get_running_loop().call_later(0.1, sessions.clear)
-        return await proceed(call)
-
+async def test_the_client_opens_a_new_session_after_its_session_expired(
+    package: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.rpc.protocol.incoming.SESSION_KEPT_MIN", 0.0)
+    memory = MemoryLimits(sessions_max=1, session_idle_max=0.0)
     async with await liferaft.aserve(
-        ThingsObject(), Things, "127.0.0.1:0", name="things", interceptors=[forget]
+        ThingsObject(), Things, "127.0.0.1:0", name="things", memory=memory
     ) as server:
-        sessions = server._dispatchers["things"]._sessions._sessions
         await run(package, "expired.test.mjs", LIFERAFT_ADDRESS=server.address)
 
 

@@ -262,6 +262,19 @@ async def test_a_stop_accepts_calls_only_until_the_client_can_know_of_it(lab: La
         assert 1 == lab.begun
 
 
+@virtual_time
+async def test_a_stream_continues_after_the_goaway_of_its_client(lab: Lab) -> None:
+    stream = lab.call("Watch/Watch", lease=100_000)
+    await lab.exchange()
+    before = lab.received_bytes[stream]
+
+    lab.server.data_received(frame.GoAwayFrame().serialize())
+    lab.client.increment_flow_control_window(1000, stream)
+    await lab.exchange()
+
+    assert before + 1000 == lab.received_bytes[stream]
+
+
 async def test_a_stop_leaves_out_a_connection_that_has_violated_the_protocol(lab: Lab) -> None:
     lab.server.data_received(PREFACE + frame.DataFrame(1).serialize())
     lab.server.shutdown()

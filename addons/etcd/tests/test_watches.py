@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 from grpclib.config import Configuration
 from grpclib.const import Cardinality
-from hyperframe.frame import GoAwayFrame
 
 import liferaft
 from addons.etcd.tests.harness import Client, connected
@@ -178,12 +177,3 @@ async def test_a_delete_of_more_than_the_history_holds_cancels_no_watcher(
         written = [await client.put(b"other") for _ in range(30)]
 
         assert written == (await revisions(stream, written[-1]))[0]
-
-
-async def test_a_stream_continues_after_the_goaway_of_its_client(client: Client) -> None:
-    async with connected(client.address) as other, other.watching({"key": b"a"}) as stream:
-        await stream.recv_message()
-        stream._stream._transport.write(GoAwayFrame().serialize())
-        await stream.send_message(pb.WatchRequest(progress_request={}))
-
-        assert -1 == (await stream.recv_message()).watch_id

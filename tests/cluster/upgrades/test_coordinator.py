@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.status.report import VersionStatus
-from liferaft.errors import ConfigurationError
+from liferaft.cluster.upgrades.state_transfer import DECIDE_AFTER
+from liferaft.errors import ConfigurationError, DeadlineExceeded
 from liferaft.raft.core import RaftCore
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing.sim.world import Settings
@@ -270,11 +271,16 @@ def pretend_joint(patch: pytest.MonkeyPatch, core: RaftCore) -> None:
 def test_commands_need_a_majority_of_the_outgoing_voters_with_the_code(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader = cluster.world.nodes[cluster.run(cluster.wait_leader)]
-    assert leader._upgrades._takes_commands()
+    node_id = cluster.run(cluster.wait_leader)
+    leader = cluster.world.nodes[node_id]
+    till = stub_of(cluster, Till, timeout=2.0)
+    assert 200 == cluster.run(till.sell(100))
     with monkeypatch.context() as patch:
         pretend_joint(patch, leader.driver.core)
-        assert not leader._upgrades._takes_commands()
+        # A real change of the configuration would cause this check.
+        cluster.world.machines[node_id].context.run(leader._upgrades.check)
+        with pytest.raises(DeadlineExceeded):
+            cluster.run(till.sell(100))
 
 
 def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(
@@ -293,7 +299,8 @@ def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(
     with monkeypatch.context() as patch:
         pretend_joint(patch, node.driver.core)
         patch.setattr("liferaft.cluster.upgrades.state_transfer.applied_index_of", applied_index_of)
-        assert not cluster.run(node._state_transfer._end(node.driver.halt, may_override=True))
+        cluster.sleep(2 * DECIDE_AFTER)
+        assert node.driver.halt is not None
 
     assert 220 == sell(cluster)
 

@@ -13,6 +13,7 @@ import pytest
 import liferaft
 from liferaft import RECIPES
 from liferaft.recipes import Cron, Firing, Jobs, Task, TimeLimitExceeded
+from liferaft.recipes.helpers.worker import Pool
 from tests.cli.recipes import is_alive, line_of
 from tests.docs.pages import wait_until
 from tests.running import running
@@ -252,16 +253,26 @@ def test_a_stuck_thread_keeps_its_job_until_the_worker_has_finished_and_exited(j
     assert wait_until(lambda: not is_alive(child))
 
 
-def test_a_stuck_thread_that_returns_ends_its_worker_with_an_exception(jobs: Jobs) -> None:
+def test_a_stuck_thread_that_returns_ends_its_worker_with_an_exception(
+    jobs: Jobs, address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stopped: set[Pool] = set()
+    stop = Pool.stop
+
+    def note_stop(pool: Pool) -> None:
+        stop(pool)
+        stopped.add(pool)
+
     def handle(task: Task) -> None:
         if task.value == "other":
             assert has_returned.wait(DEADLINE)
         else:
-            assert wait_until(lambda: other._helper._pools[0]._is_stopping)
+            assert wait_until(lambda: len(stopped) == 2)
 
+    monkeypatch.setattr(Pool, "stop", note_stop)
     # Another pool that is still busy keeps this process from exiting.
     has_returned = threading.Event()
-    with Jobs("other", cluster=jobs._helper._client) as other, ThreadPoolExecutor(1) as pool:
+    with Jobs("other", cluster=address) as other, ThreadPoolExecutor(1) as pool:
         other.put("other")
         working = pool.submit(other.work, handle)
         assert wait_until(lambda: other.counts().running == 1)

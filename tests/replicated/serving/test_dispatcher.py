@@ -4,20 +4,24 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from random import Random
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
 
 from liferaft.errors import LiferaftError
 from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
+from liferaft.replicated import node_factory
+from liferaft.replicated.serving import admission
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.server.server import Limits
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.testing.sim.environment.loop import run_simulated
-from liferaft.testing.sim.world import World
+from liferaft.testing.sim.world import Settings, World
 
 
 def simulated(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
@@ -28,9 +32,9 @@ def simulated(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], Non
     return run
 
 
-async def running(node_count: int = 3) -> World:
+async def running(node_count: int = 3, settings: Settings | None = None) -> World:
     """Return a cluster that has a leader."""
-    world = World(1, node_count, lambda: {"TodoList": TodoList()})
+    world = World(1, node_count, lambda: {"TodoList": TodoList()}, settings=settings)
     for node_id in world.node_ids:
         await world.start(node_id)
     while world.leader() is None:  # noqa: ASYNC110 - virtual time, so polling is free
@@ -217,9 +221,8 @@ async def test_a_duplicate_of_an_answered_command_gets_its_reply_even_at_the_cal
     await stranger.bind(world, "n1")
     add = wire.Call(1, 1, "TodoList", "add", None, msgspec.Raw(encode(("milk", "me"))))
     answer = await stranger.say(add)
-    server: Any = world.nodes["n1"].server
-    for connection in server._transports:
-        connection._protocol._in_flight_max = 0
+    world.nodes["n1"].server.limits = Limits(in_flight_max=0)
+    await stranger.bind(world, "n1")  # The limit applies to new connections.
     copy = await stranger.say(add)
     refused = await stranger.say(msgspec.structs.replace(add, number=2))
     refused += await stranger.say(wire.Call(3, 1, "TodoList", "items", None, msgspec.Raw(b"\x90")))
@@ -259,16 +262,15 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
     reads: list[list[wire.Call]], answers: list[str], commands: int
 ) -> None:
     async def run() -> None:
-        world = await running(1)
+        with mock.patch.multiple(node_factory, FRAME_BYTES_MAX=2000, ENVELOPE_BYTES_MAX=0):
+            world = await running(1)
+        node = world.nodes["n1"]
+        node.server.limits = Limits(in_flight_max=70)
         stranger = Stranger()
         await stranger.bind(world, "n1")
         await stranger.say(adding(1))
         stranger.heard.clear()
-        node: Any = world.nodes["n1"]
         (connection,) = node.server._transports
-        connection._protocol._in_flight_max = 70
-        dispatcher = connection._protocol.bound["TodoList"]
-        dispatcher._commands._command_bytes_max = 2000
         before = node.driver._executor.applied_commands
         node.machine.checkpoints.next_time = float("inf")  # A comparison needs an entry.
 
@@ -280,7 +282,12 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
             getattr(each, "type_name", type(each).__name__) for each in stranger.heard
         ]
         assert commands == node.driver._executor.applied_commands - before
-        assert (0, {}) == (len(dispatcher._commands._admission), dispatcher._commands._requests)
+
+        # A command that still counted as open would leave no room for that of another client.
+        other = Stranger(b"o" * 16)
+        await other.bind(world, "n1")
+        with mock.patch.object(admission, "COMMANDS_MAX", 1):
+            assert [wire.Reply] == [type(frame) for frame in await other.say(adding(1))]
         await world.stop()
 
     run_simulated(run)

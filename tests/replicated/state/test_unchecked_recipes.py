@@ -9,11 +9,12 @@ from liferaft.actors.store import ActorStore
 from liferaft.actors.store.alarms import TimerAlarm
 from liferaft.actors.store.rows import Row
 from liferaft.errors import ConfigurationError, InvariantViolated
-from liferaft.recipes import KeyValue, table
+from liferaft.recipes import KeyValue
 from liferaft.replicated.blob import Blob
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state import encoding
 from liferaft.testing.clock import ManualClock
+from tests.actors.store_bench import Bench, Hand
 
 
 def machines_of(instance: object) -> tuple[ReplicatedMachine, ReplicatedMachine]:
@@ -58,19 +59,21 @@ def test_the_checks_notice_if_the_bytes_would_differ(monkeypatch: pytest.MonkeyP
 def test_an_int_in_the_place_of_a_float_is_restored_without_the_checks() -> None:
     _, machine = machines_of(store := ActorStore())
     _, other = machines_of(ActorStore())
-    store._alarms._table.append((TimerAlarm(5, "Room/a"),))
+    store._alarms.add(TimerAlarm(5, "Room/a"))
     other.prepare(machine.snapshot()).install()
 
     assert machine.digest() == other.digest()
 
 
 def test_the_manifest_is_complete_without_the_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    checked, machine = machines_of(store := ActorStore())
+    bench = Bench()
+    checked, machine = machines_of(store := bench.instance)
+    Hand(bench)  # A worker makes the class A known.
     _, restored = machines_of(ActorStore())
     blobs = [machine.blobs.add(b"state %d" % number) for number in range(2000)]
     for number, blob in enumerate(blobs):
-        table.store(store._rows._table, Row(f"Room/{number}", Blob(blob), 1))
-        table.store(store._rows._table, Row(f"Room/{number}-small", b"small", 1))
+        store._rows.write(Row(f"A/{number}", Blob(blob), 1), near=None)
+        store._rows.write(Row(f"A/{number}-small", b"small", 1), near=None)
     expected = list(checked.snapshot())
     monkeypatch.delattr(encoding, "encode_checked")
     restored.prepare(chunks := list(machine.snapshot())).install()

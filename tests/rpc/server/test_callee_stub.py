@@ -6,6 +6,7 @@ import contextvars
 import threading
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from random import Random
 from typing import Protocol
 
 import pytest
@@ -20,8 +21,11 @@ from liferaft.errors import (
 )
 from liferaft.rpc.client.addresses import BACKOFF_FIRST
 from liferaft.rpc.client.router import Balance
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
-from liferaft.rpc.server.server import LEAVING_INTERVAL, RETURN_WITHIN
+from liferaft.rpc.server.server import LEAVING_INTERVAL, RETURN_WITHIN, Server
+from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.outcomes import raises_lost_result
@@ -496,12 +500,14 @@ async def test_a_stop_waits_for_an_object_that_is_being_removed() -> None:
 
 async def test_old_sessions_of_removed_objects_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("liferaft.rpc.server.server.ORPHANS_MAX", 1)
-    network = MemoryNetwork()
-    async with await serve_slow(network, "a", SlowObject()) as server:
-        for _ in range(4):
-            async with liferaft.aconnect(Slow, "memory:a", network=network):
-                await server.aunhost("Slow")
-            server.host(SlowObject(), Slow)
+    server = Server(Address("memory", "a"), network=MemoryNetwork(), random=Random(0))
+    for session in (b"dropped", b"earlier", b"latest"):
+        dispatcher = ObjectDispatcher(SlowObject(), Interface.of(Slow))
+        dispatcher.open_session(session)
+        server.host("Slow", dispatcher)
+        server.unhost("Slow")
 
-        assert server._server is not None
-        assert 2 == len(server._server._orphans)
+    server.refuse_orphan(b"dropped")
+    for session in (b"earlier", b"latest"):
+        with pytest.raises(NoSuchObject, match="'Slow' was removed"):
+            server.refuse_orphan(session)

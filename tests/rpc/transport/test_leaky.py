@@ -2,6 +2,7 @@
 
 import asyncio
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -291,16 +292,25 @@ class TestEnds:
         assert [] == pair.here.frames
         assert [None] == pair.here.ends
 
-    async def test_no_timer_remains_after_the_end(self) -> None:
+    async def test_no_timer_remains_after_the_end(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        loop = asyncio.get_running_loop()
+        call_at = loop.call_at
+        timers: list[asyncio.TimerHandle] = []
+
+        def note_timer(*arguments: Any, **options: Any) -> asyncio.TimerHandle:
+            timers.append(call_at(*arguments, **options))
+            return timers[-1]
+
         pair = await leaky_pair(outgoing=SLOW, incoming=SLOW)
+        monkeypatch.setattr(loop, "call_at", note_timer)
         pair.leaky.send(b"held")
         pair.there.transport.send(b"held")
         await yield_to_loop()
         pair.leaky.abort()
         await pair.here.wait_end()
 
-        assert pair.leaky._outgoing._timer is None
-        assert pair.leaky._incoming._timer is None
+        assert len(timers) >= 2  # Each direction has one.
+        assert all(timer.cancelled() for timer in timers)
 
 
 class ScriptedTransport:

@@ -447,7 +447,13 @@ class TestLoan:
     ) -> None:
         loan = scene.lend()
         scene.peek(loan, scene.peer.record(b"call"))
-        with loan.lock, mock.patch.object(loan._tls, "_ssl") as openssl:
+        openssl = mock.Mock()
+        with (
+            loan.lock,
+            mock.patch.multiple(
+                ssl.SSLObject, read=openssl.read, write=openssl.write, unwrap=openssl.unwrap
+            ),
+        ):
             scene.transport.send(b"lost", is_urgent=True)
             scene.transport.close()
             await scene.recorder.wait_end()
