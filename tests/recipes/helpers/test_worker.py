@@ -198,23 +198,26 @@ print("returned")
 """
 
 
+@pytest.fixture
+def command(address: str, request: pytest.FixtureRequest) -> list[str]:
+    """The command of a worker for the queue of `jobs`."""
+    return [sys.executable, "-W", "ignore", "-c", WORKER, address, request.node.name]
+
+
 @contextmanager
 def worker_of(
-    jobs: Jobs, concurrency: int, time_limit: float = 600
+    command: list[str], concurrency: int, time_limit: float = 600
 ) -> Iterator[subprocess.Popen[str]]:
-    helper = jobs._helper
-    arguments = helper._client.address, helper._queue, str(concurrency), str(time_limit)
-    command = sys.executable, "-W", "ignore", "-c", WORKER, *arguments
-    with running(*command, stdin=subprocess.PIPE) as process:
+    with running(*command, str(concurrency), str(time_limit), stdin=subprocess.PIPE) as process:
         yield process
 
 
 def test_the_first_sigterm_finishes_the_running_job_and_children_are_not_workers(
-    jobs: Jobs,
+    jobs: Jobs, command: list[str]
 ) -> None:
     for value in ("forks", "waits", "later"):
         jobs.put(value)
-    with worker_of(jobs, 1) as worker:
+    with worker_of(command, 1) as worker:
         lines = [line_of(worker) for _ in range(3)]
         worker.terminate()
         assert "finishing the running work" in line_of(worker)
@@ -225,9 +228,11 @@ def test_the_first_sigterm_finishes_the_running_job_and_children_are_not_workers
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_the_second_sigterm_gives_the_job_back_and_exits(jobs: Jobs, concurrency: int) -> None:
+def test_the_second_sigterm_gives_the_job_back_and_exits(
+    jobs: Jobs, command: list[str], concurrency: int
+) -> None:
     jobs.put("waits", attempts=1)
-    with worker_of(jobs, concurrency) as worker:
+    with worker_of(command, concurrency) as worker:
         assert "waiting" == line_of(worker)
         worker.terminate()
         assert "finishing the running work" in line_of(worker)
@@ -237,9 +242,11 @@ def test_the_second_sigterm_gives_the_job_back_and_exits(jobs: Jobs, concurrency
     assert 0 == left_in(jobs)["waits"][1]
 
 
-def test_a_stuck_thread_keeps_its_job_until_the_worker_has_finished_and_exited(jobs: Jobs) -> None:
+def test_a_stuck_thread_keeps_its_job_until_the_worker_has_finished_and_exited(
+    jobs: Jobs, command: list[str]
+) -> None:
     job_id = jobs.put("hangs", backoff=0)
-    with worker_of(jobs, 1, time_limit=0.5) as worker:
+    with worker_of(command, 1, time_limit=0.5) as worker:
         child = int(line_of(worker))
 
         assert "has reached its time limit of 0.5 s, and its thread continues" in line_of(worker)
