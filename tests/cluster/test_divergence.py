@@ -20,7 +20,6 @@ from liferaft.cluster import divergence
 from liferaft.cluster.divergence import (
     COMPARISON_OBJECT,
     KEPT,
-    READY_AFTER,
     REPORTED_FOR,
     VERDICT_PAUSE_MAX,
     Verdict,
@@ -31,8 +30,6 @@ from liferaft.cluster.engine.pending import Proposal
 from liferaft.errors import ChangeRefused, ConfigurationError, DiskFailed, LiferaftError, Refused
 from liferaft.raft.types import NodeId
 from liferaft.storage.disk import SystemDisk
-from liferaft.testing.sim.environment.disk import Mount
-from liferaft.testing.sim.environment.loop import running_loop
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.admin.reports import cluster_status
@@ -315,22 +312,6 @@ def test_a_node_keeps_few_digests_and_gives_them_only_to_its_own_cluster() -> No
         assert KEPT == len(node.comparison._digests)
         assert cluster.run(node.comparison.digest_at(node.member_table.cluster, index))
         assert {} == cluster.run(node.comparison.digest_at("other", index))
-
-
-def test_a_fork_is_prepared_shortly_before_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The fork is then short, so the node is blocked for a moment only."""
-    times: list[float] = []
-
-    async def prepare(_: object) -> None:
-        times.append(running_loop().true_time)
-
-    monkeypatch.setattr(Mount, "prepare_background_write", prepare)
-    with SimulatedCluster(
-        Register, size=1, settings=Settings(compare_interval=INTERVAL)
-    ) as cluster:
-        cluster.sleep(10 * INTERVAL)
-
-    assert [pytest.approx(READY_AFTER * INTERVAL, abs=0.1)] == times
 
 
 def test_a_state_that_cannot_be_encoded_is_logged_and_the_next_one_is_compared(

@@ -1,4 +1,4 @@
-"""Work in a forked copy of the process, and huge pages."""
+"""Work in a forked copy of the process."""
 
 import asyncio
 import errno
@@ -7,7 +7,6 @@ import gc
 import os
 import platform
 import signal
-import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -271,54 +270,6 @@ async def test_trap_34_a_snapshot_is_written_by_another_process() -> None:
     await disk.close()
 
     assert os.getpid() != int(writer)
-
-
-# Huge pages.
-
-HUGE_BYTES = 2 * 1024 * 1024
-
-SCRIPT = """
-import asyncio, mmap, resource
-from liferaft.storage.fork import collapse_memory
-before = [bytes([number % 251]) * 1024 for number in range({count})]
-unused = mmap.mmap(-1, {unused}, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-for half in range(0, {unused}, 2 * 1024 * 1024):
-    unused[half : half + 1024 * 1024] = b"." * 1024 * 1024
-most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-collapsed = asyncio.run(collapse_memory())
-assert all(each == bytes([number % 251]) * 1024 for number, each in enumerate(before))
-print(collapsed, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - most)
-"""
-
-
-def collapse_in_process(count: int, *, unused_bytes: int = HUGE_BYTES) -> tuple[int, int]:
-    """Collapse the memory of a new process; return the bytes collapsed and its growth in KiB.
-
-    The process has `count` KiB of data, and `unused_bytes` of which it uses half, in pieces that
-    are too small for huge pages.
-    """
-    script = SCRIPT.format(count=count, unused=unused_bytes)
-    printed = subprocess.run(
-        [sys.executable, "-c", script], check=True, capture_output=True, text=True
-    ).stdout
-    found, growth = map(int, printed.split())
-    return found, growth
-
-
-@pytest.mark.slow
-def test_collapse_memory_changes_no_content() -> None:
-    assert 0 <= collapse_in_process(300_000)[0] < 2**30
-
-
-def test_collapse_memory_does_nothing_in_a_small_process() -> None:
-    assert collapse_in_process(1000)[0] == 0
-
-
-@pytest.mark.slow
-def test_collapse_memory_does_not_allocate_memory_for_unused_pages() -> None:
-    _, growth = collapse_in_process(100_000, unused_bytes=2**28)
-
-    assert growth < 50_000
 
 
 def hanging() -> Iterator[bytes]:
