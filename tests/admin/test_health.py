@@ -141,6 +141,13 @@ def test_a_wrong_certificate_is_a_problem_while_the_old_connections_still_work()
     assert ("degraded", [("tls_fails", "n3")]) == (found.health, kinds(found))
 
 
+def test_the_advice_for_a_tls_failure_covers_a_missing_host_and_an_ended_certificate() -> None:
+    problem = ProblemKind.TLS_FAILS.of("n2", name="n2", address="[::1]:7400")
+
+    assert "liferaft certs renew n2 --host ::1" == problem.command
+    assert "all nodes and clients: `liferaft certs renew`" in problem.action
+
+
 @pytest.mark.parametrize(
     ("kind", "spare"), [(ProblemKind.CERTIFICATE_ENDING, 1), (ProblemKind.CERTIFICATE_ENDED, 0)]
 )
@@ -150,7 +157,7 @@ def test_a_voter_whose_certificate_has_ended_is_no_spare(kind: ProblemKind, spar
 
     assert found.membership is not None
     assert ("degraded", spare) == (found.health, found.membership.spare)
-    assert "liferaft certs renew n2 --host ::1" == found.problems[0].command
+    assert "liferaft certs renew" == found.problems[0].command
 
 
 def test_nodes_without_a_cluster_are_told_of_the_restore_and_of_no_other_host() -> None:

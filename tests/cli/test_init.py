@@ -83,6 +83,45 @@ def test_each_client_gets_the_new_addresses_and_keeps_its_own_settings() -> None
     assert ["n1"] == list(settings_of("n1")["peers"])
 
 
+def init_with_authority_of(days: int) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("liferaft.node.certificates.AUTHORITY_DAYS", days)
+        assert 0 == init("n1=10.0.0.1")
+
+
+def test_an_authority_that_has_ended_renews_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+    init_with_authority_of(days=0)
+    before = files()
+
+    assert 2 == main.run(["certs", "renew"])
+    assert "`liferaft certs add-authority`" in capsys.readouterr().err
+    assert before == files()
+
+
+@pytest.mark.parametrize(("days", "warnings"), [(1, 1), (89, 1), (91, 0)])
+def test_an_authority_renews_with_a_warning_in_its_last_90_days(
+    days: int, warnings: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    init_with_authority_of(days)
+    key = Path("cluster/n1/n1.key")
+    before = key.read_bytes()
+
+    assert 0 == main.run(["certs", "renew", "--json"])
+    assert warnings == capsys.readouterr().err.count("`liferaft certs add-authority`")
+    assert before != key.read_bytes()
+
+
+@pytest.mark.parametrize("days", [0, 89])
+def test_a_new_authority_ends_the_refusal_and_the_warning(
+    days: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    init_with_authority_of(days)
+
+    assert 0 == main.run(["certs", "add-authority"])
+    assert 0 == main.run(["certs", "renew"])
+    assert "" == capsys.readouterr().err
+
+
 def test_the_old_authority_stays_until_all_certificates_are_renewed(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -1,5 +1,6 @@
 """`liferaft certs`: creates and changes a certificate authority, its certificates, and tokens."""
 
+import sys
 from pathlib import Path
 
 from cyclopts import App
@@ -84,6 +85,8 @@ def renew(
 ) -> int:
     """Give folders of `liferaft init` a new key and certificate.
 
+    The command warns in the last 90 days of the authority, and refuses after its end.
+
     See docs/guides/operations/revocation-and-key-changes.md.
 
     Parameters
@@ -105,6 +108,8 @@ def renew(
     ]
     lines += [f"liferaft revoke --certificate {old}" for old in replaced.values()]
     report(json, {"replaced": {n: str(old) for n, old in replaced.items()}}, "\n".join(lines))
+    if warning := provisioning.authority_warning(directory):
+        print(warning, file=sys.stderr)
     return ExitStatus.OK
 
 

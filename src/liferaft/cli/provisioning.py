@@ -13,6 +13,7 @@ import json
 import re
 import tomllib
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.node.certificates import (
     AUTHORITY,
     add_authority,
+    authority_end,
     check_hosts,
     drop_old_authorities,
     issue_certificate,
@@ -36,6 +38,7 @@ from liferaft.system.operating_system import create_private
 PORT: Final = 7400
 HTTP_PORT_OFFSET: Final = 100
 CERTIFICATE_DAYS: Final = 5 * 365
+AUTHORITY_WARNING: Final = timedelta(days=90)
 
 CLIENTS: Final = ("admin", "client")
 
@@ -187,6 +190,11 @@ def renew(directory: Path, names: Sequence[str], hosts: Sequence[str] = ()) -> d
             f"{directory} has no certificate for {unknown[0]}: it has {', '.join(issued)}"
         )
     check_hosts(hosts)
+    if (end := authority_end(directory / AUTHORITY)) <= datetime.now(UTC):
+        raise ConfigurationError(
+            f"nothing was changed, because the authority ended on {end:%Y-%m-%d}: first run"
+            " `liferaft certs add-authority`"
+        )
     replaced = {}
     for name in dict.fromkeys(names or _folders(directory)):
         replaced[name] = renew_certificate(
@@ -194,6 +202,17 @@ def renew(directory: Path, names: Sequence[str], hosts: Sequence[str] = ()) -> d
         )
         _install_credentials(directory, name)
     return replaced
+
+
+def authority_warning(directory: Path) -> str | None:
+    """Return a warning if the authority ends soon. It still renews, to replace a stolen key."""
+    end = authority_end(directory / AUTHORITY)
+    if end > datetime.now(UTC) + AUTHORITY_WARNING:
+        return None
+    return (
+        f"Warning: the authority ends on {end:%Y-%m-%d}, and the new certificates end with it."
+        " Before that day, run `liferaft certs add-authority`."
+    )
 
 
 def begin_authority_change(directory: Path) -> list[str]:

@@ -116,6 +116,11 @@ def renew_certificate(directory: Path, name: str, *, days: int, hosts: Sequence[
     return copy
 
 
+def authority_end(directory: Path) -> dt.datetime:
+    """Return the end of the authority that signs new certificates."""
+    return _read_authority(directory)[0].not_valid_after_utc
+
+
 def add_authority(directory: Path) -> None:
     """Sign further certificates with a new key. The authority's file keeps the old certificate."""
     path = _paths(directory, AUTHORITY)[0]

@@ -144,7 +144,8 @@ class EventKind(Enum):
         logging.ERROR,
         (
             "its certificate or that of the authority has ended, so new connections fail. It leads"
-            " only if no voter with a valid one can. Renew the certificate"
+            " only if no voter with a valid one can. Run `liferaft certs renew` to renew the"
+            " certificates of all nodes and clients"
         ),
     )
 

@@ -61,9 +61,13 @@ _FREE_SPACE: Final = (
     "df -h {data:quoted}",
 )
 _RENEW: Final = (
-    "issue a certificate where `liferaft init` ran; copy it, its key and authority.crt to {node}",
+    (
+        "renew all certificates where `liferaft init` ran, and copy them with their keys to their"
+        " machines. Those of clients, workers and admins usually end on the same day, without a"
+        " warning"
+    ),
     "a-certificate-is-wrong",
-    "liferaft certs renew {name} --host {address:host}",
+    "liferaft certs renew",
 )
 
 
@@ -158,7 +162,13 @@ class ProblemKind(Enum):
         "repair the network between these machines: check firewalls, routes and host names",
         "connections-fail",
     )
-    TLS_FAILS = _Wording("new connections to it fail because of TLS", *_RENEW)
+    TLS_FAILS = _Wording(
+        "new connections to it fail because of TLS",
+        "issue a certificate where `liferaft init` ran; copy it, its key and authority.crt to"
+        " {node}. If it has ended, renew those of all nodes and clients: `liferaft certs renew`",
+        "a-certificate-is-wrong",
+        "liferaft certs renew {name} --host {address:host}",
+    )
     NOT_A_NODE = _Wording(
         "the server at its address has a certificate without the role peer",
         "if another program listens at {address}, stop it and revoke its certificate; otherwise"
