@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from liferaft.raft.config import RaftConfig
+from liferaft.raft.state import Follower
 from liferaft.recipes.todo import TodoList
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.testing.sim.environment.network import FAIR, Conditions
@@ -57,13 +58,15 @@ def time_without_leader(case: Case, config: RaftConfig, seed: int) -> float:
 async def _crash_leader(cluster: SimulatedCluster, case: Case) -> None:
     world = cluster.world
     leader = await cluster.wait_leader()
-    successor = min(each for each in cluster.nodes if each != leader)
     todo = cluster.stub(TodoList)
     await acall(todo.add, "on all nodes")
     world.network.set_conditions(case.network)
     world.disk_latency_max.update(dict.fromkeys(cluster.nodes, case.sync_max))
     # The crash comes at any time between two heartbeats.
     await asyncio.sleep(world.random("crash").uniform(0.3, 0.4))
+    roles = {name: node.driver.core.state.role for name, node in world.nodes.items()}
+    ranks = {name: role.rank for name, role in roles.items() if isinstance(role, Follower)}
+    successor = min(ranks, key=lambda name: ranks[name])
     if case.is_successor_dead:
         cluster.crash(successor)
     if case.is_successor_behind:
