@@ -8,6 +8,7 @@ import os
 import platform
 import signal
 import sys
+import weakref
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.errors import DiskFailed
 from liferaft.storage.blobs.values import Verified
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX, Progress, run_forked
+from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX, Progress, _SharedObjects, run_forked
 from liferaft.system.operating_system import CAN_FORK, close_descriptors_from
 from tools.processes import resident_bytes
 
@@ -231,6 +232,71 @@ async def test_objects_frozen_by_the_program_stay_frozen() -> None:
         assert count - len(made) < gc.get_freeze_count() <= count
     finally:
         gc.unfreeze()
+
+
+class Cycle:
+    def __init__(self) -> None:
+        self.itself = self
+
+
+class TestCollections:
+    """The tests set the number of memory blocks, and Python itself collects nothing."""
+
+    blocks = 1000
+
+    @pytest.fixture(autouse=True)
+    def new_process(self, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+        monkeypatch.setattr("liferaft.storage.fork._shared_objects", _SharedObjects())
+        monkeypatch.setattr(sys, "getallocatedblocks", lambda: self.blocks)
+        gc.disable()
+        yield
+        gc.enable()
+
+    async def fork_with(self, blocks: int) -> None:
+        self.blocks = blocks
+        await run_forked(bytes)
+
+    async def old_cycle(self) -> weakref.ref[Cycle]:
+        cycle = Cycle()
+        await run_forked(bytes)
+        return weakref.ref(cycle)
+
+    async def test_a_young_cycle_is_freed_before_a_fork(self) -> None:
+        cycle = weakref.ref(Cycle())
+        await self.fork_with(1000)
+
+        assert cycle() is None
+
+    async def test_old_cycles_are_freed_each_time_that_the_objects_have_doubled(self) -> None:
+        for too_few, enough in [(1900, 2100), (4100, 4300)]:
+            cycle = await self.old_cycle()
+            await self.fork_with(too_few)
+            assert cycle() is not None
+            await self.fork_with(enough)
+            assert cycle() is None
+
+    async def test_a_state_that_has_shrunk_leaves_less_room_for_garbage(self) -> None:
+        cycle = await self.old_cycle()
+        await self.fork_with(100)
+        await self.fork_with(300)
+
+        assert cycle() is None
+
+    async def test_the_full_collection_waits_until_no_copy_runs(self) -> None:
+        cycle = await self.old_cycle()
+        copies = Copies()
+        copies.begin()
+        await self.fork_with(3000)
+        await copies.end_first()
+        await self.fork_with(3000)
+
+        assert cycle() is None
+
+    async def test_nothing_is_frozen_if_the_allocator_counts_no_blocks(self) -> None:
+        self.blocks = 0
+        frozen = await run_forked(lambda: b"%d" % gc.get_freeze_count())
+
+        assert int(frozen) < FROZEN_BY_PYTHON_MAX
 
 
 async def test_a_failed_fork_leaves_no_objects_frozen(
