@@ -215,6 +215,7 @@ class PeerConnections:
             yield borrowing_stub(connection)
         finally:
             await connection.aclose()
+            connection.dispose()
 
     async def stop(self) -> None:
         """Close all connections."""

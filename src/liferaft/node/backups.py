@@ -200,7 +200,7 @@ class Backups:
         barrier = Barrier(lambda _: behind)
         self._node.driver.read(barrier, ReadKind.FOLLOW)
         try:
-            await asyncio.wait_for(barrier.reached, RETRY_AFTER)
+            await asyncio.wait_for(barrier.wait(), RETRY_AFTER)
         except TimeoutError:
             raise behind from None
 

@@ -35,7 +35,7 @@ MUTANTS = (
     ),
     Mutant(
         "keep_waiting_calls_without_their_role",
-        Edit("ServedConnection._may_still_call", "is_allowed(needed, roles)", "True"),
+        Edit("Server.may_call", "is_allowed(needed, roles)", "True"),
         test="test_the_loss_of_a_role_drops_the_waiting_calls_that_need_it",
     ),
     Mutant(

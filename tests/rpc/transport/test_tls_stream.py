@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import select
 import socket
 import ssl
@@ -13,14 +14,16 @@ import pytest
 
 from liferaft.errors import ConnectionLost, Unreachable
 from liferaft.rpc.transport import descriptors
-from liferaft.rpc.transport.address import Address
+from liferaft.rpc.transport.address import Address, parse_address
 from liferaft.rpc.transport.loan import SocketLoan
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.transport.system import SystemNetwork
 from liferaft.rpc.transport.tls import Credentials
 from liferaft.rpc.transport.tls_session import TlsSession
+from liferaft.testing.processes import free_addresses
 from tests.certificates import Files
 from tests.frames import encode_frame
+from tests.garbage import collector_off, garbage
 from tests.rpc.transport.recorder import (
     TIMEOUT,
     Acceptor,
@@ -106,6 +109,61 @@ async def scene(files: Files, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
 
 def forged(record: bytes) -> bytes:
     return record[:-1] + bytes([record[-1] ^ 1])
+
+
+def count_sessions() -> int:
+    return sum(type(each) is TlsSession for each in gc.get_objects())
+
+
+class TestMemory:
+    async def test_an_ended_transport_has_no_session(self, scene: Scene) -> None:
+        with collector_off():
+            before = count_sessions()
+            await end_all(scene.transport)
+
+            assert before - 1 == count_sessions()
+
+    async def test_data_that_a_thread_has_left_is_dropped_with_the_session(
+        self, scene: Scene, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        scene.peek(scene.lend(), scene.peer.record(b"unread"))
+        await end_all(scene.transport)
+        await yield_to_loop()
+
+        assert [] == caplog.messages
+
+    async def test_the_error_of_a_refused_connection_has_no_session(self, files: Files) -> None:
+        address = parse_address(*free_addresses(1))
+        with collector_off():
+            before = count_sessions()
+            with pytest.raises(Unreachable) as raised:
+                await SystemNetwork(tls=files.caller()).connect(address)
+            await yield_to_loop()
+
+            assert before == count_sessions(), raised
+
+    @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+    async def test_a_refused_handshake_leaves_no_garbage(
+        self, files: Files, strangers: Files, host: str
+    ) -> None:
+        listener = await SystemNetwork(tls=files.host()).listen(ANY_PORT, Acceptor())
+        network = SystemNetwork(tls=strangers.caller())
+        with collector_off():
+            with pytest.raises(Unreachable, match="certificate is not valid"):
+                await network.connect(Address("tcp", host, listener.address.port))
+            await listener.close()
+
+            assert [] == garbage()
+
+    async def test_a_failed_write_leaves_no_garbage(self) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as server, collector_off():
+            transport = await SystemNetwork().connect(Address("tcp", *server.getsockname()))
+            server.close()  # This resets the connection.
+            transport.send(bytes(100_000), is_urgent=True)
+            await transport.wait_closed()
+            del transport
+
+            assert [] == garbage()
 
 
 class TestHandshake:

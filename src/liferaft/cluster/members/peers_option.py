@@ -161,7 +161,7 @@ class PeersOptionCheck:
             barrier = Barrier(lambda _: NoLeader("no leader answers"))
             self._driver.read(barrier, ReadKind.FOLLOW)
             try:
-                await barrier.reached
+                await barrier.wait()
             except NoLeader:
                 await asyncio.sleep(TRY_AGAIN_AFTER)
             else:

@@ -80,9 +80,9 @@ def has_sessions(dispatcher: Dispatcher) -> TypeGuard[SessionDispatcher]:
 class RpcProtocol:
     """One end of a conversation between two processes.
 
-    The connection that owns this instance sets `session` and `roles` during the handshake, and
-    calls `bind` for each object that the peer may call. Until `session` is set, all frames except
-    `Hello` are ignored, because they may have overtaken the `Hello` in the network.
+    The connection that owns this instance sets `session`, `roles` and `may_still_call` during the
+    handshake, and calls `bind` for each object that the peer may call. Until `session` is set, all
+    frames except `Hello` are ignored, because they may have overtaken the `Hello` in the network.
 
     Args:
         side: which end this is.
@@ -96,7 +96,6 @@ class RpcProtocol:
         frame_bytes_max: the size limit of a reply.
         in_flight_max: the limit for unanswered calls of the peer.
         redirect_reason: returns the text of a `Redirect` that names no address.
-        may_still_call: see `dispatch.Sender`.
     """
 
     def __init__(
@@ -113,12 +112,11 @@ class RpcProtocol:
         in_flight_max: float = math.inf,
         redirect_reason: Callable[[], str] = str,
         flush: Callable[[], None] = lambda: None,
-        may_still_call: Callable[[Roles], bool] = lambda _: True,
     ) -> None:
         self.peer: Final = peer
         self.session: bytes | None = None
         self.roles: Roles = EVERYTHING
-        self.may_still_call: Final = may_still_call
+        self.may_still_call: Callable[[Roles], bool] = lambda _: True
         self.frame_bytes_max = frame_bytes_max
         self.send = send
         self.flush: Final = flush
@@ -156,6 +154,9 @@ class RpcProtocol:
         """Drop the replies of the calls that are still running, and the waiting queries."""
         self.send = lambda _: None
         self.is_closed = True
+        if self._side is Side.SERVER:
+            # No further frame arrives, and the handlers would form a cycle with their connection.
+            self._on_answer = self._on_reply = self._on_control = lambda _frame, _now: None
         for abandon in list(self.waiting.values()):
             abandon()
 

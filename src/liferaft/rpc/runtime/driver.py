@@ -136,6 +136,8 @@ class CallDriver(Connection):
         except asyncio.CancelledError:
             self.cancel(call)
             raise
+        finally:
+            del call  # See `read`.
 
     async def _call_with_references(self, request: CallRequest) -> Any:
         # `request` keeps the stubs in the arguments alive until the reply arrives.
@@ -247,7 +249,12 @@ class CallDriver(Connection):
         if isinstance(outcome, wire.Failure):
             raise decode_failure(outcome, method.declared, is_command=not method.is_query)
         if isinstance(outcome, BaseException):
-            raise outcome
+            try:
+                raise outcome
+            finally:
+                # These refer to the error, whose traceback refers to this frame. That cycle would
+                # keep the arguments, and the variables of all callers.
+                del outcome, call
         data = outcome.result
         if request.on_reply is not None:
             request.on_reply(data)

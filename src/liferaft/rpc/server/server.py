@@ -18,6 +18,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from functools import partial
 from random import Random
 from typing import Any, Final
 
@@ -281,9 +282,17 @@ class Server:
         if self._tokens is not None:
             self._watch_tokens()
 
-    def roles_of(self, transport: Transport, digest: str) -> Roles:
-        """Return the roles of a client whose token has this digest; raises `Unauthenticated`."""
-        return authenticate(transport.certificate, digest, self._accepted, self._revoked)
+    def access_of(self, transport: Transport, digest: str) -> tuple[Roles, str]:
+        """Return the roles of a client whose token has this digest, and the reason of a refusal."""
+        try:
+            return authenticate(transport.certificate, digest, self._accepted, self._revoked), ""
+        except Unauthenticated as error:
+            return frozenset(), str(error)
+
+    def may_call(self, transport: Transport, digest: str, needed: Roles) -> bool:
+        """Return whether a client has a needed role at present, even if it has disconnected."""
+        roles, refusal = self.access_of(transport, digest)
+        return not refusal and is_allowed(needed, roles)
 
     def revoke(self, names: frozenset[str]) -> None:
         """Refuse the certificates and tokens with these names, and close their connections."""
@@ -593,8 +602,6 @@ async def _wait_at_most(event: asyncio.Event, seconds: float) -> None:
 LEND_AGAIN_AFTER: Final = 100
 """The number of calls after which a connection tries again to lend its socket."""
 
-_NOTHING: Final[Roles] = frozenset()
-
 
 class ServedConnection:
     """One accepted connection: answers the handshake, and runs the server's `RpcProtocol`."""
@@ -614,7 +621,6 @@ class ServedConnection:
             frame_bytes_max=server.frame_bytes_max,
             in_flight_max=server.limits.in_flight_max,
             redirect_reason=server.redirect_reason,
-            may_still_call=self._may_still_call,
         )
         self.follows_members = False
         """Whether the client has bound a replicated object, and so may move to any node."""
@@ -759,22 +765,11 @@ class ServedConnection:
         """
         if self.session is None:
             return
-        roles, refusal = self._access()
+        roles, refusal = self._server.access_of(self.transport, self._token_digest)
         if roles != self._protocol.roles or refusal != self._refusal:
             self.end("the client's access has changed", is_final=False)
             # A client that reads nothing could delay the close, and its queries would stay.
             self._server.loop.call_later(REJECT_WITHIN, self.transport.abort)
-
-    def _may_still_call(self, needed: Roles) -> bool:
-        roles, refusal = self._access()
-        return not refusal and is_allowed(needed, roles)
-
-    def _access(self) -> tuple[Roles, str]:
-        """Return the client's roles, and the reason if it is refused."""
-        try:
-            return self._server.roles_of(self.transport, self._token_digest), ""
-        except Unauthenticated as error:
-            return _NOTHING, str(error)
 
     # Frames.
 
@@ -801,9 +796,10 @@ class ServedConnection:
         # it has bound with the first one, and escape the revocation of that one.
         if self._protocol.session is None:
             server.reload_tokens()
-            self._token_digest = token_digest(frame.token)
+            digest = self._token_digest = token_digest(frame.token)
             self._protocol.session = frame.session
-            self._protocol.roles, self._refusal = self._access()
+            self._protocol.roles, self._refusal = server.access_of(self.transport, digest)
+            self._protocol.may_still_call = partial(server.may_call, self.transport, digest)
             if not self._refusal:
                 self._has_access = True
                 server.grant_access(self)

@@ -172,7 +172,7 @@ async def _first_connected(ips: list[str], connect: Connect) -> Transport:
                 try:
                     return attempt.result()
                 except Unreachable as error:
-                    failures.append(error)
+                    failures.append(error.with_traceback(None))  # avoids a cycle with this frame
     finally:
         for attempt in attempts:
             abandon(attempt)

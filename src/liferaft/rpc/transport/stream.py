@@ -491,6 +491,7 @@ class StreamTransport(asyncio.Protocol):
             if backlog:
                 receiver.frames_received(backlog)
         finally:
+            self._receiver = None  # It refers to this transport, which would be a cycle.
             receiver.connection_closed(self._reason)
 
     def _deliver_early(self, receiver: Receiver) -> None:
@@ -591,7 +592,8 @@ class StreamTransport(asyncio.Protocol):
     def _loss_reason(self, error: Exception | None) -> ConnectionLost:
         if error is not None:
             loss = ConnectionLost(f"the connection to {self.peer} broke: {error}")
-            loss.__cause__ = error
+            # The frames of a failed write refer to its data, and to this transport.
+            loss.__cause__ = error.with_traceback(None)
             return loss
         within = " in the middle of a frame" if self._splitter.is_inside_frame else ""
         return ConnectionLost(f"{self.peer} closed the connection{within}")

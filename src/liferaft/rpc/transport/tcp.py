@@ -62,8 +62,7 @@ async def connect_tcp(
         if credentials is None:
             stream, _ = await loop.create_connection(lambda: transport, ip, address.port)
         else:
-            session = TlsSession(credentials.context, credentials.tls.name or address.host)
-            stream = await _connect_tls(TlsStream(transport, session), ip, address.port)
+            stream = await _connect_tls(transport, address, ip, credentials)
     except ssl.SSLError as error:
         raise TlsFailed(f"cannot connect to {where} with TLS: {_tls_reason(error)}") from error
     except ConnectionRefusedError as error:
@@ -84,16 +83,25 @@ async def connect_tcp(
     return transport
 
 
-async def _connect_tls(stream: TlsStream, ip: str, port: int) -> asyncio.Transport:
-    """Connect the stream, and return it after its handshake; raises `OSError`."""
-    await asyncio.get_running_loop().create_connection(lambda: stream, ip, port)
+async def _connect_tls(
+    transport: StreamTransport, address: Address, ip: str, credentials: Credentials
+) -> asyncio.Transport:
+    """Return the stream of `transport` after its handshake; raises `OSError`."""
+    name = credentials.tls.name or address.host
+    # No variable has the session, because the traceback of a failed attempt would keep it.
+    _, stream = await asyncio.get_running_loop().create_connection(
+        lambda: TlsStream(transport, TlsSession(credentials.context, name)), ip, address.port
+    )
     try:
         error = await stream.wait_handshake()
     except asyncio.CancelledError:
         stream.abort()
         raise
     if error is not None:
-        raise error
+        try:
+            raise error
+        finally:
+            del error, stream  # Both would form a cycle with the traceback.
     return stream
 
 

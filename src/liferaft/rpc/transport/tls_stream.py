@@ -47,7 +47,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self, inner: asyncio.Protocol, session: TlsSession, handshakes: "Handshakes | None" = None
     ) -> None:
         super().__init__()
-        self.session: Final = session
+        self.session = session
+        """Exists until the socket is closed."""
         self._inner = inner
         self._handshakes = handshakes
         self._loop = asyncio.get_running_loop()
@@ -195,14 +196,16 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         if self._socket_closed is not None:
             self._socket_closed()
         inner = self._inner
-        # Break the cycle with `inner`, so that OpenSSL's memory needs no garbage collection.
-        self._inner = asyncio.Protocol()
+        self._inner = asyncio.Protocol()  # `inner` refers to this stream, which would be a cycle.
+        tls_error = self.session.error
+        # Free OpenSSL's memory now: an error or a running call may still refer to this stream.
+        del self.session
         if self._is_established:
-            inner.connection_lost(self.session.error or exc)
+            inner.connection_lost(tls_error or exc)
             return
         if self._loop.time() - self._created_at >= HANDSHAKE_TIMEOUT:
             self._time_out()  # The peer has the same limit, and its timer was first.
-        error = self.session.error or self._handshake_error or exc
+        error = tls_error or self._handshake_error or exc
         self._handshake_error = error or ConnectionResetError()
         self._end_handshake()
 
@@ -241,6 +244,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def _deliver(self) -> None:
         """Pass the decrypted data to `inner`, and then the end if there is one."""
+        if self._is_lost:
+            return
         session = self.session
         if self._may_deliver() and session.received:
             data = session.received
