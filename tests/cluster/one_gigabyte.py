@@ -24,8 +24,10 @@ import uvloop
 
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.testing.processes import LocalCluster, free_addresses
 from tests.cluster.latency_probes import Interval, merged, onlooker
+from tests.docs.pages import wait_until
 from tools.sim.dictionary import Dictionary
 
 VALUE_BYTES = 1024
@@ -62,8 +64,10 @@ class Load:
     async def going_on(self, what: str, leader: str) -> AsyncIterator[None]:
         """Write and measure while the block runs, and print the result; `leader` is its address."""
         tasks = [asyncio.create_task(self._write()) for _ in range(4)]
-        writes, began = self.writes, time.perf_counter()
         with onlooker("node", leader) as asked:
+            # A snapshot begins with the fork, which a probe that is still starting would miss.
+            assert await asyncio.to_thread(wait_until, asked.intervals), "the probe does not start"
+            writes, began = self.writes, time.perf_counter()
             try:
                 yield
             finally:
@@ -147,6 +151,9 @@ async def join(cluster: LocalCluster, admin: NodeAdmin) -> None:
         command += ["--data", str(Path(directory) / "n4"), "--object", OBJECT, "--join"]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:  # noqa: ASYNC220
             try:
+                # The leader refuses a member whose address does not answer.
+                started = await liferaft.aconnect(NodeAdmin, address, name=NODE_OBJECT, timeout=120)
+                await liferaft.aclose(started)
                 await admin.add("n4", address, is_learner=False, replaces="")
                 kinds: dict[str, str] = {}
                 while kinds.get("n4") != "voter":
