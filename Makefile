@@ -78,7 +78,7 @@ bench: $(VENV)/.bench $(VENV)/.etcd ## Compare the speed with etcd and other lib
 	@$(BIN)/python -m tools.bench page docs
 
 soak: SECONDS ?= 600
-soak: $(VENV)/.test $(VENV)/.fuzz ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
+soak: $(VENV)/.test $(VENV)/.fuzz $(VENV)/.bench ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
 	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART)) $(ARGS)
 
 release-check: $(VENV)/.release ## Build dist/; with each Python, try each extra and liferaft-etcd, and run `make test`

@@ -7,6 +7,9 @@ to one part. The exit status is 1 if a part has found a fault; its output shows 
 
 The first part, `core`, runs random schedules of the Raft core. `--part core` also takes `--seeds`,
 `--first-seed` and `--jobs`.
+
+The last part, `age`, checks that real processes do not grow. It judges growth only if it gets at
+least 20 minutes. `--part age` also takes `--directory`.
 """
 
 import argparse
@@ -24,13 +27,14 @@ from tests.replicated.schedules.harness import SEEDS
 
 SHARES = {
     "core": 0.05,
-    "clusters": 0.3,
+    "clusters": 0.25,
     "schedules": 0.1,
     "machines": 0.1,
     "fuzz": 0.1,
     "flips": 0.05,
     "hostile": 0.1,
     "chaos": 0.2,
+    "age": 0.05,
 }
 """Share of the time that each part gets."""
 
@@ -64,8 +68,10 @@ def main(arguments: Sequence[str]) -> int:
     seconds = max(SECONDS_MIN, options.seconds)
     if options.part == "core":
         return 0 if _core(seconds, *others) else 1
+    if options.part == "age":
+        return 0 if _age(seconds, *others) else 1
     if others:
-        parser.error(f"only --part core takes further arguments: {' '.join(others)}")
+        parser.error(f"only the parts core and age take further arguments: {' '.join(others)}")
     shares = {options.part: 1.0} if options.part else SHARES
     found = [name for name, share in shares.items() if not _PARTS[name](seconds * share)]
     print(f"faults found by: {', '.join(found)}" if found else "no faults found")  # noqa: T201
@@ -74,6 +80,10 @@ def main(arguments: Sequence[str]) -> int:
 
 def _core(seconds: float, *arguments: str) -> bool:
     return _run("tests.raft.soak", "--seconds", str(round(seconds)), "--jobs", JOBS, *arguments)
+
+
+def _age(seconds: float, *arguments: str) -> bool:
+    return _run("tests.age", "--seconds", str(round(seconds)), *arguments)
 
 
 def _clusters(seconds: float) -> bool:
@@ -156,6 +166,7 @@ _PARTS: Mapping[str, Callable[[float], bool]] = {
         "tools.hostile", "--seconds", str(max(1, round(seconds / ATTACKS / 2)))
     ),
     "chaos": lambda seconds: _run("tools.chaos", "--soak", "--seconds", str(round(seconds))),
+    "age": _age,
 }
 
 

@@ -1,0 +1,55 @@
+"""The replicated class, the actor and the served class of the age run."""
+
+from collections.abc import Callable, Iterator
+
+import liferaft
+
+
+class Seats:
+    def __init__(self) -> None:
+        self.held: dict[str, float] = {}
+
+    def hold(self, seat: str, seconds: float) -> None:
+        if seat in self.held:
+            raise ValueError(f"{seat} is taken")
+        self.held[seat] = seconds
+        liferaft.after(seconds, self.free, seat)
+
+    def free(self, seat: str) -> None:
+        liferaft.cancel_timer(self.free, seat)
+        del self.held[seat]
+
+    @liferaft.query
+    def is_held(self, seat: str) -> bool:
+        return seat in self.held
+
+
+class Cart:
+    def __init__(self) -> None:
+        self.text = ""
+
+    def fill(self, size: int, seconds: float) -> None:
+        self.text = "x" * size
+        liferaft.after(seconds, self.end)
+
+    def end(self) -> None:
+        liferaft.delete_actor()
+
+    @liferaft.query
+    def size(self) -> int:
+        return len(self.text)
+
+
+class Lot:
+    def bid(self, notify: Callable[[int], None]) -> None:
+        notify(1)
+
+
+@liferaft.concurrent
+class Auction:
+    def lot(self) -> Lot:
+        return Lot()
+
+    def prices(self) -> Iterator[int]:
+        # Few items, because a server keeps the unread items of up to 10,000 killed clients.
+        yield from range(10)
