@@ -66,7 +66,7 @@ class Load:
         tasks = [asyncio.create_task(self._write()) for _ in range(4)]
         with onlooker("node", leader) as asked:
             # A snapshot begins with the fork, which a probe that is still starting would miss.
-            assert await asyncio.to_thread(wait_until, asked.intervals), "the probe does not start"
+            assert await asyncio.to_thread(wait_until, lambda: bool(asked.intervals()))
             writes, began = self.writes, time.perf_counter()
             try:
                 yield
