@@ -187,6 +187,19 @@ async def test_a_closed_session_is_not_waited_for_and_can_be_admitted_again() ->
     await dispatcher.stop()
 
 
+async def test_replies_are_kept_for_a_lost_client_but_not_for_one_that_has_closed() -> None:
+    dispatcher = await dispatcher_of(CounterObject())
+    await ask(dispatcher, 1, "increment", 1)
+
+    dispatcher.end_session(SESSION, is_final=False)
+    assert 1 == await ask(dispatcher, 1, "increment", 1)
+
+    dispatcher.end_session(SESSION, is_final=True)
+    assert OutcomeUnknown is type(await ask(dispatcher, 1, "increment", 1))
+    assert 1 == await ask(dispatcher, 2, "value")
+    await dispatcher.stop()
+
+
 async def test_sessions_are_bounded_and_idle_ones_are_evicted() -> None:
     memory = MemoryLimits(sessions_max=1, session_idle_max=60.0)
     dispatcher = await dispatcher_of(CounterObject(), memory=memory)

@@ -233,8 +233,8 @@ class SessionDispatcher(Dispatcher, Protocol):
     def end_session(self, session: bytes, *, is_final: bool) -> None:
         """Release the streams and references of a client that is gone.
 
-        The stored replies stay, so no call is executed twice if the client returns. `is_final`
-        means that the client has said goodbye.
+        No call is executed twice if the client returns. The stored replies stay for it, unless
+        `is_final` says that the client has said goodbye.
         """
 
     def epoch_of(self, session: bytes) -> int:
