@@ -5,6 +5,8 @@ import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import msgspec
+
 import liferaft
 
 BUFFER_BYTES_MIN = 10_000
@@ -32,7 +34,7 @@ def garbage() -> list[str]:
     buffers = [
         each
         for each in gc.get_referents(*gc.garbage)
-        if isinstance(each, bytes | bytearray | memoryview) and len(each) >= BUFFER_BYTES_MIN
+        if isinstance(each, bytes | memoryview | msgspec.Raw) and len(each) >= BUFFER_BYTES_MIN
     ]
     objects = [
         each

@@ -51,5 +51,6 @@ class Auction:
         return Lot()
 
     def prices(self) -> Iterator[int]:
-        # Few items, because a server keeps the unread items of up to 10,000 killed clients.
+        # A server frees the cycles of a long stream only at a full collection. Its memory would
+        # then rise and fall in periods that are longer than a window of the verdict.
         yield from range(10)
