@@ -136,8 +136,9 @@ class CallDriver(Connection):
         except asyncio.CancelledError:
             self.cancel(call)
             raise
-        finally:
+        except LiferaftError:
             del call  # See `read`.
+            raise
 
     async def _call_with_references(self, request: CallRequest) -> Any:
         # `request` keeps the stubs in the arguments alive until the reply arrives.
