@@ -196,7 +196,9 @@ class Router(Connection):
             with contextlib.suppress(StubClosed):  # The signal handler may have closed the stub.
                 runner.call_soon(call.give_up)
             raise
-        return connection.read(request, call.pending, call.outcome)
+        pending = call.pending
+        call.pending = None  # It refers to `call`. That cycle would keep arguments and result.
+        return connection.read(request, pending, call.outcome)
 
     def _begin(self, call: ThreadCall) -> None:
         call.end_loan()

@@ -244,8 +244,6 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def _deliver(self) -> None:
         """Pass the decrypted data to `inner`, and then the end if there is one."""
-        if self._is_lost:
-            return
         session = self.session
         if self._may_deliver() and session.received:
             data = session.received
