@@ -89,11 +89,24 @@ def init_with_authority_of(days: int) -> None:
         assert 0 == init("n1=10.0.0.1")
 
 
-def test_an_authority_that_has_ended_renews_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+def test_renewing_all_names_the_folders_that_it_skips(capsys: pytest.CaptureFixture[str]) -> None:
+    assert 0 == init("n1=10.0.0.1")
+    Path("cluster/client").rename("moved")
+
+    assert 0 == main.run(["certs", "renew"])
+    assert "were not renewed: client." in capsys.readouterr().err
+    assert 0 == main.run(["certs", "renew", "client"])
+    assert Path("cluster/client/client.crt").exists()
+
+
+@pytest.mark.parametrize("command", ["certs renew", "init --client shop", "init n2=10.0.0.2"])
+def test_an_authority_that_has_ended_signs_nothing(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     init_with_authority_of(days=0)
     before = files()
 
-    assert 2 == main.run(["certs", "renew"])
+    assert 2 == main.run(command.split())
     assert "`liferaft certs add-authority`" in capsys.readouterr().err
     assert before == files()
 

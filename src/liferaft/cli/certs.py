@@ -102,12 +102,16 @@ def renew(
 
     replaced = provisioning.renew(directory, names, host)
     rows = [(f"{directory / n}", f"copy {n}.crt and {n}.key to its machine") for n in replaced]
-    lines = [
-        table(rows),
-        "The old keys stay valid. When the new ones are installed, run:",
-    ]
+    advice = "The old keys stay valid. When the new ones are installed, run:"
+    lines = [table(rows), advice] if replaced else ["Nothing was renewed."]
     lines += [f"liferaft revoke --certificate {old}" for old in replaced.values()]
     report(json, {"replaced": {n: str(old) for n, old in replaced.items()}}, "\n".join(lines))
+    if not names and (absent := provisioning.absent_folders(directory)):
+        print(
+            f"Warning: these have no folder in {directory}, and were not renewed:"
+            f" {', '.join(absent)}. For each one still in use, run `liferaft certs renew NAME`.",
+            file=sys.stderr,
+        )
     if warning := provisioning.authority_warning(directory):
         print(warning, file=sys.stderr)
     return ExitStatus.OK

@@ -73,6 +73,7 @@ def init(
                 f"{directory} has a cluster, whose name and classes new nodes take over: leave out"
                 " --cluster, --object and --recipes, or choose another --directory"
             )
+        provisioning.check_authority(directory)
         steps = []
         if machines:
             provisioning.add_machines(directory, machines, replaces)

@@ -190,11 +190,7 @@ def renew(directory: Path, names: Sequence[str], hosts: Sequence[str] = ()) -> d
             f"{directory} has no certificate for {unknown[0]}: it has {', '.join(issued)}"
         )
     check_hosts(hosts)
-    if (end := authority_end(directory / AUTHORITY)) <= datetime.now(UTC):
-        raise ConfigurationError(
-            f"nothing was changed, because the authority ended on {end:%Y-%m-%d}: first run"
-            " `liferaft certs add-authority`"
-        )
+    check_authority(directory)
     replaced = {}
     for name in dict.fromkeys(names or _folders(directory)):
         replaced[name] = renew_certificate(
@@ -202,6 +198,15 @@ def renew(directory: Path, names: Sequence[str], hosts: Sequence[str] = ()) -> d
         )
         _install_credentials(directory, name)
     return replaced
+
+
+def check_authority(directory: Path) -> None:
+    """Raise `ConfigurationError` if the authority has ended, so its certificates are useless."""
+    if (end := authority_end(directory / AUTHORITY)) <= datetime.now(UTC):
+        raise ConfigurationError(
+            f"nothing was changed, because the authority ended on {end:%Y-%m-%d}: first run"
+            " `liferaft certs add-authority`"
+        )
 
 
 def authority_warning(directory: Path) -> str | None:
@@ -246,6 +251,11 @@ def _issued(directory: Path) -> list[str]:
 def _folders(directory: Path) -> list[str]:
     """Return the nodes and clients whose folders the operator has neither moved nor deleted."""
     return [name for name in _issued(directory) if (directory / name).is_dir()]
+
+
+def absent_folders(directory: Path) -> list[str]:
+    """Return the nodes and clients whose folders the operator has moved or deleted."""
+    return [name for name in _issued(directory) if not (directory / name).is_dir()]
 
 
 def _recorded(directory: Path) -> tuple[dict[str, Any], dict[str, str]]:

@@ -244,7 +244,10 @@ def by_severity(problems: Iterable[Problem]) -> tuple[Problem, ...]:
 
 _REMEDIES: Final = {
     "paused": "continue or restart the processes that are paused or stuck",
-    "tls": "check the TLS settings of this client, and then the certificates of the nodes",
+    "tls": (
+        "check the TLS settings of this client, and then the certificates of the nodes. If one has"
+        " expired, renew all of them: `liferaft certs renew`"
+    ),
     "role": "correct the addresses, or give the nodes certificates with the role peer",
     "credentials": "check the token and the certificate of this client",
 }
