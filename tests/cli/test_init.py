@@ -89,12 +89,17 @@ def init_with_authority_of(days: int) -> None:
         assert 0 == init("n1=10.0.0.1")
 
 
-def test_renewing_all_names_the_folders_that_it_skips(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_change_of_all_folders_names_those_that_it_skips(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert 0 == init("n1=10.0.0.1")
     Path("cluster/client").rename("moved")
 
-    assert 0 == main.run(["certs", "renew"])
-    assert "were not renewed: client." in capsys.readouterr().err
+    for command in ("add-authority", "renew", "drop-authority"):
+        assert 0 == main.run(["certs", command])
+        assert "were skipped: client." in capsys.readouterr().err
+    assert 0 == main.run(["certs", "renew", "n1"])
+    assert "" == capsys.readouterr().err
     assert 0 == main.run(["certs", "renew", "client"])
     assert Path("cluster/client/client.crt").exists()
 
@@ -104,6 +109,7 @@ def test_an_authority_that_has_ended_signs_nothing(
     command: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     init_with_authority_of(days=0)
+    capsys.readouterr()
     before = files()
 
     assert 2 == main.run(command.split())
@@ -116,6 +122,7 @@ def test_an_authority_renews_with_a_warning_in_its_last_90_days(
     days: int, warnings: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     init_with_authority_of(days)
+    assert warnings == capsys.readouterr().err.count("`liferaft certs add-authority`")
     key = Path("cluster/n1/n1.key")
     before = key.read_bytes()
 
@@ -129,6 +136,7 @@ def test_a_new_authority_ends_the_refusal_and_the_warning(
     days: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     init_with_authority_of(days)
+    capsys.readouterr()
 
     assert 0 == main.run(["certs", "add-authority"])
     assert 0 == main.run(["certs", "renew"])

@@ -106,12 +106,8 @@ def renew(
     lines = [table(rows), advice] if replaced else ["Nothing was renewed."]
     lines += [f"liferaft revoke --certificate {old}" for old in replaced.values()]
     report(json, {"replaced": {n: str(old) for n, old in replaced.items()}}, "\n".join(lines))
-    if not names and (absent := provisioning.absent_folders(directory)):
-        print(
-            f"Warning: these have no folder in {directory}, and were not renewed:"
-            f" {', '.join(absent)}. For each one still in use, run `liferaft certs renew NAME`.",
-            file=sys.stderr,
-        )
+    if not names:
+        _warn_of_absent(directory, "run `liferaft certs renew NAME`")
     if warning := provisioning.authority_warning(directory):
         print(warning, file=sys.stderr)
     return ExitStatus.OK
@@ -131,6 +127,7 @@ def add_authority(*, directory: Path = Path("cluster"), json: Json = False) -> i
     folders = provisioning.begin_authority_change(directory)
     text = f"Copy authority.crt to the machines of {', '.join(folders)}."
     report(json, {"folders": folders}, f"{text}\nThen run: liferaft certs renew")
+    _warn_of_absent(directory, f"copy {directory}/authority/authority.crt to its machine too")
     return ExitStatus.OK
 
 
@@ -152,7 +149,19 @@ def drop_authority(*, directory: Path = Path("cluster"), json: Json = False) -> 
         " restarts."
     )
     report(json, {"folders": folders}, text)
+    _warn_of_absent(directory, "run `liferaft certs renew NAME`, and copy its files first")
     return ExitStatus.OK
+
+
+def _warn_of_absent(directory: Path, advice: str) -> None:
+    from liferaft.cli import provisioning  # noqa: PLC0415 - an optional extra
+
+    if absent := provisioning.absent_folders(directory):
+        print(
+            f"Warning: these have no folder in {directory}, and were skipped: {', '.join(absent)}."
+            f" For each one still in use, {advice}.",
+            file=sys.stderr,
+        )
 
 
 @certs.command

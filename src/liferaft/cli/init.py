@@ -1,6 +1,7 @@
 """`liferaft init`: the configuration and the certificates of a secure cluster."""
 
 import re
+import sys
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -104,4 +105,6 @@ def init(
     steps += [f"Check it with: liferaft status --config {directory / checking / 'liferaft.toml'}"]
     facts = {"directory": str(directory), "nodes": {n: str(at) for n, at in machines.items()}}
     report(json, facts, "\n".join([table(rows), *steps]))
+    if warning := provisioning.authority_warning(directory):
+        print(warning, file=sys.stderr)
     return ExitStatus.OK
