@@ -6,6 +6,7 @@ import logging
 import pytest
 
 import liferaft
+from liferaft.testing.processes import free_addresses
 from tests.garbage import collector_off, garbage
 
 
@@ -31,3 +32,14 @@ def test_a_blocking_call_leaves_no_buffer(method: str, caplog: pytest.LogCapture
 
         assert "bytes" not in garbage()
         liferaft.close(sink)
+
+
+def test_a_call_that_reaches_no_server_leaves_no_buffer() -> None:
+    with liferaft.serve(Sink(), free_addresses(1)[0]) as server:
+        sink = liferaft.connect(Sink, server.address)
+    with collector_off():
+        with pytest.raises(liferaft.LiferaftError), liferaft.deadline(0.05):
+            sink.echo(bytes(100_000))
+        liferaft.close(sink)
+
+        assert "bytes" not in garbage()

@@ -20,6 +20,7 @@ from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.transport.system import SystemNetwork
 from liferaft.rpc.transport.tls import Credentials
 from liferaft.rpc.transport.tls_session import TlsSession
+from liferaft.rpc.transport.tls_stream import TlsStream
 from liferaft.testing.processes import free_addresses
 from tests.certificates import Files
 from tests.frames import encode_frame
@@ -123,11 +124,15 @@ class TestMemory:
 
             assert before - 1 == count_sessions()
 
-    async def test_data_that_a_thread_has_left_is_dropped_with_the_session(
-        self, scene: Scene, caplog: pytest.LogCaptureFixture
+    async def test_a_scheduled_delivery_is_dropped_with_the_session(
+        self, files: Files, caplog: pytest.LogCaptureFixture
     ) -> None:
-        scene.peek(scene.lend(), scene.peer.record(b"unread"))
-        await end_all(scene.transport)
+        session = TlsSession(Credentials(files.caller(), is_server=False).context, "localhost")
+        stream = TlsStream(asyncio.Protocol(), session)
+        stream.connection_made(mock.Mock(get_extra_info=lambda _: None))
+        session.received = b"unread"
+        stream.resume_reading()
+        stream.connection_lost(None)
         await yield_to_loop()
 
         assert [] == caplog.messages

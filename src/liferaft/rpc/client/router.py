@@ -196,9 +196,13 @@ class Router(Connection):
             with contextlib.suppress(StubClosed):  # The signal handler may have closed the stub.
                 runner.call_soon(call.give_up)
             raise
-        pending = call.pending
-        call.pending = None  # It refers to `call`. That cycle would keep arguments and result.
-        return connection.read(request, pending, call.outcome)
+        try:
+            return connection.read(request, call.pending, call.outcome)
+        finally:
+            # Two cycles would keep the arguments: `pending` refers to `call`, and the traceback of
+            # an error refers to this frame.
+            call.pending = None
+            del call
 
     def _begin(self, call: ThreadCall) -> None:
         call.end_loan()

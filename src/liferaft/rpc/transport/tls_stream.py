@@ -244,6 +244,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def _deliver(self) -> None:
         """Pass the decrypted data to `inner`, and then the end if there is one."""
+        if self._is_lost:
+            return  # asyncio can report the end before a call that `resume_reading` has scheduled.
         session = self.session
         if self._may_deliver() and session.received:
             data = session.received
