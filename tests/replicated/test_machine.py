@@ -173,6 +173,21 @@ def test_a_declared_exception_is_the_result_of_the_command() -> None:
     assert failure == again
 
 
+class EndlessBook:
+    def count(self) -> int:
+        return 1 + self.count()
+
+
+def test_a_recursion_error_is_the_result_of_the_command() -> None:
+    log = Log()
+    machine = ReplicatedMachine({"Book": EndlessBook()})
+    machine.apply(log.opening(ALICE))
+
+    failure = failure_of(machine.apply(log.call(ALICE, 1, "count")))
+
+    assert "RecursionError" == failure.type_name
+
+
 def test_an_undeclared_exception_carries_no_path_of_this_machine() -> None:
     """Trap 45: replicas may be installed in different directories, and must give equal results."""
     log = Log()

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from liferaft import RECIPES
 from liferaft.errors import InterfaceError
+from liferaft.recipes.todo import TodoList
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.versions.determinism import environment_of
+from liferaft.replicated.versions.determinism import check_deterministic, environment_of
 
 TEMPLATE = """\
 import datetime as dt, os, random, secrets, time, uuid
@@ -208,3 +210,8 @@ def test_a_literal_is_part_of_the_fingerprint_and_not_of_the_environment(make: M
     assert ["python"] == list(
         environment_of([make("print(FEE)", module="FEE = 1_0", member="A = 1")])
     )
+
+
+def test_the_recipes_pass_the_check_that_a_node_skips_for_them() -> None:
+    for cls in (*RECIPES.values(), TodoList):
+        check_deterministic(cls)
