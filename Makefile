@@ -4,7 +4,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 PIP    := $(BIN)/python -m pip install -q --no-compile -c constraints.txt
 PYTEST := $(BIN)/python -m pytest -q --dist worksteal
-JS     := $(shell find addons clients examples src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
+JS     := $(shell find addons examples src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
 GROUPS := test slow style bench docs fuzz
 
 # Unset it, or each of the many test processes would compile all modules again.

@@ -71,7 +71,7 @@ def cluster() -> Iterator[SimulatedCluster]:
 
 
 def by_name(stub: Any, **arguments: int) -> Any:
-    """Call `sell` as the JavaScript client does."""
+    """Call `sell` with a map of arguments, as a client with another interface may."""
     connection = core_of(stub).connection
     encoded = msgspec.Raw(msgspec.msgpack.encode(arguments))
     return connection.call(CallRequest(connection.interface.methods["sell"], encoded))
