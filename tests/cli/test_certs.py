@@ -43,7 +43,7 @@ def test_commands_connect_with_the_created_certificates_and_tokens(
 
     told = capsys.readouterr()
     assert 2 == told.out.count('"hello you"')
-    assert "class Greeter(Protocol)" in told.out
+    assert "The object Greeter (Greeter)" in told.out
     assert "requires a token" in told.err
     assert token not in told.out + told.err
 

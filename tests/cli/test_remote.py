@@ -1,5 +1,6 @@
 """`describe` and `call` for objects whose interface the program does not have."""
 
+import codeop
 import dataclasses
 import io
 import json
@@ -87,15 +88,60 @@ def say(*arguments: str) -> int:
     return main.run(arguments)
 
 
-def test_describe_prints_valid_source(address: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert 0 == say("describe", address)
+SHOP = """
+    @dataclass
+    class Item:
+        "A thing to buy."
+        price: int = 1
+    class SoldOut(Exception):
+        "Come back later."
+        days: int
+    class Basket(Protocol):
+        @liferaft.query
+        def items(self) -> list[Item]: ...
+    class Shop:
+        "Sells things."
+        @liferaft.raises(SoldOut)
+        def buy(self, name: str, *, count: int = 1) -> Basket:
+            "Fill a basket."
+"""
 
-    shown = capsys.readouterr().out
-    compile(shown, "todo.py", "exec")
-    assert '    """A list of things to do."""' in shown
-    assert '        """Add one, last."""' in shown
-    assert "    def add(self, text: str, priority: int = 1) -> Item:" in shown
-    assert "    @liferaft.raises(NoItem)" in shown
+SHOP_DESCRIBED = """\
+The object shop (Shop)
+    Sells things.
+
+    buy(name: str, *, count: int = 1) -> Ref[Basket]
+        Fill a basket.
+        Raises SoldOut {days: int}
+            Come back later.
+
+Item = {price: int = 1}
+    A thing to buy.
+
+Ref[Basket]
+
+    items() -> list[Item]  [query]
+
+"""
+
+
+def test_describe_prints_signatures_types_and_docstrings(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    with liferaft.serve(module_of(SHOP).Shop(), "127.0.0.1:0", name="shop") as server:
+        assert 0 == say("describe", server.address)
+
+    assert SHOP_DESCRIBED == capsys.readouterr().out
+
+
+def test_the_output_of_describe_is_invalid_python_before_any_text_of_the_server(
+    address: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert 0 == say("describe", address)
+    start, _, _ = capsys.readouterr().out.partition("todo")
+
+    with pytest.raises(SyntaxError):
+        codeop.compile_command(start)  # It returns None if more text could make this valid.
 
 
 def test_describe_prints_all_objects_or_one(
@@ -106,8 +152,8 @@ def test_describe_prints_all_objects_or_one(
     assert 0 == say("describe", two_objects, "Other")
     one = capsys.readouterr().out
 
-    assert both.index("# The object 'todo'.") < both.index("# The object 'other'.")
-    assert 1 == one.count("class Todo(Protocol)")
+    assert both.index("The object todo (Todo)") < both.index("The object other (Todo)")
+    assert 1 == one.count("The object")
 
 
 def test_describe_prints_json(address: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -144,9 +190,9 @@ def test_call_prints_the_result_as_json(
         ("call configure a --rate high", 2, "configure(rate)"),
         ("call state", 0, '{"mode":2}'),
         ("call checksum 1", 2, "Pump.checksum is not served, because it is a static method"),
-        ("describe", 0, "def prime(self, seconds: Any, speed: Any = ..., log: Any = ..."),
+        ("describe", 0, "prime(seconds: Any, speed: Any = ..., log: Any = ..."),
         ("describe", 0, "*valves: Any, checked: int = 0, **options: int) -> Any"),
-        ("describe", 0, "    # Not served: checksum (static method)."),
+        ("describe", 0, "    Not served: checksum (static method)."),
     ],
 )
 def test_the_commands_use_a_class_without_annotations(

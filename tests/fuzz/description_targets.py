@@ -1,6 +1,5 @@
 """Fuzz targets for a server's description of its interfaces, and for HTTP input."""
 
-import ast
 from collections.abc import Iterable
 from typing import Any
 
@@ -8,11 +7,11 @@ import msgspec
 
 from liferaft.errors import InvalidArgument, ProtocolError
 from liferaft.http.route import Route
-from liferaft.rpc.schema.generation import interface_class, python_source
+from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
 from liferaft.rpc.wire.codec import encode
-from tests.fuzz.target import Broken, Target, join, pieces
+from tests.fuzz.target import Target, join, pieces
 from tests.rpc.objects import Counter, CounterObject
 from tests.rpc.schema.test_description import Everything
 
@@ -25,19 +24,12 @@ _ROUTE = Route(
 
 
 def run_description(data: bytes) -> None:
-    """The input comes from `ObjectDirectory.describe`. Its source has only definitions."""
+    """The input comes from `ObjectDirectory.describe`."""
     try:
         plain = msgspec.msgpack.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         return  # read_result rejects these
-    description = read_description(plain)
-    source = python_source(description)
-    Interface.of(interface_class(description))
-    allowed = (ast.Import, ast.ImportFrom, ast.ClassDef)
-    for node in ast.parse(source).body:
-        is_alias = isinstance(node, ast.Assign) and isinstance(node.value, ast.Name)
-        if not (is_alias or isinstance(node, allowed)):
-            raise Broken("a description wrote a statement into the source")
+    Interface.of(interface_class(read_description(plain)))
 
 
 def run_http_body(data: bytes) -> None:

@@ -116,7 +116,8 @@ async def test_a_client_without_the_classes_uses_the_description(network: Memory
     hint = Interface.of(cls).methods["total"].signature.parameters["order"].annotation
 
     assert (3, 5) == (await stub.total(), await stub.total(hint(item="tea"), 5))
-    assert "class Order(msgspec.Struct):" in liferaft.python_source(description)
+    assert "Order" == hint.__name__
+    assert issubclass(hint, msgspec.Struct)
     await liferaft.aclose(stub)
 
 

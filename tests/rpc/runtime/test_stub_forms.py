@@ -10,6 +10,7 @@ import pytest
 import liferaft
 from liferaft import acall
 from liferaft.errors import UsageError
+from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.testing.simulated import SimulatedCluster
 from tests.rpc.modules import module_of
 from tests.stubs import stub_of
@@ -144,22 +145,20 @@ def test_a_replicated_property_is_a_query_and_its_setter_a_command() -> None:
 
 def test_a_description_has_the_properties_and_marks_the_queries(address: str) -> None:
     described = liferaft.describe(address)
-    source = liferaft.python_source(described)
-    for cls in (liferaft.interface_class(described), module_of(source).Plant):
-        plant: Any = liferaft.connect(cls, address)
-        with plant:
-            plant.target += 1.0
+    plant: Any = liferaft.connect(liferaft.interface_class(described), address)
+    with plant:
+        plant.target += 2.0
 
     assert 22.0 == liferaft.connect(Plant, address).target
     assert ["target", "is_on"] == [each.name for each in described.methods if each.is_query]
 
 
-def test_the_source_of_a_description_marks_a_query() -> None:
+def test_the_class_from_a_description_marks_a_query() -> None:
     shop = module_of("class Shop:\n @liferaft.query\n def size(self) -> int: ...").Shop()
     with liferaft.serve(shop, "127.0.0.1:0") as server:
-        source = liferaft.python_source(liferaft.describe(server.address))
+        made = liferaft.interface_class(liferaft.describe(server.address))
 
-    assert "    @liferaft.query\n    def size(self)" in source
+    assert describe("Shop", Interface.of(made)).methods[0].is_query
 
 
 @pytest.mark.parametrize("is_served", [True, False])

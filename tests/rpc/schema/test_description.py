@@ -1,12 +1,9 @@
-"""Descriptions of interfaces, and the interfaces and source code made from them."""
+"""Descriptions of interfaces, and the classes made from them."""
 
-import ast
 import dataclasses
 import datetime as dt
 import enum
 import inspect
-import sys
-import types
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from decimal import Decimal
@@ -37,7 +34,7 @@ from liferaft.rpc.schema.description import (
     ParameterDescription,
     Plain,
 )
-from liferaft.rpc.schema.generation import interface_class, python_source
+from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, describe, idempotent, oneway, raises
 
 ItemT = TypeVar("ItemT")
@@ -167,13 +164,6 @@ def carried(interface: type) -> Description:
     return msgspec.msgpack.decode(msgspec.msgpack.encode(described), type=Description)
 
 
-def imported(source: str) -> types.ModuleType:
-    module = types.ModuleType("generated_interface")
-    sys.modules[module.__name__] = module
-    exec(source, module.__dict__)  # noqa: S102 - the source that a user would import
-    return module
-
-
 def described_by(*methods: MethodDescription, **classes: Any) -> Description:
     return Description("thing", "Thing", "", list(methods), classes)
 
@@ -203,7 +193,7 @@ def test_a_generated_interface_has_the_same_decorators_docstrings_and_exceptions
     made = interface_class(carried(Everything))
     methods = Interface.of(made).methods
 
-    assert (Everything.__doc__ or "").splitlines()[0] == (made.__doc__ or "").splitlines()[0]
+    assert inspect.getdoc(Everything) == made.__doc__
     assert "Do something plain." == methods["plain"].function.__doc__
     assert methods["union"].is_idempotent
     assert methods["union"].is_awaited
@@ -252,27 +242,6 @@ def test_two_classes_with_the_same_name_stay_distinct() -> None:
     assert 2 == len(carried(interface).classes)
 
 
-def test_generated_source_declares_the_same_interface() -> None:
-    source = python_source(carried(Everything))
-    module = imported(source)
-
-    made = Interface.of(module.Everything).signatures
-    expected = {
-        name: text.replace("Page[str]", "Page_str")  # a generic class is written out
-        for name, text in Interface.of(Everything).signatures.items()
-    }
-    assert expected == made
-    assert inspect.getdoc(Everything) == ast.get_docstring(ast.parse(source).body[-1])  # type: ignore[arg-type]
-
-
-def test_generated_source_is_formatted_like_handwritten_code() -> None:
-    shown = python_source(carried(Simple))
-
-    assert shown.endswith(
-        "class Simple(Protocol):\n    def add(self, text: str, priority: int = 1) -> Tree: ...\n"
-    )
-
-
 def test_calling_a_generated_interface_directly_raises_not_implemented() -> None:
     made = interface_class(carried(Simple))()
 
@@ -297,20 +266,6 @@ def test_an_invalid_identifier_is_refused_anywhere_in_a_description(name: str) -
     for fault in faults:
         with pytest.raises(ProtocolError):
             interface_class(fault)
-        with pytest.raises(ProtocolError):
-            python_source(fault)
-
-
-@pytest.mark.parametrize(
-    "text", ['innocent """\nimport os\n"""', "a\0b", "a\rb\x0cc", "ends with \\", 'ends with "']
-)
-def test_quotes_in_a_docstring_cannot_break_out_of_the_generated_source(text: str) -> None:
-    described = Description("thing", "Thing", text, [method()], {})
-
-    tree = ast.parse(python_source(described))
-
-    assert text == ast.get_docstring(tree.body[-1])  # type: ignore[arg-type]
-    assert ["ImportFrom", "ClassDef"] == [type(node).__name__ for node in tree.body]
 
 
 @pytest.mark.parametrize(

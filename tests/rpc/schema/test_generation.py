@@ -1,6 +1,5 @@
-"""A hostile server cannot put code into the source that is generated from its description."""
+"""A hostile server cannot put code into the classes that are made from its description."""
 
-import ast
 import copy
 import dataclasses
 import datetime as dt
@@ -17,7 +16,7 @@ import pytest
 from liferaft.errors import ProtocolError
 from liferaft.rpc.schema import description as described
 from liferaft.rpc.schema.compatibility import Adapters
-from liferaft.rpc.schema.generation import interface_class, module_source, python_source
+from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, raises
 from liferaft.rpc.server.directory import read_description
 from tests.rpc.schema.test_description import (
@@ -27,43 +26,11 @@ from tests.rpc.schema.test_description import (
     Pair,
     carried,
     described_by,
-    imported,
     method,
 )
 
 TEXT = described.Plain("str")
 NUMBER = described.Plain("int")
-
-
-def module_of(key: str, name: str, field: described.Type = TEXT, doc: str = "") -> ast.Module:
-    fields = [described.FieldDescription("file", "file", field, True)]
-    parameter = described.ParameterDescription("a", "any", described.Named(key), {"file": "x"})
-    method = described.MethodDescription("m", "", "", [parameter], TEXT, [], False, False, False)
-    record = described.FieldsDescription(name, "", "dataclass", fields)
-    return ast.parse(python_source(described.Description("o", "I", doc, [method], {key: record})))
-
-
-def called(module: ast.Module) -> list[str]:
-    return [ast.unparse(each.func) for each in ast.walk(module) if isinstance(each, ast.Call)]
-
-
-@pytest.mark.parametrize(("key", "defined"), [("Key", "Key"), ("open", "open_")])
-def test_a_default_calls_only_a_class_of_the_module(key: str, defined: str) -> None:
-    assert [defined] == called(module_of(key, "open"))
-
-
-def test_a_literal_cannot_end_a_quoted_annotation() -> None:
-    field = described.Union([described.Named("Key"), described.Literal(["x", '"+exit()+"'])])
-
-    assert ["Key"] == called(module_of("Key", "Key", field))
-
-
-@pytest.mark.parametrize("doc", ['a\\"', 'a"', 'a""', 'a""""b', '"""', '""a'])
-def test_quotes_cannot_end_a_docstring(doc: str) -> None:
-    interface = module_of("Key", "Key", doc=doc).body[-1]
-
-    assert isinstance(interface, ast.ClassDef)
-    assert doc == ast.get_docstring(interface)
 
 
 def field(
@@ -80,48 +47,24 @@ def signatures(interface: type) -> dict[str, str]:
     return Interface.of(interface).signatures
 
 
-def global_names(description: described.Description) -> list[str]:
-    tree = ast.parse(python_source(description))
-    names = [each for each in ast.walk(tree) if isinstance(each, ast.Name)]
-    return sorted({each.id for each in names if isinstance(each.ctx, ast.Load)})
-
-
-def with_generic_written_out(description: described.Description) -> described.Description:
-    text = msgspec.json.encode(description).replace(b"Page[str]", b"Page")
-    return msgspec.json.decode(text, type=described.Description)
-
-
-def test_no_field_and_no_method_hides_a_name_that_the_source_uses() -> None:
-    plain = with_generic_written_out(carried(Everything))
-    names = global_names(plain)
-    hiding = [field(name, TEXT, "1 / 0") for name in names]
-    classes = {
-        key: msgspec.structs.replace(each, fields=[*each.fields, *hiding])
-        if isinstance(each, described.FieldsDescription)
-        else each
-        for key, each in plain.classes.items()
-    }
-    methods = [*map(method, names), *plain.methods]
-    hostile = msgspec.structs.replace(plain, methods=methods, classes=classes)
-
-    module = imported(python_source(hostile))
-
-    assert signatures(interface_class(hostile)) == signatures(module.Everything)
-
-
-def test_no_class_hides_a_built_in_or_an_import() -> None:
-    plain = with_generic_written_out(carried(Everything))
-    names = [name for name in global_names(plain) if name not in plain.classes]
-    members: dict[str, int | str] = {"Meta": "1 / 0", "UNSET": "2 / 0"}
-    hiding = {name: described.EnumDescription(name, "", "StrEnum", members) for name in names}
-    hostile = msgspec.structs.replace(plain, classes={**hiding, **plain.classes})
-
-    module = imported(python_source(hostile))
-
-    assert signatures(interface_class(plain)) == signatures(module.Everything)
-    assert ["Broken"] == [
-        each.name for each in Interface.of(module.Everything).methods["classes"].declared
+@pytest.mark.parametrize("kind", ["dataclass", "struct", "typed_dict", "named_tuple"])
+def test_no_text_of_a_description_is_evaluated_or_hides_a_type(kind: str) -> None:
+    code = "1 / 0"
+    fields = [
+        field("int", TEXT, code),
+        field("size", NUMBER, 0),
+        field("mode", described.Literal([code]), code),
     ]
+    hostile = described_by(
+        method("int", result=described.Named("open")),
+        open=described.FieldsDescription("open", code, kind, fields),
+        str=described.EnumDescription("str", code, "StrEnum", {"Meta": code}),
+    )
+
+    made = Interface.of(interface_class(hostile)).methods["int"].signature.return_annotation
+
+    assert {"int": str, "size": int, "mode": typing.Literal["1 / 0"]} == typing.get_type_hints(made)
+    assert code == made.__doc__
 
 
 @dataclasses.dataclass
@@ -135,25 +78,10 @@ class Calendar(Protocol):
 
 
 def test_an_honest_field_may_have_the_name_of_its_type() -> None:
-    source = python_source(carried(Calendar))
+    made = Interface.of(interface_class(carried(Calendar))).methods["list"]
+    event = made.signature.parameters["event"].annotation
 
-    assert "from datetime import date as date_\n" in source
-    assert dt.date | None == typing.get_type_hints(imported(source).Event)["end"]
-
-
-def test_the_objects_of_one_module_do_not_hide_each_others_classes() -> None:
-    def holding(name: str, kind: described.Type) -> described.Description:
-        classes: dict[str, Any] = {
-            "Item": record("Item", field("value", kind)),
-            f"{name}Box": record(f"{name}Box", field("item", described.Named("Item"))),
-        }
-        methods = [method(result=described.Named(f"{name}Box"))]
-        return described.Description("coding: utf-7", name, "", methods, classes)
-
-    source = module_source([holding("One", TEXT), holding("Two", NUMBER)])
-
-    assert "Item = {value: str}" in signatures(imported(source).One)["run"]
-    assert "coding" not in "".join(source.splitlines()[:2])
+    assert dt.date | None == typing.get_type_hints(event)["end"]
 
 
 class Cursor(Protocol):
@@ -172,11 +100,12 @@ class Defaults(Protocol):
     ) -> Cursor: ...
 
 
-def test_defaults_and_the_exceptions_of_references_are_in_the_source() -> None:
-    module = imported(python_source(carried(Defaults)))
+def test_defaults_and_the_exceptions_of_references_are_in_the_class() -> None:
+    made = interface_class(carried(Defaults))
+    cursor = Interface.of(made).methods["run"].signature.return_annotation
 
-    assert signatures(Defaults) == signatures(module.Defaults)
-    assert module.Broken is Interface.of(module.Cursor).methods["close"].declared[0].cls
+    assert signatures(Defaults) == signatures(made)
+    assert "Broken" == Interface.of(cursor).methods["close"].declared[0].name
 
 
 def test_the_pattern_of_a_server_is_described_but_does_not_run() -> None:
@@ -231,19 +160,6 @@ def test_a_description_that_gives_no_usable_class_is_refused(fault: described.De
         interface_class(fault)
 
 
-@pytest.mark.parametrize(
-    "classes",
-    [
-        {"1": record("A")},
-        {"A": record("A", field("a", TEXT, msgspec.msgpack.Ext(1, b"")))},
-        {"A": record("A", field("a", TEXT, msgspec.json.decode("[" * 210 + "]" * 210)))},
-    ],
-)
-def test_a_description_that_has_no_source_is_refused(classes: dict[str, Any]) -> None:
-    with pytest.raises(ProtocolError):
-        python_source(described_by(method(), **classes))
-
-
 def test_a_default_with_an_unhashable_key_is_refused() -> None:
     default = msgspec.Raw(b"\x81\x80\x01")  # {{}: 1}
     peer = msgspec.msgpack.encode(described_by(method(), A=record("A", field("a", TEXT, default))))
@@ -262,7 +178,7 @@ def places(value: Any) -> Iterator[tuple[Any, Any]]:
 
 
 @pytest.mark.slow
-def test_a_mutated_description_is_refused_or_gives_a_module_that_works() -> None:
+def test_a_mutated_description_is_refused_or_gives_a_class_that_works() -> None:
     original = msgspec.to_builtins(carried(Everything))
     values: list[Any] = ["int", "Tree", "Color", "self", "a=", "", None, True, -1, math.inf, [], {}]
     generator = random.Random(0)
@@ -277,10 +193,10 @@ def test_a_mutated_description_is_refused_or_gives_a_module_that_works() -> None
         try:
             Adapters(Interface.of(Everything), msgspec.msgpack.encode(plain))
             description = read_description(plain)
-            source = python_source(description)
+            made = interface_class(description)
         except ProtocolError:
             continue
-        Interface.of(list(vars(imported(source)).values())[-1])
+        Interface.of(made)
         accepted += 1
 
     assert 20 < accepted < 130

@@ -68,12 +68,8 @@ def described(cls: type, *types: object) -> type:
     return liferaft.interface_class(description_of(cls), types=types)
 
 
-def from_source(cls: type) -> Any:
-    return getattr(module_of(liferaft.python_source(description_of(cls))), cls.__name__)
-
-
 with_each_client = pytest.mark.parametrize(
-    "client", [lambda cls: cls, described, from_source], ids=["class", "description", "source"]
+    "client", [lambda cls: cls, described], ids=["class", "description"]
 )
 
 
@@ -613,7 +609,7 @@ def test_a_description_cannot_put_code_among_the_members_that_are_left_out() -> 
     forged = msgspec.structs.replace(description_of(Port), left_out={"a\nimport os": "operator"})
 
     with pytest.raises(ProtocolError, match="identifier"):
-        liferaft.python_source(forged)
+        liferaft.interface_class(forged)
 
 
 @pytest.mark.parametrize(

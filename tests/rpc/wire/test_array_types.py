@@ -84,10 +84,8 @@ async def test_both_ends_and_classes_from_the_description_check_an_array(
     cls, network = class_with(hint), MemoryNetwork()
     async with await liferaft.aserve(cls(), "memory:host", network=network):
         description = await liferaft.adescribe("memory:host", network=network)
-    written: dict[str, Any] = {}
-    exec(liferaft.python_source(description), written)  # noqa: S102 - the source is under test
 
-    for each in (cls, liferaft.interface_class(description), written["Model"]):
+    for each in (cls, liferaft.interface_class(description)):
         interface = Interface.of(each)
         assert Interface.of(cls).signatures == interface.signatures
         annotation = interface.methods["take"].signature.parameters["value"].annotation
@@ -178,4 +176,4 @@ def test_a_description_cannot_name_anything_else(constraints: dict[str, Any]) ->
     method = MethodDescription("get", "", "", [], array, [])
 
     with pytest.raises(liferaft.ProtocolError, match="invalid description"):
-        liferaft.python_source(Description("Model", "Model", "", [method], {}))
+        liferaft.interface_class(Description("Model", "Model", "", [method], {}))

@@ -142,7 +142,6 @@ async def test_a_stub_made_from_a_description_supports_arrays() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(Rows(), Maths, "memory:maths", network=network):
         described = await liferaft.adescribe("memory:maths", network=network)
-        assert "numpy.ndarray" in liferaft.python_source(described)
         interface = liferaft.interface_class(described)
         stub: Any = await liferaft.aconnect(interface, "memory:maths", network=network)
         assert [2, 4] == list(await stub.double(np.array([1, 2])))

@@ -13,13 +13,12 @@ from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.encoding_check import EncodingCheck
 from liferaft.replicated.state.splitting import join
 from liferaft.rpc.schema.description import TypeDescriber
-from liferaft.rpc.schema.generation import Classes, python_source
+from liferaft.rpc.schema.generation import Classes, interface_class
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.wire.converters import Mismatch, encode
 from liferaft.rpc.wire.values import JsonCodec, ValueCodec
 from liferaft.testing.sim.checks.replicas import _difference
 from tests.fuzz.value_targets import named
-from tests.rpc.modules import module_of
 
 MOVED = OrderedDict(a=1, b=2)
 MOVED.move_to_end("a")
@@ -51,14 +50,14 @@ def test_a_container_keeps_its_order_and_setting(value: object, hint: Any) -> No
     assert hint == Classes({}).type_of(TypeDescriber(lambda *_: []).annotation("it", hint))
 
 
-def test_generated_source_has_the_container_and_its_default() -> None:
+def test_a_class_from_a_description_has_the_container_and_its_default() -> None:
     class Cache:
         def fill(self, items: OrderedDict[str, int] = MOVED) -> deque[int]:
             return deque(items.values())
 
-    module = module_of(python_source(describe("Cache", Interface.of(Cache))))
+    made = Interface.of(interface_class(describe("Cache", Interface.of(Cache))))
 
-    assert repr((MOVED,)) == repr(module.Cache.fill.__defaults__)
+    assert repr(MOVED) == repr(made.methods["fill"].signature.parameters["items"].default)
 
 
 def test_dicts_and_views_arrive_plain() -> None:

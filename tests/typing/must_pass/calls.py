@@ -96,5 +96,5 @@ def host(address: str) -> None:
     with liferaft.serve(Derived(), Base, address, interceptors=[rate_limit(10)]) as stub:
         stub.host(Derived(), Derived, name="other")
     described: Description = liferaft.describe(address)
-    source: str = liferaft.python_source(described)
-    assert source
+    interface: type = liferaft.interface_class(described)
+    assert interface.__name__
