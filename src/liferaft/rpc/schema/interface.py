@@ -228,12 +228,13 @@ class MethodSignature:
         }
         self.positional_count = sum(1 for p in parameters if p.kind is not p.KEYWORD_ONLY)
         self.keyword_only = tuple(p.name for p in parameters if p.kind is p.KEYWORD_ONLY)
+        needs_binding = self._is_variable or bool(found.iterables)
         # The defaults that complete a number of positional arguments. `Signature.bind` would take a
         # fifth of a client's time.
         self._defaults_after = {
             count: tuple(p.default for p in parameters[count:])
             for count in range(self.positional_count + 1)
-            if all(p.default is not p.empty for p in parameters[count:]) and not self._is_variable
+            if all(p.default is not p.empty for p in parameters[count:]) and not needs_binding
         }
 
         stream = StreamType.of(result)
@@ -388,6 +389,9 @@ class MethodSignature:
         except TypeError as error:
             raise TypeError(f"{self.name}() {error}") from None
         bound.apply_defaults()
+        for name in self._found.iterables:
+            if self.python_signature.parameters[name].kind not in VARIABLE_KINDS:
+                bound.arguments[name] = _collected(bound.arguments[name])
         return tuple(bound.arguments.values())
 
     def walk_arguments(self, values: tuple[Any, ...], replace: Replace) -> tuple[Any, ...]:
@@ -442,6 +446,15 @@ class MethodSignature:
                         raise InvalidArgument(f"{self._where}({name}) is also in **{each.name}")
                 keywords |= value
         return method(*positional, **keywords)
+
+
+def _collected(value: object) -> object:
+    """Read the argument of an `Iterable` parameter once, so that each attempt sends all items."""
+    # The codec sorts a set, which gives a timer the same identity in each process. It also refuses
+    # a value that is not iterable, with the name of the parameter.
+    if isinstance(value, list | tuple | set | frozenset) or not isinstance(value, Iterable):
+        return value
+    return list(value)
 
 
 def _default(implementation: Callable[..., Any], declared: inspect.Parameter) -> Any:

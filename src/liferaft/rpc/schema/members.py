@@ -21,6 +21,7 @@ from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.generics import (
     Bindings,
     annotations_of,
+    as_collection,
     bindings_by_class,
     hints_of,
     is_alias,
@@ -111,6 +112,8 @@ class Method(NamedTuple):
     """The names in `hints` that have no annotation, also not in a base class."""
     unresolved: tuple[str, ...] = ()
     """A refusal for each annotation that cannot be evaluated. `hints` has `Any` in its place."""
+    iterables: tuple[str, ...] = ()
+    """The parameters that are annotated as `Iterable`. `hints` has `Collection` in its place."""
 
     def as_served(self) -> "Method":
         """Return the method for calls that are not stored, where vague annotations mean `Any`."""
@@ -209,7 +212,8 @@ def methods_of(cls: type, arguments: tuple[Any, ...], refusals: Refusals) -> dic
     for name, owner in _public_members(cls).items():
         if _is_served(name, vars(owner)[name]):
             with refusals.collecting():
-                methods |= _read_member(cls, name, owner, bindings)
+                for key, method in _read_member(cls, name, owner, bindings).items():
+                    methods[key] = _with_collections(method)
     return methods
 
 
@@ -222,7 +226,17 @@ def method_of(cls: type, name: str) -> Method:
     method = _read_member(cls, name, owner, bindings_by_class(cls, ()))[name]
     if refusals := refusals_to_store(where, method):
         raise InterfaceError("\n".join(refusals))
-    return method
+    return _with_collections(method)
+
+
+def _with_collections(method: Method) -> Method:
+    """Let `Iterable` parameters arrive as lists. A second loop would find a stream empty."""
+    changed = {
+        name: collection
+        for name, hint in method.hints.items()
+        if name != "return" and (collection := as_collection(hint)) is not hint
+    }
+    return method._replace(hints=method.hints | changed, iterables=tuple(changed))
 
 
 def refusals_to_store(where: str, method: Method) -> list[str]:

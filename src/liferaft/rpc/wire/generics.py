@@ -4,7 +4,7 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from typing import Any, TypeVar
 
 Bindings = Mapping[Any, Any]
@@ -103,6 +103,18 @@ def loosened(hint: Any) -> Any:
         return hint
     is_union = origin in (typing.Union, types.UnionType)
     return Any if is_union and Any in parts else _with_parts(hint, parts)
+
+
+def as_collection(hint: Any) -> Any:
+    """Replace `Iterable` by `Collection` in `Iterable[T]` and in `Iterable[T] | None`."""
+    origin = typing.get_origin(hint) or hint
+    parts = [each for each in typing.get_args(hint) if each is not type(None)]
+    if origin is Iterable:
+        return types.GenericAlias(Collection, typing.get_args(hint) or (Any,))
+    is_optional = origin in (typing.Union, types.UnionType) and len(parts) == 1
+    if is_optional and (collection := as_collection(parts[0])) is not parts[0]:
+        return with_none(collection)
+    return hint
 
 
 def with_none(hint: Any) -> Any:
