@@ -29,7 +29,6 @@ from liferaft.errors import (
     OutcomeUnknown,
     ProtocolError,
     Refused,
-    RemoteError,
     Removed,
     StorageError,
     escape_controls,
@@ -128,8 +127,6 @@ def message_of(error: Exception) -> str:
 
     It does not contain a remote traceback, which belongs in logs.
     """
-    if isinstance(error, RemoteError):
-        return one_line(f"{error.remote_type}: {error.remote_message}")
     if isinstance(error, InterfaceError) and "\n" in str(error):
         lines = escape_controls(str(error)).splitlines()
         return "\n  ".join(["the class cannot be used as it is:", *lines])

@@ -38,7 +38,7 @@ def test_each_class_can_be_caught_printed_and_copied(name: str) -> None:
 
     for each in error, copy.copy(error), copy.deepcopy(error), unpickled:
         assert "no tea" in "".join(traceback.format_exception(each))
-        assert ["a note"] == each.__notes__
+        assert ["a note"] == each.__notes__[1:]
         assert getattr(each, "errno", None) is None
         assert isinstance(each, RemoteError)
         assert isinstance(each, cls)
@@ -60,6 +60,16 @@ def test_each_class_can_be_caught_printed_and_copied(name: str) -> None:
 )
 def test_a_misleading_class_arrives_as_a_plain_remote_error(error: BaseException) -> None:
     assert RemoteError is type(transfer(error))
+
+
+@pytest.mark.parametrize("cls", [ValueError, SyntaxError, TimeoutError])
+def test_the_traceback_is_printed_but_is_not_part_of_the_text(cls: type[Exception]) -> None:
+    error = decode_failure(Failure(1, "remote", cls.__name__, "no tea", "shop.py\x1b", NOTHING))
+    printed = "".join(traceback.format_exception(error))
+
+    assert f"{cls.__name__}: no tea" == str(error)
+    assert 1 == printed.count("Remote traceback:\nshop.py")
+    assert "\x1b" not in printed
 
 
 def test_unicode_errors_count_as_their_base_class() -> None:

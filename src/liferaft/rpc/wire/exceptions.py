@@ -311,6 +311,8 @@ def exception_of(
             remote.add_note(
                 f"{codec.name} could not be recreated: {escape_controls(text_of(reason))}"
             )
+    if failure.traceback:
+        remote.add_note(escape_controls(_traceback_note(failure.traceback)))
     return remote
 
 
