@@ -1,8 +1,9 @@
 """What a value decodes to is bounded by its size. The fuzz target `values` tries all names."""
 
+from collections import Counter
 from decimal import Decimal
 from fractions import Fraction
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import Mock
 from uuid import UUID
 
@@ -105,3 +106,44 @@ def test_a_secret_keeps_the_types_under_any() -> None:
     data = encode({"claims": {1: named("UUID", str(UUID(int=1))), 2: named("Decimal", "1")}})
 
     assert login == ValueCodec(Login).decode(data)
+
+
+class Amount(NamedTuple):
+    value: Decimal
+
+
+HUGE = named("Decimal", "1e4001")
+
+
+@pytest.mark.parametrize(
+    ("hint", "content"),
+    [
+        (Counter, {"a": HUGE}),
+        (int | Any, HUGE),
+        (Fraction | Any, HUGE),
+        (list[int] | Any, [HUGE]),
+        (dict[str, int] | Any, {"a": HUGE}),
+        (list[int] | Any, named("Amount", {"value": "1e4001"})),
+    ],
+)
+def test_a_model_does_not_expand_an_exponent_under_any(hint: Any, content: object) -> None:
+    codec = ValueCodec(pydantic.create_model("Page", words=(hint, ...)), [Amount])
+
+    with pytest.raises(Mismatch, match="an exponent of at most"):
+        codec.decode(encode({"words": content}))
+
+
+def test_the_limit_applies_to_a_record_that_is_first_used_outside_of_the_model() -> None:
+    class Bill(pydantic.BaseModel):
+        amount: Amount
+
+    with pytest.raises(Mismatch, match="an exponent of at most"):
+        ValueCodec(tuple[Amount, Bill]).decode(encode([["1"], {"amount": ["1e4001"]}]))
+
+
+def test_the_limit_applies_to_a_model_under_any_after_a_decimal_without_a_limit() -> None:
+    codec = ValueCodec(Any, [pydantic.create_model("Page", words=(Counter, ...))], is_stored=True)
+    assert Decimal("1e4001") == codec.decode(encode(HUGE))
+
+    with pytest.raises(Mismatch, match="an exponent of at most"):
+        codec.decode(encode(named("Page", {"words": {"a": HUGE}})))

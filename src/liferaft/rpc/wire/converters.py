@@ -209,7 +209,7 @@ class _Scalar(Converter):
         self.name = "None" if hint is _NONE else self.cls.__name__
         self.needs_trial = bool(constraints)
         self._is_number = hint in (int, float)
-        self._limits_exponent = hint is Decimal and compiler.is_validated
+        self._compiler = compiler
         if hint in _BUFFERS:
             self.plain = frozenset(_BUFFERS)
         elif hint not in (dt.datetime, dt.time):
@@ -235,7 +235,8 @@ class _Scalar(Converter):
     def unpack(self, value: Any) -> Any:
         if type(value) is Ext and self.cls is dt.datetime:
             return _call(msgspec.convert, _call(_unpack_time, value), self.hint)
-        if self._limits_exponent and abs(value.adjusted()) > _EXPONENT_MAX:
+        is_limited = self.cls is Decimal and self._compiler.limits_exponents
+        if is_limited and abs(value.adjusted()) > _EXPONENT_MAX:
             raise Mismatch(f"Expected a `Decimal` with an exponent of at most ±{_EXPONENT_MAX}")
         if type(value) is bool and self._is_number and self.needs_trial:
             _call(msgspec.convert, int(value), self.hint)
@@ -1257,7 +1258,7 @@ class Untyped(Converter):
 
     def _compile(self, cls: type) -> tuple[Converter, Callable[[bytes], Any]]:
         outer = self._compiler
-        key = cls, outer.is_stored
+        key = cls, outer.is_stored, outer.limits_exponents
         if key not in outer.named:
             is_by_name = self.is_exact and cls in self._known and cls not in _STANDARD
             compiler = Compiler(
@@ -1268,6 +1269,7 @@ class Untyped(Converter):
                 known=outer.known,
                 may_drop=outer.may_drop,
             )
+            compiler.limits_exponents = outer.limits_exponents
             # Otherwise each new path through fields of the type `Any` would compile a class again.
             compiler.named = outer.named
             converter = _call(compiler.compile, cls)
@@ -1320,8 +1322,11 @@ class Compiler:
         self.may_drop = may_drop
         self.records: dict[Any, Converter] = {}
         self.tagged_structs: dict[tuple[str, str], Any] = {}
-        self.named: dict[tuple[type, bool], tuple[Converter, Callable[[bytes], Any]]] = {}
-        """The converters and decoders for values under `Any`, by class and `is_stored`."""
+        self.named: dict[tuple[type, bool, bool], tuple[Converter, Callable[[bytes], Any]]] = {}
+        """The converters and decoders for values under `Any`, by class and settings."""
+        self.limits_exponents = False
+        """Whether pydantic validates any part of the value. `_EXPONENT_MAX` then applies to all
+        parts, because a record has one converter for its uses inside and outside of a model."""
         self._model: Any = None
         self._aliases: list[Any] = []
 
@@ -1410,6 +1415,7 @@ class Compiler:
         """Return the converter of a field of the record class `owner`."""
         outer = self._model, self._aliases, self._is_translating
         self._model = owner if is_model(owner) else self._model
+        self.limits_exponents |= self.is_validated
         self._aliases = []
         # Inside a model, pydantic checks its own constraints.
         self._is_translating = self.has_limits and self._model is None
