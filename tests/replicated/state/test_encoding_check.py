@@ -7,12 +7,16 @@ from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, NamedTuple
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
+import attrs
 import msgspec
+import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
+from liferaft.rpc.wire.custom import CODECS, CustomCodec
 
 
 class Colour(enum.Enum):
@@ -149,6 +153,38 @@ def test_a_value_with_two_references_is_refused(shared: object) -> None:
         ConfigurationError, match=r"it\[1\] is a .* that is also in another part of the state"
     ):
         come_back([shared, shared], list[type(shared)])  # type: ignore[misc] # made at run time
+
+
+class PlainAccount:
+    pass
+
+
+@attrs.define(eq=False)
+class AttrsAccount:
+    balance: int = 0
+
+
+class ModelAccount(pydantic.BaseModel):
+    balance: int = 0
+
+    def __hash__(self) -> int:
+        return 1
+
+
+@pytest.mark.parametrize("cls", [PlainAccount, AttrsAccount, ModelAccount])
+def test_a_hash_does_not_allow_two_references(cls: type, monkeypatch: pytest.MonkeyPatch) -> None:
+    codec = CustomCodec(PlainAccount, lambda _: 0, lambda _: PlainAccount())
+    monkeypatch.setitem(CODECS, PlainAccount, codec)
+    shared = cls()
+
+    with pytest.raises(ConfigurationError, match="also in another part of the state"):
+        EncodingCheck().compare([shared, shared], [cls(), cls()], "Bank.it")
+
+
+def test_a_value_that_decodes_to_itself_may_be_shared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(CODECS, ZoneInfo, CustomCodec(ZoneInfo, str, ZoneInfo))
+
+    EncodingCheck().compare(2 * [ZoneInfo("UTC")], 2 * [ZoneInfo("UTC")], "Bank.it")
 
 
 def test_sharing_is_found_between_attributes_and_objects_too() -> None:
