@@ -1,5 +1,6 @@
 """Classes that users name on the command line, and the errors for wrong names."""
 
+import decimal
 from collections.abc import Callable
 from pathlib import Path
 
@@ -90,3 +91,15 @@ def test_a_module_that_a_server_lacks_is_not_reported_as_missing_here(
 
     with pytest.raises(ConfigurationError, match="raised RemoteError: ModuleNotFoundError: torch"):
         load_objects(["calls_a_server:Thing"])
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+@pytest.mark.parametrize(("name", "value"), [("prec", 6), ("rounding", decimal.ROUND_HALF_UP)])
+def test_a_changed_decimal_context_is_refused(
+    name: str, value: object, monkeypatch: pytest.MonkeyPatch, *, is_default: bool
+) -> None:
+    current = decimal.getcontext()  # The first call copies the default context.
+    monkeypatch.setattr(decimal.DefaultContext if is_default else current, name, value)
+
+    with pytest.raises(ConfigurationError, match="localcontext"):
+        make_objects({"Todo": TodoList})

@@ -3,6 +3,7 @@
 The names come from the operator who starts the process, never from the network.
 """
 
+import decimal
 import importlib
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -47,7 +48,23 @@ def make_objects(classes: Mapping[str, type]) -> dict[str, object]:
     for name in classes:
         if name.startswith("_"):
             raise ConfigurationError(f"{name!r} begins with _, which is reserved for liferaft")
-    return {name: _make(found) for name, found in classes.items()}
+    objects = {name: _make(found) for name, found in classes.items()}
+    _check_decimal_context()
+    return objects
+
+
+def _check_decimal_context() -> None:
+    # The node's thread does not inherit the context. Passing it on would be unsafe: no fingerprint
+    # covers it, so after an edit a node would replay acknowledged commands with other results.
+    for context in (decimal.getcontext(), decimal.DefaultContext):
+        if (context.prec, context.rounding) != (28, decimal.ROUND_HALF_EVEN):
+            raise ConfigurationError(
+                "an import or a constructor has changed the precision or rounding of `decimal`, but"
+                " commands need the defaults. No node was started. Use `with"
+                " decimal.localcontext(...)` in the methods. If a library makes the change, set"
+                " `prec = 28` and `rounding = decimal.ROUND_HALF_EVEN` on `decimal.getcontext()`"
+                " and `decimal.DefaultContext` after you import it"
+            )
 
 
 def find_named(path: str) -> object:
