@@ -197,3 +197,15 @@ def test_the_undeclared_error_of_a_nested_call_undoes_a_command_that_declares_it
 
         assert isinstance(caught.value, KeyError)
         assert 0 == shelves["a"].count()
+
+
+@pytest.mark.usefixtures("wait_notices")
+def test_a_slow_start_is_not_reported_as_a_missing_cluster(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("liferaft.rpc.runtime.stub.NOTICE_AFTER", 0)
+
+    with LocalActors(Alarm, Diary):
+        alarms["a"].set(1)
+
+    assert "waiting for" not in caplog.text

@@ -176,10 +176,8 @@ class AsyncHelper(Generic[ObjectT]):
             if attempt is None or attempt.done() or attempt.get_loop() is not loop:
                 seconds = min(left, self._client.timeout)
                 is_first = attempt is None
-                notice = noticing_wait(f"the cluster at {self._client.address}", seconds)
-                attempt = self._connecting = self._start(self._connect(seconds))
-                with notice if is_first else nullcontext():
-                    await asyncio.wait([attempt])
+                attempt = self._connecting = self._start(self._connect(seconds, is_first=is_first))
+                await asyncio.wait([attempt])
             else:
                 await asyncio.wait([attempt], timeout=None if left == math.inf else left)
             self._check_open()
@@ -195,10 +193,12 @@ class AsyncHelper(Generic[ObjectT]):
                 self._has_warned = True
                 log.warning("still waiting for the cluster at %s: %s", self._client.address, error)
 
-    async def _connect(self, seconds: float) -> Exception | None:
+    async def _connect(self, seconds: float, *, is_first: bool) -> Exception | None:
         """Try to connect for `seconds`. Return the error, because its callers may have left."""
+        # Inside the task, only a real wait can cause the notice, and slow reflection cannot.
+        notice = noticing_wait(f"the cluster at {self._client.address}", seconds)
         try:
-            with deadline(seconds):
+            with deadline(seconds), notice if is_first else nullcontext():
                 stub = await self._client.aconnect(self._interface, self._interface.__name__)
         except Exception as error:  # noqa: BLE001 - `_wait_for_cluster` raises it
             return error
