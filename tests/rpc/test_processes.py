@@ -282,6 +282,40 @@ def test_a_server_continues_after_the_main_thread_has_returned() -> None:
     assert "3" == output_of(START, program)
 
 
+def test_a_thread_begins_to_use_liferaft_after_the_main_thread_has_returned(tmp_path: Path) -> None:
+    program = """
+        import asyncio, threading
+        from collections.abc import Iterator
+        import liferaft
+
+        class Numbers:
+            def read(self) -> Iterator[str]:
+                yield "streamed"
+
+        async def read(stub):
+            async for item in await liferaft.acall(stub.read):
+                print(item)
+
+        def later():
+            threading.main_thread().join()
+            from liferaft.recipes import Jobs
+            from liferaft.recipes.queue import JobQueue
+
+            with liferaft.serve(Numbers(), "localhost:0") as server:
+                asyncio.run(read(liferaft.connect(Numbers, server.address)))
+            with liferaft.Node(JobQueue) as node, Jobs("q", cluster=node.address) as jobs:
+                jobs.put("worked")
+                jobs.work(lambda task: (print(task.value), jobs.stop()), concurrency=2)
+                liferaft.Admin(node.address).save_backup(BACKUP)
+
+        threading.Thread(target=later).start()
+    """
+    backup = tmp_path / "backup"
+
+    assert "streamed\nworked" == output_of(f"BACKUP = {str(backup)!r}", program)
+    assert backup.exists()
+
+
 PATCH = "import gevent.monkey; gevent.monkey.patch_all({})"
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from msgspec.structs import replace
-from typing_extensions import TypeForm
+from typing_extensions import TypeForm, override
 
 from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client
@@ -22,6 +22,7 @@ from liferaft.errors import DamagedSnapshot, NoLeader
 from liferaft.replicated.state_tree import STATE_OBJECT, StatePage, StateSource
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
+from liferaft.rpc.runtime.threads import to_thread
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX, PROGRESS_INTERVAL
 from liferaft.system.operating_system import check_plain_file, create_private
@@ -29,6 +30,14 @@ from liferaft.system.operating_system import check_plain_file, create_private
 StubT = TypeVar("StubT")
 ResultT = TypeVar("ResultT")
 Params = ParamSpec("Params")
+
+
+class _ClientDisk(SystemDisk):
+    """The disk of a user's process, whose main thread may have returned."""
+
+    @override
+    async def run_concurrently(self, work: Callable[[], ResultT]) -> ResultT:
+        return await to_thread(work)
 
 
 class AsyncAdmin:
@@ -126,11 +135,11 @@ class AsyncAdmin:
         path = Path(file)
         for suffix in ("", ".new", INCOMPLETE_SUFFIX):
             check_plain_file(Path(f"{path}{suffix}"))
-        disk = SystemDisk()
+        disk = _ClientDisk()
         # The file may be the previous backup, which a failed or damaged copy must not destroy.
         aside = path.with_name(f"{path.name}.new")
         try:
-            await asyncio.to_thread(lambda: create_private(aside).close())
+            await to_thread(lambda: create_private(aside).close())
             async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
                 taken = await _take(leader, on_progress or _ignore)
                 lost = await copy_backup(
@@ -143,7 +152,7 @@ class AsyncAdmin:
                 )
             saved = aside.replace(f"{path}{INCOMPLETE_SUFFIX}" if lost else path)
             # The new name survives a power failure only after its directory is synced.
-            await asyncio.to_thread(disk.sync_directory, str(path.parent))
+            await to_thread(lambda: disk.sync_directory(str(path.parent)))
         finally:
             aside.unlink(missing_ok=True)
         if lost:

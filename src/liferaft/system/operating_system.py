@@ -655,7 +655,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     """
     try:
         import uvloop  # noqa: PLC0415 - not available on Windows
-    except ImportError:
+    except (ImportError, RuntimeError):  # The import fails once the main thread has returned.
         return asyncio.new_event_loop()
     loop = uvloop.new_event_loop()
     _uvloops.add(weakref.ref(loop, _uvloops.discard))

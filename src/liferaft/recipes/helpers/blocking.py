@@ -35,6 +35,7 @@ from liferaft.recipes.helpers.grant import Grant, lose
 from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, ends_worker, is_interruption
 from liferaft.rpc.context.django import like_a_request
 from liferaft.rpc.runtime.bridge import BackgroundLoop, warn_if_loop_runs
+from liferaft.rpc.runtime.threads import ThreadPool
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
 ResultT = TypeVar("ResultT")
@@ -166,17 +167,19 @@ class Blocking(Generic[HelperT]):
                 answer(request)
 
         # The pool starts its threads on first use. It is closed last, after the call has ended.
-        with (
-            concurrent.futures.ThreadPoolExecutor(threads) as pool,
-            self._call(start, is_attempt=is_attempt) as call,
-        ):
-            for request in call.requests():
-                if threads == 1:
-                    answer(request)
-                else:
-                    pool.submit(answer_on_pool, request)
-            # `start` returns the result of `function`, unless its caller ignores that.
-            return cast("ResultT", call.result())
+        pool = ThreadPool(threads, "liferaft-handler")
+        try:
+            with self._call(start, is_attempt=is_attempt) as call:
+                for request in call.requests():
+                    if threads == 1:
+                        answer(request)
+                    else:
+                        pool.submit(functools.partial(answer_on_pool, request))
+                # `start` returns the result of `function`, unless its caller ignores that.
+                return cast("ResultT", call.result())
+        finally:
+            pool.close()
+            pool.join()
 
     @contextmanager
     def _enter(

@@ -1,13 +1,12 @@
 """`acall`: an awaited call of any method of a stub, in a form that type checkers understand."""
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from types import CoroutineType
 from typing import Any, ParamSpec, TypeVar, overload
 
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import call_from_any_loop, core_of, is_stub, method_of_stub
-from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
+from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, to_thread
 from liferaft.rpc.runtime.workers import awaited
 from liferaft.rpc.schema.members import SETTER_MARK
 from liferaft.rpc.wire.frames import BRIEF_POLL, POLL_KEY
@@ -56,7 +55,7 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
     signature = core_of(stub).connection.interface.methods[method.__name__]
     if not (signature.has_streams or signature.is_oneway):
         return await call_from_any_loop(stub, signature, signature.flatten(args, kwargs))
-    result = await asyncio.to_thread(method, *args, **kwargs)
+    result = await to_thread(lambda: method(*args, **kwargs))
     if signature.result_items is None:
         return result
     return ThreadIterator(result, CallThread.new("liferaft-stream"))
