@@ -15,6 +15,7 @@ from liferaft.actors.threads import Threads
 from liferaft.client.client import stand_in_for
 from liferaft.client.process import Process
 from liferaft.errors import UsageError
+from liferaft.recipes.helpers.base import call_handler
 from liferaft.recipes.helpers.blocking import Blocking
 from liferaft.recipes.helpers.cron import AsyncCron, Cron, Firing
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs
@@ -61,7 +62,7 @@ class Handler(ABC):
             await asyncio.to_thread(self.run, database)
         else:
             async with self._next() as value:
-                await self._function(value)
+                await call_handler(self._function, value)
 
 
 class JobHandler(Handler):

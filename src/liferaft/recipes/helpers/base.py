@@ -1,6 +1,7 @@
 """The base of the async helpers: the connection, background tasks, retries and timeouts."""
 
 import asyncio
+import inspect
 import logging
 import math
 import os
@@ -276,3 +277,18 @@ def _with_advice(error: Exception) -> Exception:
     if isinstance(error, NoSuchObject):
         return NoSuchObject(f"{error}. Start the nodes with --recipes (liferaft.RECIPES in Node)")
     return error
+
+
+async def call_handler(handler: Callable[[Any], object], value: object) -> Any:
+    """Await a user's function. A plain `def` has done its work when it returns, so it succeeds."""
+    result = handler(value)
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise UsageError(f"{handler!r} is a generator, and was not executed: remove its `yield`")
+    if inspect.isawaitable(result):
+        return await result
+    log.warning(
+        "%r was executed, but has blocked the event loop: use `async def`, or the helper without"
+        " `Async` in its name",
+        handler,
+    )
+    return result

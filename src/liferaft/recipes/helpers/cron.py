@@ -21,6 +21,7 @@ from liferaft.recipes.errors import check_name, check_range
 from liferaft.recipes.helpers.base import (
     TEMPORARY,
     Cluster,
+    call_handler,
     describe,
     log,
     pause_after,
@@ -219,7 +220,8 @@ class AsyncCron(AsyncWorker[Schedule]):
         firing = Firing(datetime.fromtimestamp(due, self._zone), token)
         watching = self._start(self._watch_while_busy(worker, due))
         try:
-            await pool.call(function, firing, f"the run of {self._name!r}", give_up)
+            handler = partial(call_handler, function)
+            await pool.call(handler, firing, f"the run of {self._name!r}", give_up)
         except Exception as error:  # noqa: BLE001 - the schedule continues
             log.exception("the run of %r for %s failed", self._name, firing.time)
             await give_up(error)

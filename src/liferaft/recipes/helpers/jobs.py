@@ -22,6 +22,7 @@ from liferaft.recipes.helpers.base import (
     RELEASE_WAIT,
     TEMPORARY,
     Cluster,
+    call_handler,
     describe,
     log,
     pause_after,
@@ -393,7 +394,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                     pool.begin_work()
                     _check_value(task)
                     give_up = partial(self._report_unfinished, attempt, pause=EXIT_PAUSE)
-                    await pool.call(handler, task, f"job {task.id}", give_up)
+                    await pool.call(partial(call_handler, handler), task, f"job {task.id}", give_up)
             except JobLost as error:
                 log.warning("%s", error)
             except Exception:

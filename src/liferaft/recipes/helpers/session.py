@@ -23,6 +23,7 @@ from liferaft.recipes.helpers.base import (
     TEMPORARY,
     AsyncHelper,
     Cluster,
+    call_handler,
     log,
     pause_after,
     persist,
@@ -302,7 +303,8 @@ class AsyncSession(AsyncHelper[Coordination]):
             async with self._claimed(name, "lock", 1, value, timeout) as grant:
                 try:
                     async with guarded_by(grant):
-                        return await function(grant)
+                        result: ResultT = await call_handler(function, grant)
+                        return result
                 except LockLost:
                     if not grant.is_lost:
                         raise  # The function has lost another lock.

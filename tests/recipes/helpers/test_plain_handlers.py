@@ -1,0 +1,67 @@
+"""An async helper gets a function that returns nothing to await."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from unittest.mock import Mock
+
+import pytest
+
+from liferaft.errors import UsageError
+from liferaft.recipes import AsyncCron, AsyncJobs, AsyncSession
+from liferaft.recipes.helpers.base import call_handler
+from liferaft.testing import LocalActors
+from liferaft.testing.simulated import SimulatedCluster
+from tests.recipes.harness import simulated
+
+
+@simulated("JobQueue")
+async def test_a_job_of_a_plain_function_is_done_once(cluster: SimulatedCluster) -> None:
+    handler = Mock()
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
+        await jobs.put("job", backoff=0)
+        working = asyncio.create_task(jobs.work(handler))
+        await asyncio.sleep(2)
+        await jobs.stop()
+        await working
+
+    assert 1 == handler.call_count
+
+
+@simulated("Schedule")
+async def test_a_run_of_a_plain_function_succeeds(cluster: SimulatedCluster) -> None:
+    async with AsyncCron("report", "* * * * *", cluster=cluster.client()) as cron:
+        has_run = asyncio.Event()
+        running = asyncio.create_task(cron.run(Mock(side_effect=lambda _: has_run.set())))
+        await has_run.wait()
+        await cron.stop()
+        await running
+
+        assert ["ok"] == [run.result for run in await cron.history()]
+
+
+@simulated("Coordination")
+async def test_a_leader_gets_the_result_of_a_plain_function(cluster: SimulatedCluster) -> None:
+    async with AsyncSession(cluster=cluster.client()) as session:
+        assert 7 == await session.lead("chief", Mock(return_value=7))
+
+
+def test_a_plain_function_causes_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    handler = Mock()
+    with LocalActors() as world:
+        world.work(AsyncCron("report", "* * * * *"), handler)
+        world.advance(60)
+
+    assert 1 == handler.call_count
+    assert "use `async def`" in caplog.text
+
+
+async def test_a_generator_is_no_successful_handler() -> None:
+    def blocking(value: int) -> Iterator[int]:
+        yield value
+
+    async def awaiting(value: int) -> AsyncIterator[int]:
+        yield value
+
+    for handler in (blocking, awaiting):
+        with pytest.raises(UsageError, match="remove its `yield`"):
+            await call_handler(handler, 1)
