@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -73,7 +74,7 @@ async def test_a_task_of_aconnect_can_be_cancelled() -> None:
 async def test_only_the_first_blocking_call_on_a_loop_warns(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    bridge._warn_of_blocked_loop.cache_clear()
+    bridge._has_warned.clear()
     with liferaft.serve(CounterObject(), Counter, "127.0.0.1:0") as server:
         stub: Any = liferaft.connect(Counter, server.address)
         with stub:
@@ -83,6 +84,18 @@ async def test_only_the_first_blocking_call_on_a_loop_warns(
             stub.value()
             stub.value()
     assert caplog.text.count("acall") == 1
+
+
+async def test_a_blocking_call_of_a_log_handler_does_not_warn_again(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bridge._has_warned.clear()
+    emit = Mock(side_effect=lambda _: bridge.warn_if_loop_runs())
+    monkeypatch.setattr(caplog.handler, "emit", emit)
+
+    bridge.warn_if_loop_runs()
+
+    assert 1 == emit.call_count
 
 
 def test_only_an_unknown_attribute_names_the_likely_causes() -> None:

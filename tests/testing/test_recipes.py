@@ -260,7 +260,7 @@ def test_a_later_call_of_work_lets_a_job_take_the_lock_of_its_producer() -> None
 async def test_actors_and_helpers_warn_of_a_blocked_loop(caplog: pytest.LogCaptureFixture) -> None:
     with LocalActors(Order), Jobs("mails") as mails:
         for call in (orders["a"].ship, mails.counts):
-            bridge._warn_of_blocked_loop.cache_clear()
+            bridge._has_warned.clear()
             caplog.clear()
             call()
             assert "stops the running event loop" in caplog.text
