@@ -3,11 +3,13 @@
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+import liferaft
 from liferaft.node.child import ChildProcess
 from liferaft.system.operating_system import end_descriptor
 
@@ -112,3 +114,34 @@ async def test_no_child_outlives_a_parent_that_is_killed(is_paused: bool) -> Non
     os.close(pidfd)
 
     assert ended.is_set()
+
+
+@pytest.mark.parametrize(
+    ("setup", "expected"),
+    [
+        ("os.environ['PYTHONBREAKPOINT'] = ''", "without --reload"),
+        ("os.environ['PYTHONBREAKPOINT'] = 'sys.exit'", "own debugger"),
+        ("sys.breakpointhook = sys.exit", "own debugger"),
+    ],
+)
+def test_a_child_refuses_only_the_default_debugger(setup: str, expected: str) -> None:
+    imports = "import os, sys; from liferaft.node.child import take_stdin"
+    program = f"{imports}; {setup}; take_stdin(); breakpoint('own debugger')"
+    command = [sys.executable, "-c", program]
+
+    done = subprocess.run(command, input="", capture_output=True, text=True, check=False)
+
+    assert expected in done.stderr.splitlines()[-1]
+
+
+class Debugged:
+    def step(self) -> None:
+        breakpoint()  # noqa: T100 - the subject of the test
+
+
+@pytest.mark.slow
+def test_an_embedded_node_refuses_a_breakpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PYTHONBREAKPOINT", raising=False)
+
+    with liferaft.Node(Debugged) as node, pytest.raises(liferaft.RemoteError, match="no terminal"):
+        node.stub(Debugged).step()

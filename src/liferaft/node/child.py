@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import sys
 import threading
 import time
 import weakref
@@ -24,6 +25,7 @@ from pathlib import Path
 from subprocess import PIPE, Popen
 from typing import IO, Any, Final, Self
 
+from liferaft.errors import UsageError
 from liferaft.system.operating_system import (
     IS_WINDOWS,
     OWN_PROCESS_GROUP,
@@ -236,7 +238,21 @@ def take_stdin() -> int:
     pipe = os.dup(0)
     with Path(os.devnull).open("rb") as empty:
         os.dup2(empty.fileno(), 0)
+    refuse_breakpoints()
     return pipe
+
+
+def refuse_breakpoints() -> None:
+    """Explain why `breakpoint()` fails without standard input, unless another debugger is set."""
+
+    def refuse(*_: object, **__: object) -> None:
+        raise UsageError(
+            "breakpoint() has no terminal in this process. Start a server or worker without"
+            " --reload and --processes, and debug a replicated class in a test"
+        )
+
+    if sys.breakpointhook is sys.__breakpointhook__ and not os.environ.get("PYTHONBREAKPOINT"):
+        sys.breakpointhook = refuse
 
 
 def _after_stdin(callback: Callable[[], None]) -> None:

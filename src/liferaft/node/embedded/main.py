@@ -24,6 +24,7 @@ from typing_extensions import override
 from liferaft import errors
 from liferaft.cluster.status.observer import Observation
 from liferaft.errors import ConfigurationError, DataDirectoryError, NodeExited
+from liferaft.node.child import refuse_breakpoints
 from liferaft.node.embedded.classes import load_class
 from liferaft.node.embedded.messages import (
     Failed,
@@ -252,6 +253,7 @@ def main() -> None:
     control = socket.socket(fileno=int(sys.argv[1]))
     # A program that a hosted class starts must not keep the socket open after the node has ended.
     control.set_inheritable(False)
+    refuse_breakpoints()
     # Disable buffering, because a buffered read could also consume a following `STOP` message.
     with control.makefile("rb", buffering=0) as lines:
         line = lines.readline()
