@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -273,3 +274,18 @@ async def test_another_process_may_create_the_parent_directory_at_the_same_time(
     await disk.close()
 
     assert (tmp_path / "data" / "n1" / "identity").exists()
+
+
+@pytest.mark.parametrize("name", ["missing", "empty", "used"])
+async def test_a_failed_sync_of_a_directory_is_reported_as_such(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk = SystemDisk()
+    disk.make_directory(str(tmp_path / "empty"))
+    (await open_directory(disk, str(tmp_path / "used"), NODE, disk_id="d1")).close()
+    monkeypatch.setattr(disk, "sync_directory", Mock(side_effect=OSError(errno.EINVAL, "Invalid")))
+
+    with pytest.raises(DiskFailed, match="could not be synced"):
+        await open_directory(disk, str(tmp_path / name), NODE, disk_id="d1")
+
+    await disk.close()

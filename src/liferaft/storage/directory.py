@@ -248,7 +248,7 @@ def _bind(disk: Disk, path: str, identity: Identity, disk_id: str) -> _Content:
         raise _wrong_identity(path, content, identity)
     # An earlier process may have been killed after it renamed the identity file and before it
     # synced the directory. Sync now, so that the file survives a power failure.
-    disk.sync_directory(path)
+    sync_directory(disk, path)
     return content
 
 
@@ -417,7 +417,10 @@ def _identity_missing(path: str) -> DataDirectoryError:
 
 
 def write_line(disk: Disk, directory: str, name: str, line: bytes) -> None:
-    """Replace a file of one line, atomically and durably; blocking. Raises `OSError`."""
+    """Replace a file of one line, atomically and durably; blocking.
+
+    Raises `DiskFailed` if a sync fails, and `OSError`.
+    """
     assert line.endswith(b"\n"), "a line ends with a newline"
     target = f"{directory}/{name}"
     file = disk.open(target + NEW_SUFFIX, create=True)
@@ -430,7 +433,7 @@ def write_line(disk: Disk, directory: str, name: str, line: bytes) -> None:
     finally:
         file.close()
     disk.rename(target + NEW_SUFFIX, target)
-    disk.sync_directory(directory)
+    sync_directory(disk, directory)
 
 
 def read_line(disk: Disk, path: str) -> bytes | None:

@@ -28,7 +28,7 @@ MUTANTS = (
     ),
     Mutant(
         "do_not_sync_the_rename_of_a_small_file",
-        Edit("write_line", "disk.sync_directory(directory)", "pass"),
+        Edit("write_line", "sync_directory(disk, directory)", "pass"),
         failure=36,
         test="test_the_founding_survives_a_power_failure",
     ),
