@@ -41,3 +41,19 @@ def test_paused_nodes_do_not_hide_the_one_that_answers() -> None:
             cluster.run(stub_of(cluster, KeyValue, timeout=4).get(b"a"))
         cluster.resume("n1")
         cluster.resume("n2")
+
+
+def test_a_client_of_a_cut_off_node_is_not_told_that_the_cluster_lacks_a_leader() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        leader = cluster.run(cluster.wait_leader())
+        follower = next(each for each in cluster.nodes if each != leader)
+        cluster.partition([follower])
+        cluster.sleep(10)
+        store = stub_of(cluster, KeyValue, nodes=[follower])
+        cluster.cut(*((host, leader) for host in cluster.world.client_hosts))
+
+        with pytest.raises(NoLeader, match=r"^no leader could be reached"):
+            cluster.run(store.get(b"a"))
+
+        assert leader == cluster.leader
+        cluster.heal()

@@ -163,7 +163,8 @@ def redirection_of(frame: wire.Redirect) -> Disconnect:
     """Return the effect for a node that is not the leader."""
     if frame.address is None:
         reason = f": {frame.reason}" if frame.reason else ""
-        return Disconnect(NoLeader(f"the cluster has no leader{reason}"))
+        # The other nodes may have a leader from which this node is cut off.
+        return Disconnect(NoLeader(f"no leader could be reached{reason}"))
     return Disconnect(Unreachable(f"redirected to {frame.address}"), frame.address)
 
 
