@@ -116,7 +116,7 @@ def test_a_follower_that_differs_copies_the_state_and_the_status_names_the_attri
     status = cluster_status(cluster)
     assert "degraded" == status.health
     assert "differ in Register.numbers (n1 and n2 against n3)" in status.problems[0].text
-    assert "among the entries " in status.problems[0].text
+    assert "a command or query between the entries " in status.problems[0].text
 
 
 def test_the_status_is_healthy_again_after_some_time(
