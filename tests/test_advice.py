@@ -277,6 +277,7 @@ REPLICATED = [
     (state(LINK, dict[str, Any]), "TypedDict", state(LINK, Link)),
     (state(defaultdict(list)), "dict with `setdefault`", state({}, dict[str, list[int]])),
     (state(defaultdict(int), defaultdict[str, int]), "Counter", state(Counter(), Counter[str])),
+    (state(defaultdict(int), dict[str, int]), "dict with `setdefault`", state({}, dict[str, int])),
     (state(set()), "`dict[str, None]`", state({}, dict[str, None])),
     (state(set(), set[str]), "`dict[str, None]`", state({}, dict[str, None])),
 ]

@@ -178,6 +178,8 @@ class Converter:
                 f", a different class of the same name, from the module {type(value).__module__}."
                 f" {_SAME_NAME}"
             )
+        elif isinstance(value, base) and type(value) is defaultdict:
+            reason += ", which only an actor's state may declare: use a dict with `setdefault`"
         elif isinstance(value, base):
             reason += (
                 f", a subclass that would arrive as `{self.name}`: convert the value, or name"
