@@ -123,6 +123,15 @@ async def test_advice_for_a_value_of_pandas(kind: str, plain: object) -> None:
     assert plain == await echoed(Code(plain))
 
 
+async def test_no_reference_is_advised_for_a_class_with_equality() -> None:
+    comparable = type("Comparable", (), {"__eq__": lambda *_: True})
+
+    with pytest.raises(liferaft.InvalidArgument, match="codec") as caught:
+        await echoed(Code(comparable()))
+
+    assert "reference" not in str(caught.value)
+
+
 async def test_a_field_of_a_model_whose_default_is_none_allows_none() -> None:
     model = pydantic.create_model("Vague", x=(int, None))
 

@@ -1190,8 +1190,8 @@ class Untyped(Converter):
                 "For a served class that you cannot change, annotate the method in a Protocol, and"
                 " pass that to serve and connect"
             )
-        elif _is_standard(cls):
-            return replacement_advice(cls)
+        elif _is_standard(cls) or any("__eq__" in vars(each) for each in cls.__mro__[:-1]):
+            return replacement_advice(cls)  # Such a class cannot be a reference.
         else:
             advice = replacement_advice(cls)
             if_served = (
