@@ -5,6 +5,7 @@ Each row has the refused code, a part of the advice, and the code that follows t
 
 import enum
 import importlib
+import json
 import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator
@@ -283,6 +284,8 @@ STORED = [
 ]
 REPLICATED = [
     (state({}, dict), "`dict[str, int]`", state({}, dict[str, int])),
+    (state(LINK, dict[str, Any]), "json.dumps", state(json.dumps(LINK), str)),
+    (state(LINK, pydantic.JsonValue), "json.dumps", state(json.dumps(LINK), str)),
     (state(LINK, dict[str, Any]), "TypedDict", state(LINK, Link)),
     (state(defaultdict(list)), "dict with `setdefault`", state({}, dict[str, list[int]])),
     (state(defaultdict(int), defaultdict[str, int]), "Counter", state(Counter(), Counter[str])),
