@@ -39,6 +39,7 @@ class Scripted:
 
     liferaft_name = "Room"
 
+    @liferaft.raises(ZeroDivisionError)
     def do(self, number: int) -> Any:
         return script[number](self)
 
@@ -486,6 +487,8 @@ async def test_a_class_that_cannot_read_the_pages_can_only_drop_them(
         await do(lambda room: room.lines.append(1))
     with pytest.raises(InvalidState, match="items 5 to 5"):
         await rooms["a"].ado(scripted(append))
+    with pytest.raises(ZeroDivisionError):  # Nothing is stored, so no page is tried.
+        await do(lambda _: 1 / 0)
 
     assert [] == await rooms["a"].peek(scripted(lambda room: room.lines.aread(6)))
     await do(lambda room: room.lines.drop_before(6))

@@ -190,7 +190,7 @@ class Shelf:
 shelves = liferaft.Actors(Shelf)
 
 
-def test_the_undeclared_error_of_a_nested_call_undoes_a_command_that_declares_it() -> None:
+def test_the_undeclared_error_of_a_nested_call_stays_so_in_a_command_that_declares_it() -> None:
     with LocalActors(Shelf):
         with pytest.raises(liferaft.RemoteError, match="book") as caught:
             shelves["a"].lend()

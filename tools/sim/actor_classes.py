@@ -38,7 +38,7 @@ witness: Final = ContextVar[Witness]("liferaft_simulated_witness")
 
 
 class Overdrawn(Exception):
-    """A declared exception."""
+    """A declared exception, which must undo its command."""
 
 
 class Planned(Exception):
@@ -81,9 +81,9 @@ class Account:
         _note_run(token)
         self.transfers.append(token)
         self.card.uses += 1
+        send(Actors(Account)[target].credit, amount)
         if amount * self.UNIT > self.balance:
             raise Overdrawn
-        send(Actors(Account)[target].credit, amount)
         if fails:
             raise Planned
         self.balance -= amount * self.UNIT

@@ -51,7 +51,7 @@ def begin_span(class_name: str, mail: TurnMail) -> "Span | None":
 
 
 def end_span(span: "Span", error: BaseException | None) -> None:
-    """End the span of an attempt. With an `error`, the attempt is undone."""
+    """End the span of an attempt. With an `error`, the attempt has failed."""
     from opentelemetry.trace import StatusCode  # noqa: PLC0415 - an optional package
 
     if error is not None:

@@ -57,6 +57,22 @@ MUTANTS = (
         "test_an_exception_undoes_only_its_own_command",
     ),
     rule(
+        4,
+        "commit_after_a_declared_exception",
+        "RunningTurn._finish",
+        "isinstance(answer, Raised)",
+        "False",
+        "test_a_declared_exception_undoes_a_call",
+    ),
+    rule(
+        4,
+        "repeat_after_a_declared_exception",
+        "FailedMail.count_failure",
+        "isinstance(report, Declined)",
+        "False",
+        "test_a_declared_exception_makes_a_dead_letter_at_once",
+    ),
+    rule(
         5,
         "commit_at_the_end_of_the_turn",
         "Exchange._commit",
