@@ -530,4 +530,20 @@ MUTANTS = (
         "False",
         "test_a_missing_state_fails_only_its_actor_until_it_is_back",
     ),
+    rule(
+        37,
+        "accept_a_renamed_attribute",
+        "Placement.check_no_rename",
+        "dropped and added",
+        "False",
+        "test_a_class_that_drops_and_adds_an_attribute_is_refused_each_time",
+    ),
+    rule(
+        37,
+        "refuse_a_rollback",
+        "Placement.check_no_rename",
+        "figures.known_attributes",
+        "figures.attributes",
+        "test_the_attributes_of_an_earlier_worker_may_return",
+    ),
 )
