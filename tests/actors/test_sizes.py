@@ -6,9 +6,11 @@ import pytest
 import liferaft
 from liferaft.actors.mail import Failed, MailEffects, MailRequest, Page, PageDrop
 from liferaft.actors.store import actor_store, failed
-from liferaft.actors.store.ledger import ClassFigures, Space
+from liferaft.actors.store.ledger import ClassFigures
 from liferaft.admin.recipe_warnings import quota_warnings
+from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.recipes.quota import Quota, QuotaKind
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.testing.simulated import SimulatedCluster
 from tests.actors.harness import Probe, simulated
@@ -88,17 +90,6 @@ def test_a_class_is_deleted_only_with_its_last_page(bench: Bench) -> None:
     assert [] == bench.instance._ledger.sums
 
 
-def test_an_upgrade_counts_the_stored_actors(filled: Bench) -> None:
-    before = filled.figures, filled.store.sizes("A")
-    ledger = filled.instance._ledger
-    ledger.classes["A"].size_bytes = -1
-    ledger.sums = [(Space("A/history", -1),)]
-
-    filled.instance.liferaft_upgrade(6)
-
-    assert before == (filled.figures, filled.store.sizes("A"))
-
-
 def test_a_page_of_sizes_ends_early_if_its_actors_have_many_timers(bench: Bench) -> None:
     worker = Hand(bench)
     for key in "abcdef":
@@ -120,9 +111,23 @@ async def test_sizes_are_listed_in_pages_and_sort_by_size(cluster: SimulatedClus
     assert ["a", "c", "b"] == [each.key for each in sorted(sizes)]
 
 
-def test_the_figures_of_an_earlier_version_can_be_loaded_and_count_as_used() -> None:
-    stored = msgspec.msgpack.encode({"actors": 3})
+def test_the_figures_of_version_6_can_be_loaded() -> None:
+    stored = msgspec.msgpack.encode({"actors": 3, "raised": 1})
 
     FieldCheck(ClassFigures, is_snapshot=True).check(stored)
 
     assert msgspec.msgpack.decode(stored, type=ClassFigures).is_used
+
+
+def test_data_from_before_the_sizes_of_classes_is_refused() -> None:
+    def code_of(version: int) -> ActiveCode:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(actor_store.ActorStore, "liferaft_version", version)
+            old = ReplicatedMachine({"ActorStore": actor_store.ActorStore()})
+        return msgspec.msgpack.decode(old.versions.first_code(), type=ActiveCode)
+
+    versions = ReplicatedMachine({"ActorStore": actor_store.ActorStore()}).versions
+
+    versions.check_readable(code_of(6))
+    with pytest.raises(liferaft.ConfigurationError, match=r"version 5 of ActorStore.*up --reset"):
+        versions.check_readable(code_of(5))

@@ -27,6 +27,7 @@ from liferaft.cluster.upgrades.active_code import (
     ids_of,
 )
 from liferaft.errors import (
+    ConfigurationError,
     InterfaceError,
     InvalidArgument,
     InvariantViolated,
@@ -168,9 +169,18 @@ class VersionGate:
         """Return the active classes under the names that their objects have on this node."""
         return {self.former_names.get(name, name): each for name, each in active.classes.items()}
 
-    def check_not_lower(self, active: ActiveCode) -> None:
-        """Raise `ConfigurationError` if a class of this node is older than that in `active`."""
-        check_not_lower(self.report.own, ids_of(self._renamed(active)))
+    def check_readable(self, active: ActiveCode) -> None:
+        """Raise `ConfigurationError` if a class in `active` is too new or too old for this node."""
+        stored = ids_of(self._renamed(active))
+        check_not_lower(self.report.own, stored)
+        for name, hosted in self._objects.items():
+            oldest = getattr(type(hosted.instance), "_LIFERAFT_OLDEST_VERSION", 0)
+            if name in stored and stored[name].version < oldest:
+                raise ConfigurationError(
+                    f"the data has version {stored[name].version} of {name}, which was never"
+                    " released and has no migration, so it was not loaded. Use the liferaft that"
+                    " wrote it, or begin with empty data directories, as `liferaft up --reset` does"
+                )
 
     # Entries that change the active code.
 
