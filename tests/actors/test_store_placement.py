@@ -238,6 +238,16 @@ def test_among_deadly_messages_no_healthy_one_becomes_a_dead_letter(bench: Bench
     assert 8 == bench.figures.completed
 
 
+def test_a_dead_call_is_retried_as_a_message(bench: Bench) -> None:
+    bench.submit(mail())
+    for _ in range(5):
+        Hand(bench).die()
+
+    bench.store.remove_dead("A", 0, None, is_retried=True)
+
+    assert ["message"] == [each.kind for each in Hand(bench).turn().mails]
+
+
 def register(bench: Bench, module: str, attributes: str, method: str) -> None:
     outline = ClassOutline(module, tuple(attributes), (method,))
     bench.store.add_worker("w", {"A": WorkerClass(ActorCode(1, "code"), outline, b"-")})
