@@ -123,8 +123,8 @@ def test_no_message_overtakes_those_that_waited_for_the_connection(
     connect = MailSession._connect
     later: list[asyncio.Future[None]] = []
 
-    async def connect_and_send(session: MailSession, seconds: float) -> object:
-        outcome = await connect(session, seconds)
+    async def connect_and_send(session: MailSession, seconds: float, *, is_first: bool) -> object:
+        outcome = await connect(session, seconds, is_first=is_first)
         later.append(asyncio.ensure_future(liferaft.asend(diaries["a"].note, 2)))
         return outcome
 

@@ -75,7 +75,7 @@ def test_the_error_of_a_command_is_escaped(
 ) -> None:
     main.run(["call", address, "fail"])
 
-    assert r"liferaft: ValueError: a\x1b[2J \u007f\u009b\u202eb" in capsys.readouterr().err
+    assert r"liferaft: ValueError: a\x1b[2J\x0d\u007f\u009b\u202eb" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("method", ["fail", "refuse", "declared", "caused"])

@@ -39,11 +39,10 @@ class Office(Ledger):
 
 @pytest.fixture
 def office() -> Iterator[Any]:
-    with (
-        liferaft.serve(Office(), "127.0.0.1:0") as server,
-        liferaft.connect(Office, server.address) as stub,
-    ):
+    with liferaft.serve(Office(), "127.0.0.1:0") as server:
+        stub = liferaft.connect(Office, server.address)
         yield stub
+        liferaft.close(stub)
 
 
 @pytest.mark.parametrize("make", [list, tuple, iter, dict.fromkeys, bytes])
