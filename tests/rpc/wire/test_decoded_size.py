@@ -3,6 +3,7 @@
 from collections import Counter
 from decimal import Decimal
 from fractions import Fraction
+from types import GenericAlias
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 from uuid import UUID
@@ -90,12 +91,38 @@ def test_a_secret_does_not_expand_an_exponent(hint: Any, content: object) -> Non
         codec.decode(encode({"secret": content}))
 
 
-@pytest.mark.parametrize("hint", [SecretShare, Fraction | str, list[Fraction] | list[Any]])
+class Share(NamedTuple):
+    value: Fraction
+
+
+class ShareOrText(NamedTuple):
+    value: Fraction | str
+
+
+@pytest.mark.parametrize(
+    "hint",
+    [
+        SecretShare,
+        Fraction | str,
+        Fraction | Any,
+        list[Fraction] | list[Any],
+        tuple[Share, Share | Any],  # pydantic defines a class once if it is used twice.
+        ShareOrText,
+    ],
+)
 def test_a_fraction_that_pydantic_would_read_from_text_is_refused(hint: Any) -> None:
     model = pydantic.create_model("Shares", shares=(hint, ...))
 
-    with pytest.raises(converters.UnsupportedType, match="shares"):
-        ValueCodec(model)
+    with pytest.raises(converters.UnsupportedType, match="Shares"):
+        ValueCodec(GenericAlias(tuple, (ShareOrText, model)))
+
+
+def test_a_model_may_have_an_optional_fraction_beside_a_union() -> None:
+    class Stake(pydantic.BaseModel, defer_build=True):
+        share: Fraction | None
+        owner: int | str
+
+    assert Fraction(1, 3) == ValueCodec(Stake).decode(encode({"share": "1/3", "owner": 1})).share
 
 
 def test_a_secret_keeps_the_types_under_any() -> None:
@@ -120,7 +147,6 @@ HUGE = named("Decimal", "1e4001")
     [
         (Counter, {"a": HUGE}),
         (int | Any, HUGE),
-        (Fraction | Any, HUGE),
         (list[int] | Any, [HUGE]),
         (dict[str, int] | Any, {"a": HUGE}),
         (list[int] | Any, named("Amount", {"value": "1e4001"})),

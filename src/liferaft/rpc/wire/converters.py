@@ -23,9 +23,8 @@ from collections import Counter, abc, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import is_dataclass
 from decimal import Decimal
-from fractions import Fraction
 from ipaddress import IPv4Network, IPv6Network
-from itertools import chain, permutations, repeat
+from itertools import chain, repeat
 from operator import attrgetter, or_
 from typing import Any, Final, Self
 from uuid import UUID
@@ -50,6 +49,7 @@ from liferaft.rpc.wire.generics import class_name, is_alias, without_aliases
 from liferaft.rpc.wire.records import (
     Layout,
     attributes_of,
+    has_fraction_in_union,
     is_model,
     is_model_date,
     is_model_datetime,
@@ -922,8 +922,6 @@ class _Union(Converter):
             ]
         self.plain = frozenset().union(*(part.plain for part in self.parts))
         self._present = [part for part in self.parts if part.hint not in _ABSENT]
-        if compiler.is_validated:
-            _refuse_fraction_beside_text(self._members)
         # For each class of value, the union members to try, in order. The exact class comes first,
         # because an `int` would also match `float`.
         self._candidates = {
@@ -964,23 +962,6 @@ class _Union(Converter):
         if len(self._present) == 1:
             self._by_wire_class[Any] = self._present[0]
         return Any if Any in wire_types else typing.Union[wire_types]  # noqa: UP007 - of any length
-
-
-def _refuse_fraction_beside_text(members: Sequence[Converter]) -> None:
-    """Refuse a union in which pydantic could read the text "1e999999999" as a `Fraction`."""
-    for one, other in permutations(map(_item_classes, members), 2):
-        if Fraction in one and (str in other or Any in other):
-            raise UnsupportedType(
-                "pydantic could take the text in this union for a huge `Fraction`: use two fields"
-            )
-
-
-def _item_classes(converter: Converter) -> list[Any]:
-    """Return the class of a value and those of its items, without the fields of its records."""
-    if isinstance(converter, _Record) or converter.hint is Fraction:
-        return [converter.hint]
-    own = converter.cls if isinstance(converter, _Scalar) else converter.hint
-    return [own, *chain.from_iterable(map(_item_classes, converter.parts))]
 
 
 def _classes_of(hint: Any) -> list[Any]:
@@ -1468,6 +1449,11 @@ class Compiler:
                 _Literal(hint, self) if cls is typing.Literal else _Scalar(hint, self, constraints)
             )
         if layout := layout_of(hint, is_exact=self.is_exact, has_validators=self.has_limits):
+            if self.has_limits and is_model(cls) and has_fraction_in_union(cls):
+                raise UnsupportedType(
+                    f"{class_name(cls)} has a union that may contain a `Fraction`, and pydantic"
+                    " could take a short text for a huge one: use a field for each member"
+                )
             if self.is_stored and issubclass(cls, tuple):
                 layout = layout._replace(options={}, is_native=False)
             return _Record(hint, self, layout)

@@ -508,6 +508,27 @@ def _has_fraction(schema: Any) -> bool:
     return schema is Fraction or getattr(schema, "__name__", None) == "fraction_validator"
 
 
+def has_fraction_in_union(model: Any) -> bool:
+    """Return whether a model may read another member's text "1e999999999" as a `Fraction`.
+
+    For pydantic, `Fraction | None` is no union.
+    """
+    schema = dict(model.__pydantic_core_schema__)
+    unions = _find_schemas("union", schema)
+    if _find_schemas("definition-ref", unions):
+        unions += schema.get("definitions", [])
+    return _has_fraction(unions)
+
+
+def _find_schemas(kind: str, schema: Any) -> list[Any]:
+    """Return the outermost parts of a pydantic schema that have this type."""
+    if type(schema) is dict:
+        return [schema] if schema.get("type") == kind else _find_schemas(kind, [*schema.values()])
+    if type(schema) in (list, tuple):
+        return [found for each in schema for found in _find_schemas(kind, each)]
+    return []
+
+
 def _secret_codec(hint: Any) -> CustomCodec:
     """Return the codec of `Secret[T]`, which travels as a `T`."""
 
