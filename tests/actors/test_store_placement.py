@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 import pytest
+from msgspec.structs import replace
 
 from liferaft import ConfigurationError
 from liferaft.actors.mail import (
@@ -300,6 +301,16 @@ def test_a_worker_of_a_lower_version_does_not_hide_a_renaming(bench: Bench) -> N
 
     with pytest.raises(ConfigurationError, match="drops `b`"):
         deploy(bench, "ac", version=2)
+
+
+def test_an_old_worker_that_registers_late_does_not_hide_a_renaming(bench: Bench) -> None:
+    Hand(bench).run()
+    outline = replace(OUTLINE, attributes=("a", "b"))
+    bench.store.add_worker("w", {"A": WorkerClass(ActorCode(1, "new"), outline, b"-", ("a", "b"))})
+    deploy(bench, "a")
+
+    with pytest.raises(ConfigurationError, match="drops `b`"):
+        deploy(bench, "ac")
 
 
 def test_the_names_that_were_unused_longest_are_forgotten(bench: Bench) -> None:

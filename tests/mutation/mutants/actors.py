@@ -542,8 +542,8 @@ MUTANTS = (
         37,
         "refuse_a_rollback",
         "Placement.check_no_rename",
-        "figures.known_attributes",
-        "figures.attributes",
+        "set(attributes) - known",
+        "set(attributes) - present",
         "test_the_attributes_of_an_earlier_worker_may_return",
     ),
 )
