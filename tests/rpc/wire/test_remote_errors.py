@@ -68,6 +68,7 @@ def test_the_traceback_is_printed_but_is_not_part_of_the_text(cls: type[Exceptio
     printed = "".join(traceback.format_exception(error))
 
     assert f"{cls.__name__}: no tea" == str(error)
+    assert "shop.py" not in repr(error)
     assert 1 == printed.count("Remote traceback:\nshop.py")
     assert "\x1b" not in printed
 
