@@ -1553,7 +1553,10 @@ def unsupported_text(cls: Any) -> str:
     if getattr(cls, "__module__", "") == "contextlib":
         return "a context manager cannot be sent: do the work of its block in one method"
     if cls in (abc.Iterator, abc.Iterable, abc.AsyncIterator, abc.AsyncIterable):
-        return f"the type {name} cannot be sent here: it must be a whole parameter or result"
+        return (
+            f"the type {name} cannot be sent here: it must be a whole parameter or result, without"
+            " `Annotated`. Otherwise use a list"
+        )
     if cls is abc.Callable:
         return (
             "the type Callable cannot be sent here: a function needs the form"
