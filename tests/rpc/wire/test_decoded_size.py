@@ -3,7 +3,6 @@
 from collections import Counter
 from decimal import Decimal
 from fractions import Fraction
-from types import GenericAlias
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 from uuid import UUID
@@ -91,38 +90,29 @@ def test_a_secret_does_not_expand_an_exponent(hint: Any, content: object) -> Non
         codec.decode(encode({"secret": content}))
 
 
-class Share(NamedTuple):
-    value: Fraction
+def test_a_fraction_in_a_type_that_only_pydantic_reads_is_refused() -> None:
+    model = pydantic.create_model("Shares", shares=(SecretShare, ...))
+
+    with pytest.raises(converters.UnsupportedType, match="shares"):
+        ValueCodec(model)
 
 
-class ShareOrText(NamedTuple):
-    value: Fraction | str
+@pytest.mark.parametrize("hint", [Fraction, Fraction | Any, list[Fraction] | list[Any]])
+def test_a_fraction_needs_a_pydantic_that_limits_it(
+    hint: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pydantic, "VERSION", "2.13.5")
+
+    with pytest.raises(converters.UnsupportedType, match="upgrade pydantic"):
+        ValueCodec(pydantic.create_model("Shares", shares=(hint, ...)))
 
 
-@pytest.mark.parametrize(
-    "hint",
-    [
-        SecretShare,
-        Fraction | str,
-        Fraction | Any,
-        list[Fraction] | list[Any],
-        tuple[Share, Share | Any],  # pydantic defines a class once if it is used twice.
-        ShareOrText,
-    ],
-)
-def test_a_fraction_that_pydantic_would_read_from_text_is_refused(hint: Any) -> None:
-    model = pydantic.create_model("Shares", shares=(hint, ...))
+def test_pydantic_does_not_expand_a_text_that_reaches_a_fraction() -> None:
+    class Stake(pydantic.BaseModel, extra="allow"):
+        share: Fraction = Fraction(1)
 
-    with pytest.raises(converters.UnsupportedType, match="Shares"):
-        ValueCodec(GenericAlias(tuple, (ShareOrText, model)))
-
-
-def test_a_model_may_have_an_optional_fraction_beside_a_union() -> None:
-    class Stake(pydantic.BaseModel, defer_build=True):
-        share: Fraction | None
-        owner: int | str
-
-    assert Fraction(1, 3) == ValueCodec(Stake).decode(encode({"share": "1/3", "owner": 1})).share
+    with pytest.raises(Mismatch, match="share"):
+        ValueCodec(Stake).decode(encode({"model_extra": {"share": "1e90000"}}))
 
 
 def test_a_secret_keeps_the_types_under_any() -> None:
@@ -147,6 +137,7 @@ HUGE = named("Decimal", "1e4001")
     [
         (Counter, {"a": HUGE}),
         (int | Any, HUGE),
+        (Fraction | Any, HUGE),
         (list[int] | Any, [HUGE]),
         (dict[str, int] | Any, {"a": HUGE}),
         (list[int] | Any, named("Amount", {"value": "1e4001"})),

@@ -49,7 +49,6 @@ from liferaft.rpc.wire.generics import class_name, is_alias, without_aliases
 from liferaft.rpc.wire.records import (
     Layout,
     attributes_of,
-    has_fraction_in_union,
     is_model,
     is_model_date,
     is_model_datetime,
@@ -1449,11 +1448,6 @@ class Compiler:
                 _Literal(hint, self) if cls is typing.Literal else _Scalar(hint, self, constraints)
             )
         if layout := layout_of(hint, is_exact=self.is_exact, has_validators=self.has_limits):
-            if self.has_limits and is_model(cls) and has_fraction_in_union(cls):
-                raise UnsupportedType(
-                    f"{class_name(cls)} has a union that may contain a `Fraction`, and pydantic"
-                    " could take a short text for a huge one: use a field for each member"
-                )
             if self.is_stored and issubclass(cls, tuple):
                 layout = layout._replace(options={}, is_native=False)
             return _Record(hint, self, layout)

@@ -302,6 +302,7 @@ def _model_layout(cls: Any, *, is_exact: bool, has_validators: bool) -> Layout:
     if cls is sys.modules["pydantic"].BaseModel:
         raise TypeError("BaseModel has no fields: name the model, or a union of models")
     cls.model_rebuild()
+    _check_fractions(cls)
     declared = cls.model_fields
     extra = cls.model_config.get("extra")
     fields = [
@@ -508,25 +509,17 @@ def _has_fraction(schema: Any) -> bool:
     return schema is Fraction or getattr(schema, "__name__", None) == "fraction_validator"
 
 
-def has_fraction_in_union(model: Any) -> bool:
-    """Return whether a model may read another member's text "1e999999999" as a `Fraction`.
+def _check_fractions(model: Any) -> None:
+    """Raise `TypeError` if pydantic could compute all digits of the text "1e999999999".
 
-    For pydantic, `Fraction | None` is no union.
+    A peer can pass text to a `Fraction` in several ways, such as a union or an extra field.
     """
-    schema = dict(model.__pydantic_core_schema__)
-    unions = _find_schemas("union", schema)
-    if _find_schemas("definition-ref", unions):
-        unions += schema.get("definitions", [])
-    return _has_fraction(unions)
-
-
-def _find_schemas(kind: str, schema: Any) -> list[Any]:
-    """Return the outermost parts of a pydantic schema that have this type."""
-    if type(schema) is dict:
-        return [schema] if schema.get("type") == kind else _find_schemas(kind, [*schema.values()])
-    if type(schema) in (list, tuple):
-        return [found for each in schema for found in _find_schemas(kind, each)]
-    return []
+    version = tuple(map(int, sys.modules["pydantic"].VERSION.split(".")[:2]))
+    if version < (2, 14) and _has_fraction(model.__pydantic_core_schema__):
+        raise TypeError(
+            f"{model.__name__} contains a `Fraction`, whose size pydantic limits only from version"
+            " 2.14 on: upgrade pydantic, or use a dataclass"
+        )
 
 
 def _secret_codec(hint: Any) -> CustomCodec:
