@@ -247,7 +247,7 @@ def test_an_object_is_renamed_with_its_state_its_timers_and_its_version(
 def test_an_object_is_removed_only_on_request(cluster: SimulatedCluster) -> None:
     host(cluster, {}, Till=Till, Other=Till)
     cluster.run(stub_of(cluster, Till, "Other").sell_later(20.0, 1))
-    with pytest.raises(ConfigurationError, match="--remove-object Other"):
+    with pytest.raises(ConfigurationError, match=r"--recipes.*--remove-object Other"):
         host(cluster, {}, Till=Till)
     host(cluster, {"Other": ""}, Till=Till)
     host(cluster, {}, Till=Till)
