@@ -86,6 +86,19 @@ def test_a_message_for_another_node_is_dropped() -> None:
     assert [] == receiver.received
 
 
+@pytest.mark.parametrize(("target", "warnings"), [("n2", 0), ("n2.07aa", 0), ("n3", 1)])
+def test_a_node_that_replaces_a_lost_disk_expects_messages_for_its_old_name(
+    target: str, warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    receiver = Remembering()
+    mailbox = Mailbox(lambda: "blue", "n2.e3be", receiver, invited=no_invitation)
+
+    mailbox.deliver("blue", encode_envelope(NodeInfo(""), "", (vote_request(target),)))
+
+    assert [] == receiver.received
+    assert warnings == len(caplog.records)
+
+
 def test_a_long_name_of_an_unknown_node_is_shortened(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -20,6 +20,7 @@ of its sender, and the node also connects to addresses that it knows only from e
 import asyncio
 import logging
 import random as random_module
+import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -71,6 +72,9 @@ NAME_SHOWN_MAX: Final = 80
 
 WARNINGS_MAX: Final = 100
 """A node logs at most this many different reasons for dropped messages."""
+
+_DISK_SUFFIX: Final = re.compile(r"\.[0-9a-f]{4}$")
+"""After the loss of its disk, `auto_join` renames n1 to a name such as n1.e3be."""
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -317,7 +321,9 @@ class Mailbox:
             return
         for message in messages:
             if message.target != self._node_id:
-                self._warn_once(f"messages for node {printable(message.target)}")
+                # The others send to the name of a lost disk until they have replaced that member.
+                if _DISK_SUFFIX.sub("", message.target) != _DISK_SUFFIX.sub("", self._node_id):
+                    self._warn_once(f"messages for node {printable(message.target)}")
                 return
             if message.source != source:
                 self._warn_once("messages of several nodes in one envelope")

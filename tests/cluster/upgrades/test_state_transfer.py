@@ -235,7 +235,8 @@ def test_without_a_majority_that_runs_the_same_code_no_commands_are_taken(
         cluster.run(stop_in_order(cluster, node_id))
         deploy(cluster, till)
         cluster.run(cluster.restart(node_id))
-    cluster.sleep(5.0)
+    cluster.sleep(2.0)
+    assert "no majority of its voters" not in caplog.text  # A normal upgrade passes this state.
     with pytest.raises(LiferaftError):
         cluster.run(stub_of(cluster, Till, "Till", timeout=5.0).sell(100))
 
