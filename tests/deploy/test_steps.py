@@ -20,10 +20,13 @@ def test_the_folder_is_given_to_a_user_that_exists_already() -> None:
 
 def test_all_files_name_the_image_that_the_guide_builds() -> None:
     deploy = ROOT / "deploy"
-    files = [GUIDES / "docker-and-kubernetes.md", deploy / "Dockerfile", *deploy.rglob("*.yaml")]
+    files = [GUIDES / "docker-and-kubernetes.md", deploy / "Dockerfile", deploy / "compose.yaml"]
     text = "".join(each.read_text() for each in files)
+    kustomization = (deploy / "kubernetes/kustomization.yaml").read_text()
+    (tag,) = re.findall(r'/liferaft, newTag: "(.+)"', kustomization)
+    named = re.findall(r"(?: -t|push|FROM|image:) (?:\S+/)?(liferaft\S*)", text)
 
-    assert 1 == len(set(re.findall(r"(?: -t|FROM|image:) (liferaft\S*)", text)))
+    assert {f"liferaft:{tag}"} == set(named)
 
 
 @pytest.mark.parametrize("folder", ["/certs/", "/cluster/", "/deploy/cluster/"])

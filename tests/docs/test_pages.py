@@ -144,3 +144,15 @@ def test_the_program_for_stalls_selects_100_seeds() -> None:
 
         assert 0 == vars(run)["PROGRESS_FETCH_BYTES"]
     assert 100 == simulate.call_count
+
+
+def test_the_steps_for_kubernetes_are_valid_and_name_what_exists() -> None:
+    """Running them needs a Kubernetes cluster. docs/reference/platforms.md says what ran."""
+    blocks = blocks_of(PAGES["docs/guides/operations/docker-and-kubernetes.md"])
+    steps = "".join(block.text for block in blocks if block.language == "sh")
+    manifests = "".join(each.read_text() for each in ROOT.glob("deploy/kubernetes/*.yaml"))
+
+    subprocess.run(["bash", "-n"], input=steps, text=True, check=True)
+    # For kubectl, deploy/NAME is a Deployment.
+    for name in re.findall(r" deploy/(\S+)", steps):
+        assert (ROOT / "deploy" / name).exists() or f"\n  name: {name}\n" in manifests
