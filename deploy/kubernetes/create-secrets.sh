@@ -35,6 +35,9 @@ done
 mkdir -p "$folder"
 grep -qsxF '*.key' "$folder/.gitignore" || printf '\n*.key\n' >> "$folder/.gitignore"
 echo "$namespace" > "$folder/namespace"
+if [ -e "$folder/authority.key" ] && [ ! -e "$folder/authority.crt" ]; then
+    fail "$folder has authority.key without authority.crt. If an interrupted run has left that key, delete it, and repeat this command."
+fi
 [ -e "$folder/authority.crt" ] || liferaft certs authority "$folder" --name liferaft
 
 issue() {
