@@ -51,13 +51,17 @@ def test_ended_connections_of_a_node_are_freed_without_the_collector(tmp_path: P
         probe = cluster.client().connect(Probe)
         stack.callback(liferaft.close, probe)
         probe.switch_collector_off()
+        # Keep the leader. What an election interrupts is rare, and may wait for the collector.
+        leader = cluster.wait_for(lambda status: status.leader is not None).leader
+        killed = "n2" if leader == "n3" else "n3"
+        running = [node for node in ("n1", "n2", "n3") if node != killed]
 
         command = [sys.executable, "-c", KILLED_CLIENT, cluster.config("client")]
         subprocess.run(command, check=True, timeout=DEADLINE)
-        cluster.kill("n3")  # The others try to reach it, and their questions fail.
-        status = cluster.wait_for(lambda status: status.leader in {"n1", "n2"})
+        cluster.kill(killed)  # The others try to reach it, and their questions fail.
+        status = cluster.wait_for(lambda status: status.leader in running)
         before = max(each.applied_index for each in status.nodes.values())
-        for node in ("n1", "n2"):
+        for node in running:
             visit(cluster, node)
 
         def has_compared(status: liferaft.ClusterStatus) -> bool:
@@ -66,7 +70,7 @@ def test_ended_connections_of_a_node_are_freed_without_the_collector(tmp_path: P
 
         cluster.wait_for(has_compared)
 
-        for node in ("n1", "n2"):
+        for node in running:
             creator = cluster.client().stub_creator(Probe, reads="stale")
             reader = creator.connect(f"{cluster.host(node)}:7400")
             stack.callback(liferaft.close, reader)

@@ -22,7 +22,7 @@ from liferaft.cluster.engine.snapshots import (
 )
 from liferaft.cluster.peers import PeerConnections
 from liferaft.cluster.status.events import EventLog
-from liferaft.errors import DiskFailed, LiferaftError
+from liferaft.errors import ChangeRefused, DiskFailed, LiferaftError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.events import Received
@@ -40,6 +40,7 @@ from liferaft.storage.snapshots.store import SnapshotStore
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster, lone_keeper
+from tests.garbage import collector_off, garbage
 from tools.memory_network import MemoryNetwork
 
 DISK_SECONDS = 1.0
@@ -322,3 +323,16 @@ async def test_a_timer_that_fires_early_is_not_set_in_a_busy_loop() -> None:
             world.driver._time_passed()
 
     assert now + TIMER_RESOLUTION == loop.call_at.call_args.args[0]
+
+
+@pytest.mark.looptime
+async def test_a_refused_change_or_transfer_is_freed_without_the_collector() -> None:
+    async with driven("a", "b", "c") as world:
+        with collector_off():
+            with pytest.raises(ChangeRefused):
+                await world.driver.change(Configuration(voters=("a", "b")))
+            with pytest.raises(ChangeRefused):
+                await world.driver.transfer("b")
+            await asyncio.sleep(0)  # The loop holds the last future until this task waits again.
+
+            assert [] == garbage()
