@@ -96,7 +96,7 @@ def _sources_in(file: Path) -> dict[str, str]:
     text = file.read_text(encoding="utf-8")
     lines = text.split("\n")
     sources = {}
-    for name, function in _functions(ast.parse(text)).items():
+    for name, function in functions_in(ast.parse(text)).items():
         classes = [f"{' ' * depth}class {each}:" for depth, each in enumerate(name.split(".")[:-1])]
         start = min(node.lineno for node in (function, *function.decorator_list)) - 1
         padding = [""] * (start - len(classes))
@@ -104,11 +104,12 @@ def _sources_in(file: Path) -> dict[str, str]:
     return sources
 
 
-def _functions(scope: ast.Module | ast.ClassDef, prefix: str = "") -> dict[str, Function]:
+def functions_in(scope: ast.Module | ast.ClassDef, prefix: str = "") -> dict[str, Function]:
+    """Return the functions and methods by their qualified names."""
     functions: dict[str, Function] = {}
     for node in scope.body:
         if isinstance(node, ast.ClassDef):
-            functions |= _functions(node, f"{prefix}{node.name}.")
+            functions |= functions_in(node, f"{prefix}{node.name}.")
         elif isinstance(node, Function):
             functions[prefix + node.name] = node
     return functions
@@ -139,16 +140,16 @@ def applied(mutant: Mutant, source: Path = SOURCE) -> Iterator[None]:
         for name in {edit.function for edit in mutant.edits}:
             file, qualified = find(name, source)
             tree = ast.parse(_sources_in(file)[qualified])
-            definition = _functions(tree)[qualified]
+            definition = functions_in(tree)[qualified]
             for edit in mutant.edits:
                 if edit.function == name:
                     _replace(definition, edit)
             wrapper = ast.parse(_REPORT_ERRORS).body[0]
             assert isinstance(wrapper, ast.Try)
             wrapper.body, definition.body = definition.body, [wrapper]
-            function = _imported(file.relative_to(source.parent), qualified)
+            function = imported(file.relative_to(source.parent), qualified)
             patch.setitem(function.__globals__, "_errors_of_mutants", errors)
-            patch.setattr(function, "__code__", _code_of(compile(tree, file, "exec"), qualified))
+            patch.setattr(function, "__code__", code_of(compile(tree, file, "exec"), qualified))
         try:
             yield
         finally:
@@ -175,7 +176,8 @@ def _replace(function: Function, edit: Edit) -> None:
         raise InvalidMutant(f"{edit.function} must contain `{edit.old}` once, not {count} times")
 
 
-def _imported(file: Path, qualified: str) -> FunctionType:
+def imported(file: Path, qualified: str) -> FunctionType:
+    """Import a function. `file` is relative to the folder that contains its package."""
     module = ".".join(file.with_suffix("").parts).removesuffix(".__init__")
     found: Any = importlib.import_module(module)
     for name in qualified.split("."):
@@ -185,7 +187,8 @@ def _imported(file: Path, qualified: str) -> FunctionType:
     return function
 
 
-def _code_of(code: CodeType, qualified: str) -> CodeType:
+def code_of(code: CodeType, qualified: str) -> CodeType:
+    """Return the code of a function from that of its module."""
     for name in qualified.split("."):
         inner = [each for each in code.co_consts if isinstance(each, CodeType)]
         code = [each for each in inner if each.co_name == name][-1]
