@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from liferaft.raft.types import TermRun
 from liferaft.storage.wal.index import Place, Places, Segments, Terms
 from liferaft.storage.wal.records import SegmentHeader
@@ -43,6 +45,29 @@ def test_can_append_refuses_gaps_and_lower_terms() -> None:
     assert not terms.can_append(first=8, term=3)
     assert not terms.can_append(first=7, term=2)
     assert not terms.can_append(first=4, term=3)
+
+
+@pytest.mark.parametrize(
+    ("first", "prior_term", "runs"),
+    [
+        (1, 0, (TermRun(1, 1), TermRun(2, 3), TermRun(7, 5))),
+        (2, 1, (TermRun(1, 2), TermRun(2, 3), TermRun(7, 5))),
+        (3, 1, (TermRun(2, 3), TermRun(7, 5))),
+        (6, 7, (TermRun(7, 6),)),
+        (7, 7, ()),
+    ],
+)
+def test_compaction_keeps_the_terms_of_the_remaining_entries(
+    first: int, prior_term: int, runs: tuple[TermRun, ...]
+) -> None:
+    terms = Terms(first=1, prior_term=0)
+    terms.append(term=1, first=1, last=2)
+    terms.append(term=2, first=3, last=4)
+    terms.append(term=7, first=5, last=6)
+    terms.drop_before(first)
+
+    assert prior_term == terms.prior_term
+    assert runs == terms.runs
 
 
 def test_places_follow_appends_and_replacements() -> None:

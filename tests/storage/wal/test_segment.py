@@ -1,15 +1,19 @@
 """Segments as files, and a log on the real disk."""
 
+import errno
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from liferaft.raft.types import HardState
 from liferaft.storage.directory import Identity, open_directory, segment_numbers, segment_path
-from liferaft.storage.disk import SystemDisk
+from liferaft.storage.disk import SystemDisk, SystemFile
+from liferaft.storage.wal.records import SegmentHeader
 from liferaft.storage.wal.recovery import TornTail
+from liferaft.storage.wal.segment import create_segment
 from tests.storage.logs import make_entries, open_log, read_log
 
 FIRST = HardState(1, "n1")
@@ -72,6 +76,22 @@ async def test_a_segment_is_preallocated_and_cut_when_it_is_finished(
         assert size <= reserved
     assert TornTail(path, end, 4, 1) == recovered.torn
     assert end == sizes(path)[0]
+
+
+async def test_a_segment_that_does_not_fit_on_the_disk_leaves_no_open_file(
+    disk: SystemDisk, tmp_path: Path
+) -> None:
+    """The log retries until there is space, so a leak would use up the process's descriptors."""
+    header = SegmentHeader(number=1, first=1, prior_term=0, previous_end=0, previous_crc=0)
+    descriptors = len(os.listdir("/dev/fd"))  # noqa: PTH208 - names are enough
+    with (
+        mock.patch.object(SystemFile, "allocate", side_effect=OSError(errno.ENOSPC, "No space")),
+        pytest.raises(OSError, match="No space"),
+    ):
+        create_segment(disk, str(tmp_path), header, 1000)
+
+    # The garbage collector may close a file of an earlier test meanwhile.
+    assert len(os.listdir("/dev/fd")) <= descriptors  # noqa: PTH208
 
 
 def sizes(path: str) -> tuple[int, int]:
