@@ -574,6 +574,21 @@ def test_a_removed_node_receives_heartbeats_until_it_knows_of_the_commit() -> No
     assert cluster.nodes["d"].is_removed
 
 
+def test_a_heartbeat_from_before_the_commit_does_not_count_as_notice_of_a_removal() -> None:
+    """The removed node has its entry and has answered the latest round, but needs another one."""
+    cluster = lead()
+    cluster.change("a", Configuration(voters=("a", "b")))
+    cluster.settle()
+    assert 3 == cluster["a"].commit_index
+    assert not cluster.nodes["c"].is_removed
+
+    cluster.step("a", TimePassed())  # No heartbeat is due yet.
+    cluster.heartbeat("a")
+    cluster.settle()
+
+    assert cluster.nodes["c"].is_removed
+
+
 def test_a_learner_ignores_timeout_now() -> None:
     cluster = Cluster(3, learners=["l"])
     cluster.elect("a")
