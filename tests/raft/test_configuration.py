@@ -70,6 +70,15 @@ def test_replaced_configurations_are_discarded() -> None:
         held.at(5)
 
 
+@pytest.mark.parametrize("index", [6, 7])
+def test_a_configuration_must_follow_the_latest_one_in_the_log(index: int) -> None:
+    held = ConfigurationLog(Configuration(voters=("a",)), 0, [entry(7, "a", "b")])
+
+    with pytest.raises(InvariantViolated, match=f"at {index} follows the one at 7"):
+        held.append([entry(index, "c")])
+    assert ("a", "b") == held.latest.voters
+
+
 def test_invalid_data_is_no_configuration() -> None:
     with pytest.raises(ConfigurationError, match="contains an invalid configuration"):
         decoded(b"\xff")

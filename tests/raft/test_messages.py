@@ -79,6 +79,9 @@ def test_every_message_is_valid_after_encoding_and_decoding(message: Message) ->
         msgspec.structs.replace(APPEND, source=""),
         msgspec.structs.replace(APPEND, term=NUMBER_MAX + 1),
         msgspec.structs.replace(APPEND, prev_log_index=NUMBER_MAX + 1, entries=()),
+        msgspec.structs.replace(
+            APPEND, prev_log_index=NUMBER_MAX, entries=entries_of([3], first=NUMBER_MAX + 1)
+        ),
         msgspec.structs.replace(APPEND, leader_commit=NUMBER_MAX + 1),
         msgspec.structs.replace(APPEND, entries=(Entry(3, 5, KIND_MAX + 1, b""),)),
         msgspec.structs.replace(APPEND, entries=(Entry(3, 5, -1, b""),)),
@@ -98,6 +101,7 @@ def test_every_message_is_valid_after_encoding_and_decoding(message: Message) ->
         ),
         msgspec.structs.replace(OFFER, snapshot=Snapshot(4, 2, Configuration(voters=()))),
         msgspec.structs.replace(OFFER, snapshot=msgspec.structs.replace(SNAPSHOT, index=0)),
+        msgspec.structs.replace(OFFER, snapshot=msgspec.structs.replace(SNAPSHOT, term=0)),
         msgspec.structs.replace(OFFER, snapshot=msgspec.structs.replace(SNAPSHOT, term=4)),
         msgspec.structs.replace(OFFER, snapshot=msgspec.structs.replace(SNAPSHOT, size_bytes=-1)),
         msgspec.structs.replace(OFFER, round=-1),
