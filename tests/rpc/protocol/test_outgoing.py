@@ -84,6 +84,16 @@ def test_after_a_new_connection_unanswered_calls_are_sent_again_in_order() -> No
     assert [] == client.outcomes()
 
 
+def test_a_callback_that_waited_for_its_connection_is_resent_if_it_is_lost() -> None:
+    client = ManualClient()
+    client.call()
+    client.protocol.attached(client.now)
+    [lost] = client.sent()
+
+    assert isinstance(lost, wire.Call)
+    assert lost in [frame for _, frame in client.pass_time(60.0)]
+
+
 def test_the_second_binding_says_that_it_is_resumed() -> None:
     client = ManualClient()
     client.bind()
