@@ -11,6 +11,7 @@ from liferaft.errors import ProtocolError
 from liferaft.rpc.protocol import stream_delivery
 from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN, LARGE_BYTES_PER_SECOND
 from liferaft.rpc.protocol.stream_delivery import (
+    CHUNK_BYTES,
     RESEND_FIRST,
     WINDOW,
     WINDOW_FIRST,
@@ -95,6 +96,54 @@ def test_items_arrive_complete_and_in_order_despite_network_faults(
             arrived.append(bytes(receiver.pop()))
 
     assert [bytes(item) for item in items] == arrived
+
+
+def test_an_offered_item_is_due_at_once() -> None:
+    sender = Sender()
+    assert sender.due() is None
+    sender.offer(raw(10))
+
+    assert 0.0 == sender.due()
+
+
+def test_the_end_of_a_stream_is_due_at_once() -> None:
+    sender = Sender()
+    sender.end()
+
+    assert 0.0 == sender.due()
+
+
+def test_small_items_share_a_chunk() -> None:
+    sender = Sender()
+    items = [raw(10, mark) for mark in range(3)]
+    for item in items:
+        sender.offer(item)
+
+    assert [items] == [chunk.items for chunk in sender.chunks(1, CHANNEL, 0.0)]
+
+
+@pytest.mark.parametrize("order", [(0, 1, 2), (2, 0, 1), (0, 2, 1), (2, 1, 0)], ids=str)
+def test_a_stream_ends_only_after_its_last_items_in_any_order_of_arrival(
+    order: tuple[int, ...],
+) -> None:
+    """The writer ends the stream while three chunks are unsent. Chunk 2 carries the end."""
+    sender = Sender()
+    receiver = Receiver()
+    sender.take_credit(receiver.credit(1, CHANNEL))
+    items = [raw(CHUNK_BYTES, mark) for mark in range(3)]
+    for item in items:
+        sender.offer(item)
+    sender.end()
+    chunks = list(sender.chunks(1, CHANNEL, 0.0))
+    arrived = []
+    for position in order:
+        assert not receiver.is_at_end
+        receiver.take_chunk(chunks[position])
+        while receiver.is_ready:
+            arrived.append(receiver.pop())
+
+    assert items == arrived
+    assert receiver.is_at_end
 
 
 def test_a_reader_that_does_not_read_blocks_the_writer() -> None:
