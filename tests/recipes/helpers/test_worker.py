@@ -172,7 +172,7 @@ def test_sigterm_ends_a_schedule_after_its_run_and_the_default_handler_returns(
 
 
 WORKER = """
-import logging, multiprocessing, os, subprocess, sys, time
+import logging, multiprocessing, os, select, subprocess, sys, time
 from liferaft.recipes import Jobs
 
 def handle(task):
@@ -182,7 +182,9 @@ def handle(task):
         time.sleep(600)
     elif task.value == "waits":
         print("waiting", flush=True)
-        input()
+        # Python handles a signal that comes just before a wait only after it, so wait in steps.
+        while not select.select([sys.stdin], [], [], 0.05)[0]:
+            pass
     elif task.value == "forks":
         with multiprocessing.get_context("fork").Pool(1) as pool:
             pool.apply_async(time.sleep, [600])
