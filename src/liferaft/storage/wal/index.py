@@ -100,7 +100,7 @@ class Terms:
             self._runs.pop(0)
         if first > self.last:
             self._runs.clear()
-        elif self._runs and self._runs[0].first < first:
+        elif self._runs:
             self._runs[0] = TermRun(self._runs[0].term, first)
         self.first = first
 
