@@ -272,10 +272,6 @@ class RpcProtocol:
         request = _Request(session, call, data, deadline, self)
         dispatcher = self.bound.get(call.object) or self._owner_of(call.object)
         in_flight = self.in_flight
-        if call.number in in_flight or len(in_flight) >= self._in_flight_max:
-            # Start the collected calls first. One may be a copy of this call that will be refused,
-            # and those that have a stored reply must not count toward the limit.
-            self._flush_batches()
         refusal = self.refusals.answer_to(call.number, data)
         if refusal is not None:
             self.send(refusal)
