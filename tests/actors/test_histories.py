@@ -704,6 +704,19 @@ def test_a_deletion_takes_slices_and_spares_the_pages_of_a_new_actor(bench: Benc
     assert 0 == bench.store.disk_quota().used_bytes == bench.store.quota().used_bytes
 
 
+def test_the_pages_of_many_deleted_actors_are_freed_without_further_commands(bench: Bench) -> None:
+    worker = Hand(bench)
+    for number in range(100):
+        worker.run(str(number), effects=pages(1, 1))
+    worker.die()
+    bench.store.delete_class("A")
+
+    for _ in range(10):
+        bench.clock.advance(0.01)
+
+    assert 0 == bench.store.disk_quota().used_bytes
+
+
 def test_the_store_never_replaces_a_page(bench: Bench) -> None:
     worker = Hand(bench)
     worker.run(effects=pages(1, 1, 5))

@@ -8,6 +8,7 @@ import pytest
 
 from liferaft import BadInput, LimitReached, NotYet
 from liferaft.actors.mail import (
+    Declined,
     Done,
     Failed,
     GivenBack,
@@ -305,6 +306,20 @@ def test_no_failed_message_revives_a_deleted_actor(bench: Bench) -> None:
     bench.clock.advance(3)
 
     assert ([], 0) == (worker.turns(), bench.store.quota().used_bytes)
+
+
+def test_a_deletion_in_progress_spares_the_failed_mail_of_a_new_actor(bench: Bench) -> None:
+    worker = Hand(bench)
+    for _ in range(600):
+        worker.run(outcome=Failed)
+    bench.store.delete("A/a")
+    bench.submit(mail(kind="message", method="new"))
+    worker.commit(report(worker.turn(), Declined))
+    assert bench.figures.retrying, "the deletion is in progress"
+
+    bench.store.remove_dead("A", 0, None, is_retried=True)
+
+    assert ["new"] == methods(worker.turn())
 
 
 def test_an_idempotency_key_outlives_its_actor_for_a_day(bench: Bench) -> None:

@@ -182,6 +182,24 @@ def test_beside_a_last_attempt_a_worker_runs_only_queries(bench: Bench) -> None:
     assert ["command"] == methods(worker.turn())
 
 
+def test_a_worker_gets_no_second_last_attempt_however_long_the_first_takes(bench: Bench) -> None:
+    """If two die together, the store cannot blame either, and both go on killing workers."""
+    bench.submit(mail("a", "message"), mail("b", "message"))
+    for _ in range(4):
+        Hand(bench, slots=1)
+        Hand(bench, slots=1)
+        bench.workers.clear()  # Both lose their leases.
+        bench.advance(5.1)
+    worker = Hand(bench)
+    first = worker.turn()
+
+    bench.advance(60)
+    assert [] == worker.turns()
+
+    worker.commit(report(first))
+    assert [5] == [each.attempt for each in worker.turn().mails]
+
+
 def test_a_last_attempt_waits_until_a_worker_has_no_command(bench: Bench) -> None:
     dying, worker = crash_four_times(bench), Hand(bench)
     bench.submit(mail("running"))

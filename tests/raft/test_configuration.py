@@ -1,10 +1,12 @@
 """Configurations and the log of configurations."""
 
 import pytest
+from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.raft.configuration import (
     ConfigurationLog,
+    after_joint,
     checked,
     decoded,
     encoded,
@@ -42,6 +44,16 @@ def test_invalid_configurations_are_rejected(configuration: Configuration, compl
 
 def test_a_joint_configuration_with_learners_is_accepted() -> None:
     assert checked(JOINT) == JOINT
+
+
+def test_the_members_that_remain_after_a_change_keep_their_addresses_and_disks() -> None:
+    addresses = (("a", "one:7400"), ("b", "two:7400"))
+    disks = (("a", "first"), ("b", "second"))
+
+    final = after_joint(replace(JOINT, addresses=addresses, disks=disks))
+
+    assert (("b", "two:7400"),) == final.addresses
+    assert (("b", "second"),) == final.disks
 
 
 def entry(index: int, *voters: str) -> Entry:

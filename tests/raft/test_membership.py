@@ -329,6 +329,19 @@ def test_a_follower_forwards_the_request_of_a_removed_node_to_the_leader() -> No
     assert ("leader", 2) == (cluster["d"].role, cluster["d"].current_term)
 
 
+def test_a_follower_without_a_leader_only_answers_a_removed_node() -> None:
+    cluster = lead()
+    cluster.change("a", Configuration(voters=("a", "b")))
+    beat(cluster, 3, cut=["c"])
+    cluster.crash("b")
+    cluster.restart("b")
+    (request,) = (each for each in sent(cluster.time_out("c")) if each.target == "b")
+
+    effects = cluster.step("b", Received(request))
+
+    assert {"c"} == {each.target for each in sent(effects)}
+
+
 def test_a_removed_learner_that_was_unreachable_learns_of_its_removal() -> None:
     """A learner starts no election, but requests pre-votes for this purpose."""
     cluster = lead()

@@ -40,6 +40,15 @@ def test_entries_that_do_not_fit_into_a_slice_wait_for_the_next() -> None:
     assert 1 == len(machine.applying.waiting)
 
 
+def test_entries_that_a_halt_discards_no_longer_take_room() -> None:
+    """Otherwise the driver would give a resumed node no further entries."""
+    machine = Machine(impossible=2)
+    machine.applying.take(entries(1, 5))
+    machine.applying.run_slice()
+
+    assert 0 == machine.applying.waiting_bytes
+
+
 def test_later_entries_wait_for_earlier_ones() -> None:
     machine = Machine()
     machine.applying.take(entries(1, 3))

@@ -14,6 +14,8 @@ import pytest
 
 from liferaft.cluster.engine.apply_queue import SLICE
 from liferaft.cluster.engine.driver import TIMER_RESOLUTION, Driver
+from liferaft.cluster.engine.executor import EntryUnfinished
+from liferaft.cluster.engine.pending import Barrier
 from liferaft.cluster.engine.snapshots import (
     SNAPSHOT_OBJECT,
     SnapshotPolicy,
@@ -22,7 +24,8 @@ from liferaft.cluster.engine.snapshots import (
 )
 from liferaft.cluster.peers import PeerConnections
 from liferaft.cluster.status.events import EventLog
-from liferaft.errors import ChangeRefused, DiskFailed, LiferaftError
+from liferaft.cluster.status.observer import DriverCycle, Observer
+from liferaft.errors import ChangeRefused, DiskFailed, LiferaftError, NoLeader
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.events import Received
@@ -103,6 +106,7 @@ async def driven(
     work_clock: Callable[[], float] = lambda: 0.0,
     disk_seconds: float = DISK_SECONDS,
     make_disk: type[FaultyDisk] = FaultyDisk,
+    observers: tuple[Observer, ...] = (),
 ) -> AsyncIterator[World]:
     disk = make_disk(Random(1), latency=lambda: disk_seconds)
     world = World(machine or Machine(), disk)
@@ -140,6 +144,7 @@ async def driven(
         on_failure=world.failures.append,
         event_log=event_log,
         work_clock=work_clock,
+        observers=observers,
     )
     world.driver.start()
     yield world
@@ -301,6 +306,52 @@ async def test_only_the_first_stall_of_a_disk_blocks_the_event_loop() -> None:
 
     assert [2.0] == [seconds for seconds in disk.blocked if seconds > 0.0001]
     assert len(durations) == len(world.delivered)
+
+
+@pytest.mark.looptime
+async def test_a_stopping_driver_rejects_the_commands_and_reads_that_it_has_queued() -> None:
+    client = Client()
+    read = Barrier(lambda _: NoLeader("ask another node"))
+    async with driven("a", "b", "c") as world:
+        await become_leader(world)
+        world.driver.propose(b"x", client)
+        world.driver.read(read)
+
+    assert [("rejected", None)] == client.learned
+    with pytest.raises(NoLeader):
+        await asyncio.wait_for(read.wait(), 1)
+
+
+@pytest.mark.looptime
+async def test_a_pause_lets_the_begun_entry_finish() -> None:
+    """A snapshot waits for the end of that entry, and may be what ends the pause."""
+
+    class Pausing(Machine):
+        def apply(self, entry: Entry, until: float, /) -> list[bytes]:
+            if not self.applied:
+                self.applied.append(b"first step")
+                world.driver.pause_applying(True)
+                raise EntryUnfinished
+            return super().apply(entry, until)
+
+    ticks = itertools.count(step=2 * SLICE)
+    async with driven("a", "b", "c", machine=Pausing(), work_clock=lambda: next(ticks)) as world:
+        world.driver.post(Received(append(b"x", b"y")))
+        await asyncio.sleep(DISK_SECONDS)
+
+    assert [b"first step", b"x"] == world.machine.applied
+
+
+@pytest.mark.looptime
+async def test_observers_learn_of_each_accepted_command_once() -> None:
+    seen: list[object] = []
+    async with driven("a", "b", "c", observers=(seen.append,)) as world:
+        await become_leader(world)
+        for data in (b"x", b"y"):
+            world.driver.propose(data, Client())
+            await asyncio.sleep(DISK_SECONDS)
+
+    assert 2 == sum(sum(each.command_counts) for each in seen if isinstance(each, DriverCycle))
 
 
 async def test_a_failed_driver_rejects_each_command_of_a_batch() -> None:
