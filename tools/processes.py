@@ -1,4 +1,4 @@
-"""The memory, CPU time, children and state of other processes, from Linux's /proc."""
+"""The memory, CPU time, traffic, children and state of other processes, from Linux's /proc."""
 
 import contextlib
 import os
@@ -29,6 +29,11 @@ def written_bytes(pid: int) -> int:
     """Return the bytes that a process and its ended children have written to files and sockets."""
     # `write_bytes` counts a whole folio of the page cache, up to 2 MiB, for each small write.
     return _counter(pid, "io", "wchar")
+
+
+def loopback_bytes() -> int:
+    """Return the bytes that all processes have sent on the loopback interface, with headers."""
+    return int(Path("/proc/net/dev").read_text().partition(" lo:")[2].split()[0])
 
 
 def _counter(pid: int, file: str, name: str) -> int:

@@ -77,14 +77,14 @@ def compare(
     ----------
     sections
         Any of first-call, python-clients, connections, writes, reads, long-run, store-size, locks,
-        etcd-api, failover, stability, upgrade, rpc, actors, actor-queries, actor-workers,
+        etcd-api, failover, idle, stability, upgrade, rpc, actors, actor-queries, actor-workers,
         actor-ceiling, actor-size and large-state, or a pattern such as `'actor*'`. The default is
         all of them.
     rounds
         Number of times that each system is measured.
     seconds
         Duration of one measurement. The section rpc uses a quarter of it, python-clients twice as
-        much, actor-ceiling 4 times, stability 8 times, and long-run 600 times.
+        much, actor-ceiling 4 times, stability 8 times, idle 60 times, and long-run 600 times.
     in_flight
         Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
         the section's own; can be repeated.

@@ -59,8 +59,8 @@ These figures help you to decide whether liferaft is fast enough. All nodes and 
 adds its round trips to each call. A node executes all commands on one core: for more throughput,
 use [several clusters](../guides/replicated/throughput-and-scaling-out.md#several-clusters).
 
-A figure is the median of several rounds, except for counts, sizes and the long run. The last
-column compares liferaft with the system that it names, or with the best other one in the row.
+A figure is the median of several rounds, except for counts, sizes, idle costs and the long run. The
+last column compares liferaft with the system that it names, or with the best other one in the row.
 [Measurements](../{MEASUREMENTS}) has the spread, the exact setup, and more cases."""
 
 _MEASUREMENTS_INTRODUCTION: Final = f"""\

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from tools.bench.actors.calls import LOADS
 from tools.bench.actors.large_state import BACKUP, FIGURE, FOLLOWER, MEMORY, RESTART, SIZE, SNAPSHOT
 from tools.bench.long_run import WHOLE_RUN
+from tools.bench.replication import IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC
 from tools.bench.samples import COUNT
 from tools.bench.stability import CONDITIONS, WRITES_PER_SECOND
 
@@ -93,6 +94,12 @@ TOPICS: Final = (
         ),
         {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
         rivals=1,
+    ),
+    Topic(
+        "An idle cluster",
+        "Three new nodes with default settings get no calls, and have neither TLS nor workers.",
+        tuple(Row(case, "idle", case, "cost") for case in (IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC)),
+        {"etcd": ("etcd",)},
     ),
     Topic(
         "Pauses and network delay",

@@ -1,11 +1,11 @@
-"""The benchmarks with killed, frozen and distant nodes count elections and failed writes."""
+"""The benchmarks with idle, killed, frozen and distant nodes measure each row of the summary."""
 
 import asyncio
 from unittest import mock
 
 import pytest
 
-from tools.bench.replication import failover
+from tools.bench.replication import IDLE_TRAFFIC, failover, idle
 from tools.bench.samples import Options, Sample
 from tools.bench.stability import stability, writing
 from tools.bench.stores.relay import forward
@@ -25,6 +25,15 @@ async def test_failover_is_measured_for_a_killed_and_a_frozen_leader() -> None:
     options = Options(without=("pysyncobj",), rounds=1, seconds=0.1)
 
     check_summary_rows("failover", [each async for each in failover(options)])
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_costs_of_an_idle_cluster_include_its_heartbeats() -> None:
+    samples = [each async for each in idle(Options(seconds=0.02))]
+
+    check_summary_rows("idle", samples)
+    assert min(each.figures["cost"] for each in samples if each.case == IDLE_TRAFFIC) > 0
 
 
 @pytest.mark.slow

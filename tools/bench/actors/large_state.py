@@ -26,7 +26,13 @@ from tools.documents.cluster import (
     wait_until,
 )
 from tools.documents.load import Documents
-from tools.processes import children_of, cpu_seconds, highest_memory_bytes, written_bytes
+from tools.processes import (
+    children_of,
+    cpu_seconds,
+    highest_memory_bytes,
+    loopback_bytes,
+    written_bytes,
+)
 
 FIGURE: Final = "value"
 
@@ -120,9 +126,9 @@ class _Run:
         node = await self._follower()
         await self._cluster.kill(node)
         await self._documents.edit(self._actors, self._documents.sample(4_000))
-        before = _loopback_bytes()
+        before = loopback_bytes()
         await self._start(node)
-        return _loopback_bytes() - before
+        return loopback_bytes() - before
 
     async def _snapshot_bytes(self) -> int:
         await self._documents.edit(self._actors, self._documents.sample(100))
@@ -202,7 +208,3 @@ def _drop_from_cache(file: Path) -> None:
 
 def _cpu_of_children() -> float:
     return cpu_seconds(os.getpid()) - time.process_time()
-
-
-def _loopback_bytes() -> int:
-    return int(Path("/proc/net/dev").read_text().partition(" lo:")[2].split()[0])
