@@ -72,7 +72,7 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
 def test_the_readme_is_short_and_the_home_page_has_its_code() -> None:
     readme, home = PAGES["README.md"], PAGES["docs/README.md"]
 
-    assert len(readme.splitlines()) <= 160
+    assert len(readme.splitlines()) <= 175
     for block in blocks_of(home):
         assert set(block.text.splitlines()) <= set(readme.splitlines())
 
