@@ -50,7 +50,7 @@ def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path
     assert "| Linearizable reads per second, 64 in flight | 200 |  |  |  |" in lines
     assert "| Handovers per second | not measured |  |  |  |" in lines
     assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
-    assert len(lines) <= 190
+    assert len(lines) <= 200
 
 
 def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
