@@ -48,11 +48,20 @@ def _sections(command: str, app: App, heading: str) -> Iterator[str]:
         return
     yield (inspect.getdoc(app.default_command) or "").partition("\n\nParameters\n")[0]
     arguments = arguments_of(app)
-    own = [each for each in arguments if not is_shared(each)]
-    if own:
+    if own := [each for each in arguments if not (is_shared(each) or _is_json_lines(each))]:
         yield _table(own)
-    if len(own) < len(arguments):
-        yield "The command also takes the [connection options](#connection-options)."
+    common = []
+    if any(map(_is_json_lines, arguments)):
+        common.append("[`--json`](#command-line)")
+    if any(map(is_shared, arguments)):
+        common.append("the [connection options](#connection-options)")
+    if common:
+        yield f"It {'also takes' if own else 'takes'} {' and '.join(common)}."
+
+
+def _is_json_lines(argument: Argument) -> bool:
+    """Return whether this is the usual `--json`, which the beginning of the page explains."""
+    return argument.parameter.help == "Print JSON, one value on each line."
 
 
 def arguments_of(app: App) -> list[Argument]:
