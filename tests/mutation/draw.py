@@ -1,6 +1,7 @@
 """Draws random mutants of modules, runs tests with each, and lists those that survive.
 
-Other options go to pytest. Mutants exist only in memory: processes that a test starts lack them.
+Other options go to pytest. The tests run one at a time, and must not depend on each other. A mutant
+is applied in memory after the imports, so these and the processes that a test starts lack it.
 """
 
 import argparse
@@ -189,7 +190,7 @@ def main() -> int:
     drawn = Random(options.seed).sample(possible, min(options.count, len(possible)))
     print(f"{len(drawn)} of {len(possible)} possible mutants", flush=True)
     with tempfile.TemporaryDirectory() as scratch:
-        arguments = ["-qq", "--tb=line", f"--basetemp={scratch}", *options.tests, *others]
+        arguments = ["-qq", "--tb=line", f"--basetemp={scratch}", *options.tests, *others, "-n0"]
         return pytest.main(arguments, [Runner(drawn, options.package, options.seconds)])
 
 

@@ -11,7 +11,7 @@ import inspect
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
@@ -182,7 +182,11 @@ def imported(file: Path, qualified: str) -> FunctionType:
     found: Any = importlib.import_module(module)
     for name in qualified.split("."):
         found = vars(found)[name]
-    function = inspect.unwrap(getattr(found, "fget", found))  # a property has `fget`
+    if isinstance(found, property):
+        found = found.fset or found.fget  # `functions_in` has the last definition of a name.
+    elif isinstance(found, cached_property):
+        found = found.func
+    function = inspect.unwrap(found)
     assert isinstance(function, FunctionType)
     return function
 

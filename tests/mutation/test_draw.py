@@ -37,7 +37,7 @@ def draw(folder: Path, test: str) -> subprocess.CompletedProcess[str]:
     (folder / "house").mkdir()
     (folder / "house" / "lift.py").write_text(LIFT, encoding="utf-8")
     (folder / "test_lift.py").write_text(test, encoding="utf-8")
-    options = ["lift.py", f"--package={folder / 'house'}", f"--tests={folder}"]
+    options = ["lift.py", f"--package={folder / 'house'}", f"--tests={folder}", "-n2"]
     command = [sys.executable, "-m", "tests.mutation.draw", *options]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 

@@ -30,6 +30,22 @@ class Door:
             return False
         return True
 '''
+PROPERTIES = """
+import functools
+
+class Door:
+    @property
+    def key(self):
+        return self._key
+
+    @key.setter
+    def key(self, key):
+        self._key = key
+
+    @functools.cached_property
+    def size(self):
+        return 1
+"""
 ANY_KEY = Edit("Door.opens", 'key != "right"', "False")
 
 
@@ -61,6 +77,17 @@ def test_comments_formatting_and_the_module_of_a_function_do_not_matter(
     with applied(Mutant("accept_any_key", edit), house):
         assert door.opens("wrong")
     assert not door.opens("wrong")
+
+
+def test_a_setter_and_a_cached_property_can_be_edited(house: Path) -> None:
+    door = door_in(house, "door", PROPERTIES)
+
+    with applied(
+        Mutant("", Edit("Door.key", "key", "'wrong'"), Edit("Door.size", "1", "2")), house
+    ):
+        door.key = "right"
+        assert "wrong" == door.key
+        assert 2 == door.size
 
 
 def test_an_ambiguous_function_needs_a_prefix(house: Path) -> None:
