@@ -81,10 +81,9 @@ def test_comments_formatting_and_the_module_of_a_function_do_not_matter(
 
 def test_a_setter_and_a_cached_property_can_be_edited(house: Path) -> None:
     door = door_in(house, "door", PROPERTIES)
+    setter = Edit("Door.key", "self._key = key", "self._key = 'wrong'")
 
-    with applied(
-        Mutant("", Edit("Door.key", "key", "'wrong'"), Edit("Door.size", "1", "2")), house
-    ):
+    with applied(Mutant("", setter, Edit("Door.size", "1", "2")), house):
         door.key = "right"
         assert "wrong" == door.key
         assert 2 == door.size
