@@ -59,7 +59,6 @@ class Load:
         self._http.close()
 
     def visit(self, key: str) -> None:
-        # Only a query: a command would add a replicated session, whose memory could hide a leak.
         self._visitors.append(self._client.connect(Seats))
         self._visitors[-1].is_held(key)
         if len(self._visitors) > VISITORS:
