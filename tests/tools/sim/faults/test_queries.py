@@ -19,3 +19,9 @@ def test_a_run_with_the_client_passes(kind: str) -> None:
     seed = next(seed for seed in range(1000) if [kind] == kinds_of(seed))
 
     assert simulate(seed, OPTIONS).faults[kind]
+
+
+@pytest.mark.slow
+def test_a_flood_is_not_blamed_for_a_command_that_waits_for_a_majority() -> None:
+    """With this seed, the leader stops while a follower still fetches a snapshot."""
+    assert simulate(901288, OwnOptions()).faults["flood of waiting queries when calm"]
