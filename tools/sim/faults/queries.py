@@ -123,12 +123,12 @@ async def _flood(world: World, draw: Random) -> str:
         assert leader is not None
         # While a follower fetches a snapshot, the command may have to wait for the old leader.
         followers = world.nodes[leader].driver.core.followers()
-        keeps_majority = all(each.state != "snapshot" for each in followers)
+        is_fetching = any(each.state == "snapshot" for each in followers)
         replacing = asyncio.create_task(_replace(world, leader, is_killed=draw.random() < 0.5))
         stack.push_async_callback(lambda: replacing)
         await _until(lambda: waiting() < FLOOD_QUERIES)
         await stubs[0].touch()
-        if keeps_majority and waiting() >= FLOOD_QUERIES:
+        if not is_fetching and waiting() >= FLOOD_QUERIES:
             return "a command was answered only after all waiting queries had returned"
         await _until(lambda: waiting() >= FLOOD_QUERIES)
     return ""
