@@ -183,7 +183,7 @@ def test_beside_a_last_attempt_a_worker_runs_only_queries(bench: Bench) -> None:
 
 
 def test_a_worker_gets_no_second_last_attempt_however_long_the_first_takes(bench: Bench) -> None:
-    """If two die together, the store cannot blame either, and both go on killing workers."""
+    """If two die together, the store cannot blame either, and both kill further workers."""
     bench.submit(mail("a", "message"), mail("b", "message"))
     for _ in range(4):
         Hand(bench, slots=1)
