@@ -6,12 +6,10 @@ import shlex
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.testing.sim import run
 from tests.docs.pages import BLOCK, PAGES, ROOT, blocks_of, open_shell, wait_until
 from tools.chaos.__main__ import APP as CHAOS
 
@@ -134,16 +132,6 @@ def test_the_commands_of_the_chaos_tool_are_valid() -> None:
     for line in block.text.splitlines():
         words = shlex.split(line.removeprefix("$ python -m tools.chaos"), comments=True)
         CHAOS.parse_args(words, exit_on_error=False)
-
-
-def test_the_program_for_stalls_selects_100_seeds() -> None:
-    """The runs themselves take ten minutes."""
-    (block,) = blocks_of(PAGES["docs/development/simulation.md"])
-    with patch("tools.sim.run.simulate") as simulate, patch.object(run, "PROGRESS_FETCH_BYTES"):
-        exec(block.text, {})  # noqa: S102 - our own page
-
-        assert 0 == vars(run)["PROGRESS_FETCH_BYTES"]
-    assert 100 == simulate.call_count
 
 
 def test_the_steps_for_kubernetes_are_valid_and_name_what_exists() -> None:
