@@ -224,7 +224,9 @@ def test_a_value_without_a_name_is_refused() -> None:
     code = release()
     flags = ValueCodec(code.Right, is_stored=True)
     for bits in (0, 5):
-        assert code.Right(bits) is flags.decode(encode(flags.pack(code.Right(bits))))
+        # Python 3.11.2 makes a new object each time for a flag with unnamed bits.
+        decoded = flags.decode(encode(flags.pack(code.Right(bits))))
+        assert (code.Right, bits) == (type(decoded), decoded.value)
     with pytest.raises(ValueError, match="now uses the unnamed bits 4"):
         ValueCodec(changed().Right, is_stored=True).decode(encode(flags.pack(code.Right(5))))
     for value in arguments(code):
