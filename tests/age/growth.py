@@ -8,7 +8,7 @@ import msgspec
 
 MEMORY = "memory KiB"
 MEMORY_ALLOWANCE = 1000
-"""KiB a minute for each process. It covers the tables that fill for an hour or a day."""
+"""KiB a minute for each process. It covers the tables that fill for hours."""
 COUNT_ALLOWANCE = 2
 """A pool of threads or connections may grow by this number in the second half."""
 JUDGED_SECONDS_MIN = 1200
