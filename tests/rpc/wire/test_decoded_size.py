@@ -150,6 +150,16 @@ def test_a_model_does_not_expand_an_exponent_under_any(hint: Any, content: objec
         codec.decode(encode({"words": content}))
 
 
+@pytest.mark.parametrize("hint", [int | Any, Fraction | Any, int | Decimal])
+def test_a_model_refuses_a_decimal_with_many_digits(hint: Any) -> None:
+    codec = ValueCodec(pydantic.create_model("Page", count=(hint, ...)))
+    digits = "1." + "0" * 4000 + "1"
+    count = digits if hint == int | Decimal else named("Decimal", digits)
+
+    with pytest.raises(Mismatch, match="at most 4000 characters"):
+        codec.decode(encode({"count": count}))
+
+
 def test_the_limit_applies_to_a_record_that_is_first_used_outside_of_the_model() -> None:
     class Bill(pydantic.BaseModel):
         amount: Amount

@@ -74,6 +74,8 @@ encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
 
 _EXPONENT_MAX: Final = 4000
 """For a `Decimal` in a model. In `int | Decimal`, pydantic computes all digits of 1e999999999."""
+_DECIMAL_LENGTH_MAX: Final = 4000
+"""The characters of such a `Decimal`. pydantic's time grows with the square of their number."""
 _FOLD: Final = "_fold=1"
 _KEEP_MEMBER: Final = "."
 """Precedes the stored name of a member in a model that otherwise holds the values of members."""
@@ -239,6 +241,8 @@ class _Scalar(Converter):
         is_limited = self.cls is Decimal and self._compiler.limits_exponents
         if is_limited and abs(value.adjusted()) > _EXPONENT_MAX:
             raise Mismatch(f"Expected a `Decimal` with an exponent of at most ±{_EXPONENT_MAX}")
+        if is_limited and len(str(value)) > _DECIMAL_LENGTH_MAX:
+            raise Mismatch(f"Expected a `Decimal` of at most {_DECIMAL_LENGTH_MAX} characters")
         if type(value) is bool and self._is_number and self.needs_trial:
             _call(msgspec.convert, int(value), self.hint)
         return value
