@@ -20,7 +20,7 @@ from tests.running import output_of, running
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 SOURCE = """
-import asyncio, resource, sqlite3, threading
+import asyncio, resource, signal, sqlite3, threading
 import liferaft
 print("a module may print")
 
@@ -58,6 +58,12 @@ class Meeting:
 
     def enter(self) -> int:
         return self._barrier.wait() + 1
+
+
+class Signalled:
+    def get(self) -> int:
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+        return 1
 
 
 class Table:
@@ -195,6 +201,27 @@ def test_the_object_is_made_where_its_methods_run(up: Up, name: str) -> None:
     with up.start(*LIFERAFT, "serve", f"model:{name}") as server:
         assert "is ready" in line_of(server)
         assert 1 == get(up, name.title())
+
+
+def test_sigterm_stops_the_server_if_another_thread_receives_it(up: Up) -> None:
+    with up.start(*LIFERAFT, "serve", "model:Signalled") as server:
+        assert "is ready" in line_of(server)
+        up.run("call", "get")
+
+        assert 0 == server.wait(DEADLINE)
+
+
+def test_a_signal_ends_the_wait_for_a_server_if_another_thread_receives_it(up: Up) -> None:
+    program = (
+        "import signal, sys, liferaft, model\n"
+        "signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))\n"
+        "liferaft.serve(model.Signalled(), sys.argv[1]).wait()"
+    )
+    with (
+        up.start(sys.executable, "-c", program, up.address) as server,
+        up.start(*LIFERAFT, "call", f"--timeout={DEADLINE}", "get"),
+    ):
+        assert 7 == server.wait(DEADLINE)
 
 
 def test_a_signal_names_the_running_call_and_a_second_one_stops_even_a_blocked_loop(up: Up) -> None:

@@ -1,12 +1,15 @@
 """macOS and Windows, imitated by removing the names that they lack."""
 
+import asyncio
 import errno
 import fcntl
 import os
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -17,6 +20,7 @@ from liferaft.system.operating_system import (
     allocate,
     is_broken_pipe,
     may_be_killed,
+    new_event_loop,
     suspended_seconds,
     sync_all,
     sync_data,
@@ -409,3 +413,12 @@ for use in (
         print("refused")
 """
     assert ["True spawn", *5 * ["refused"]] == output_on(MACOS, tmp_path, program).splitlines()
+
+
+def test_a_loop_is_made_while_another_thread_fails_to_import_uvloop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(sys.modules, "uvloop", ModuleType("uvloop"))
+
+    with closing(new_event_loop()) as loop:
+        assert isinstance(loop, asyncio.BaseEventLoop)

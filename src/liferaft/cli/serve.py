@@ -39,7 +39,7 @@ from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.callee_stub import CalleeStub, WithThreads, running_methods
 from liferaft.rpc.transport.address import NAME_PREFIX
 from liferaft.rpc.transport.descriptors import raise_limit
-from liferaft.system.operating_system import IS_WINDOWS, WAIT_SLICE, export_command
+from liferaft.system.operating_system import IS_WINDOWS, SIGNAL_WAIT_SLICE, export_command
 
 CANCEL_TIMEOUT: Final = 2.0
 """Seconds for the `finally` blocks of interrupted tasks. User code may block the loop for ever."""
@@ -155,7 +155,7 @@ def serve(
             text = _announcement(implementation, server.address, register, connection)
             report(json, {"address": server.address, "object": name}, text)
             while not stop.done():
-                wait([stop], WAIT_SLICE)
+                wait([stop], SIGNAL_WAIT_SLICE)
         _say_what_runs(server, drain)
         loop.run(server.astop(drain=drain))
     return ExitStatus.OK

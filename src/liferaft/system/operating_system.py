@@ -55,6 +55,12 @@ WAIT_SLICE: Final = 0.1 if IS_WINDOWS else None
 
 On Windows, Ctrl-C does not interrupt such a wait, and Python handles it only afterwards.
 """
+SIGNAL_WAIT_SLICE: Final = WAIT_SLICE or 1.0
+"""The timeout of each step of a wait that usually only a signal ends.
+
+The kernel may deliver a signal to any thread, for example when a suspended process continues. That
+does not wake the main thread, which is the only thread on which Python runs signal handlers.
+"""
 
 _PIDFD_OPEN: Final = 434
 """The number of this system call of Linux, on x86, Arm, PowerPC, RISC-V and s390."""
@@ -643,8 +649,9 @@ def unlock_file(descriptor: int) -> None:
 
 # Event loops.
 
-_uvloops: Final[set[weakref.ref[asyncio.AbstractEventLoop]]] = set()
-"""Unlike a `WeakSet`, this set can be copied while another thread adds to it."""
+_uvloops: Final[dict[weakref.ref[asyncio.AbstractEventLoop], int]] = {}
+"""Each loop with the id of the process that made it. Unlike a `WeakKeyDictionary`, this dict can be
+copied while another thread adds to it."""
 _is_exiting: Final = threading.Event()
 
 
@@ -654,11 +661,12 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     The loop may still run on a daemon thread when the interpreter exits.
     """
     try:
-        import uvloop  # noqa: PLC0415 - not available on Windows
+        # While the import fails on another thread, `import uvloop` can return an empty module.
+        from uvloop import new_event_loop as new_uvloop  # noqa: PLC0415 - not available on Windows
     except (ImportError, RuntimeError):  # The import fails once the main thread has returned.
         return asyncio.new_event_loop()
-    loop = uvloop.new_event_loop()
-    _uvloops.add(weakref.ref(loop, _uvloops.discard))
+    loop = new_uvloop()
+    _uvloops[weakref.ref(loop, _uvloops.pop)] = os.getpid()
     if _is_exiting.is_set():
         loop.call_soon(_pause, loop, threading.Event())
     return loop
@@ -693,8 +701,9 @@ class _ExitGuard:
             return  # This is no exit: `multiprocessing` clears the `atexit` functions in a child.
         _is_exiting.set()
         pauses: dict[asyncio.AbstractEventLoop, threading.Event] = {}
-        for reference in _uvloops.copy():
-            if loop := reference():
+        for reference, pid in _uvloops.copy().items():
+            # A forked child does not have the threads of its parent's loops.
+            if pid == os.getpid() and (loop := reference()):
                 pauses[loop] = threading.Event()
                 with contextlib.suppress(RuntimeError):  # The loop is closed.
                     loop.call_soon_threadsafe(_pause, loop, pauses[loop])
@@ -713,4 +722,3 @@ def _pause(loop: asyncio.AbstractEventLoop, has_begun: threading.Event) -> None:
 
 
 atexit.register(lambda _: None, _ExitGuard())
-after_fork(_uvloops.clear)  # The threads of these loops do not exist in the child.

@@ -31,7 +31,7 @@ from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.transport.system import SystemNetwork, choose_network
 from liferaft.rpc.transport.tls import Tls
-from liferaft.system.operating_system import WAIT_SLICE
+from liferaft.system.operating_system import SIGNAL_WAIT_SLICE
 
 OWN_CALL_DRAIN: Final = 5.0
 """If a method stops its own server, the server waits up to this many seconds for clients to receive
@@ -462,7 +462,7 @@ class CalleeStub:
     def _wait_for_stop(self, runner: LoopRunner | None) -> None:
         if runner is not None and not runner.is_gone and not self._stopped.is_set():
             runner.check()
-            while not self._stopped.wait(WAIT_SLICE):
+            while not self._stopped.wait(SIGNAL_WAIT_SLICE):
                 pass
 
     def __enter__(self) -> Self:
