@@ -251,7 +251,9 @@ class MailSession(AsyncHelper[ActorStore]):
             await asyncio.wait([self._main])
 
     def _end_at_exit(self, bridge: Bridge) -> None:
-        # `StubClosed`: the loop has just ended, or this is a forked child.
+        if bridge.is_gone:
+            return  # In a forked child, the session belongs to the parent.
+        # `StubClosed`: the loop has just ended.
         # `TimeoutError`: user code blocks the loop, so the client's lease has to end by itself.
         with suppress(StubClosed, TimeoutError):
             bridge.submit(self.end_if_idle()).result(3 * LEAVE_SECONDS)

@@ -156,6 +156,7 @@ class StubCore:
     def on_running_loop(self, method: MethodSignature) -> Connection:
         """Return the connection; raises `ConfigurationError` if it is on another event loop."""
         replica.check_outside()
+        self.runner.check_fork()
         loop = asyncio.get_running_loop()
         if self.runner.loop is not loop:
             self._check_open(method)
