@@ -1,6 +1,7 @@
 """The blocking helpers, with threads, interrupts and forks, on a real node."""
 
 import asyncio
+import decimal
 import signal
 import sys
 import threading
@@ -68,6 +69,20 @@ def test_an_exception_leaves_the_block_unchanged_and_releases_the_lock(
         assert error is raised.value
         with session.lock("errors", timeout=DEADLINE), pytest.raises(NotGranted):
             session.lock("errors", timeout=0).__enter__()
+
+
+def test_handlers_on_several_threads_use_the_decimal_context_of_work(address: str) -> None:
+    precisions: list[int] = []
+
+    def handle(_: Task[int]) -> None:
+        precisions.append(decimal.getcontext().prec)
+        jobs.stop()
+
+    with Jobs("decimal", int, cluster=address) as jobs, decimal.localcontext(prec=5):
+        jobs.put(1)
+        jobs.work(handle, concurrency=4)
+
+    assert [5] == precisions
 
 
 def test_a_blocking_leader_gets_a_flag_and_keeps_the_lock_until_it_returns(address: str) -> None:

@@ -35,7 +35,7 @@ from liferaft.recipes.helpers.grant import Grant, lose
 from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, ends_worker, is_interruption
 from liferaft.rpc.context.django import like_a_request
 from liferaft.rpc.runtime.bridge import BackgroundLoop, warn_if_loop_runs
-from liferaft.rpc.runtime.threads import ThreadPool
+from liferaft.rpc.runtime.threads import ThreadPool, with_decimal_context
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
 ResultT = TypeVar("ResultT")
@@ -174,7 +174,8 @@ class Blocking(Generic[HelperT]):
                     if threads == 1:
                         answer(request)
                     else:
-                        pool.submit(functools.partial(answer_on_pool, request))
+                        work = functools.partial(answer_on_pool, request)
+                        pool.submit(with_decimal_context(work))
                 # `start` returns the result of `function`, unless its caller ignores that.
                 return cast("ResultT", call.result())
         finally:
