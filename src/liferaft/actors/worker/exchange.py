@@ -39,7 +39,7 @@ class Exchange(AsyncHelper[ActorStore]):
 
     def __init__(self, setup: WorkerSetup, turns: HeldTurns, outbox: Outbox) -> None:
         super().__init__(ActorStore, setup.client)
-        self._classes = setup.classes
+        self._setup = setup
         self._turns = turns
         self._outbox = outbox
         self._may_poll = asyncio.Event()
@@ -50,12 +50,13 @@ class Exchange(AsyncHelper[ActorStore]):
         """Work until a cancellation, and register again whenever the lease has ended."""
         store = await self._connected(None)
         name = self._client.process.new_name()
-        classes = {each.name: each.registration for each in self._classes.values()}
+        classes = {each.name: each.registration for each in self._setup.classes.values()}
         register = partial(acall, store.add_worker, name, classes)
         while True:
             try:
                 worker_id: int = await persist(register)
                 self.worker_id = worker_id
+                self._setup.application.post(self._setup.on_registered)
                 ready_log.info("worker %s runs %s", name, ", ".join(classes))
                 await run_together(
                     self._take_turns(store, worker_id),

@@ -35,6 +35,8 @@ class WorkerSetup(Struct, frozen=True):
     threads: Threads
     background: Inbox
     application: Inbox
+    on_registered: Callable[[], object]
+    """Called on the application's loop each time that the cluster has accepted the worker."""
 
 
 class TurnRunner:

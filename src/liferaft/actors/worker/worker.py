@@ -2,9 +2,12 @@
 
 import asyncio
 import contextvars
+import os
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from liferaft.actors.classes import ActorClass
@@ -23,11 +26,14 @@ from liferaft.recipes.errors import check_range, check_seconds
 from liferaft.replicated.object_api import actor_context
 from liferaft.rpc.context import deadline
 from liferaft.rpc.context.user_code import failed_to_load
-from liferaft.rpc.runtime.threads import complete
+from liferaft.rpc.runtime.threads import complete, with_decimal_context
 from liferaft.system.interrupts import raising_unhandled_interrupts
 from liferaft.system.operating_system import WAIT_SLICE, new_event_loop
 
 CONCURRENCY: Final = 64
+
+REGISTRATION_WAIT: Final = 3.0
+"""Seconds that the beginning of a `with` block waits for the cluster to accept the worker."""
 
 
 class Worker:
@@ -36,6 +42,10 @@ class Worker:
     In an application, `with` or `async with` runs the worker during a block. `def` methods run on
     threads. `async def` methods run on the event loop of `arun` or `async with`, or else on a loop
     of their own. The worker waits for the cluster, and survives its outages.
+
+    Entering the block waits up to 3 seconds for the cluster. If the cluster refuses the worker, the
+    `with` statement raises that error, so that a bad release fails at its start. Without an answer,
+    the block begins. A later refusal is logged, and raised at the end of the block.
 
     Args:
         classes: classes that can be made without arguments.
@@ -77,6 +87,7 @@ class Worker:
         self._time_limit = time_limit
         self._life_cycle: LifeCycle | None = None
         self._is_stopped = False
+        self._on_registered: Callable[[], object] = lambda: None
 
     def run(self) -> None:
         """Work until `stop`, SIGTERM or Ctrl-C, and then finish and commit the running methods.
@@ -111,35 +122,69 @@ class Worker:
             life_cycle.stop()
 
     def __enter__(self) -> None:
-        client_of(self._cluster)  # An invalid setting must raise now, not at the end of the block.
-        self._is_stopped = False
+        client_of(self._cluster)  # An invalid setting must raise now, however slow the thread is.
+        has_answer = threading.Event()
+        self._prepare_block(has_answer.set)
+        self._pid = os.getpid()
         self._ended = Future[None]()
+        self._ended.add_done_callback(lambda _: has_answer.set())
+        run = partial(complete, with_decimal_context(self.run), self._ended)
+        self._thread = threading.Thread(target=run, name="liferaft-worker", daemon=True)
+        try:
+            self._thread.start()
+            has_answer.wait(REGISTRATION_WAIT)
+            if self._ended.done():
+                self._ended.result()
+        except BaseException:
+            # Python does not call `__exit__` if `__enter__` raises, for example at Ctrl-C.
+            self._stop_thread()
+            raise
         self._ended.add_done_callback(_log_failure)
-        self._thread = threading.Thread(
-            target=complete, args=(self.run, self._ended), name="liferaft-worker", daemon=True
-        )
-        self._thread.start()
 
     def __exit__(self, *_: object) -> None:
-        self.stop()
-        while self._thread.is_alive():
-            self._thread.join(WAIT_SLICE)
-        self._ended.result()
+        # A forked child does not have the worker's thread, and would wait for it without end.
+        if self._pid == os.getpid():
+            self._stop_thread()
+            self._ended.result()
 
     async def __aenter__(self) -> None:
         # Without a result, a worker can be the lifespan of a FastAPI application.
         # Signals are left to the application, which ends the block.
-        self._is_stopped = False
+        has_answer = asyncio.Event()
+        self._prepare_block(has_answer.set)
         self._task = asyncio.create_task(self._work(client_of(self._cluster)))
+        self._task.add_done_callback(lambda _: has_answer.set())
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REGISTRATION_WAIT):
+                    await has_answer.wait()
+        except asyncio.CancelledError:
+            await self.__aexit__()
+            raise
+        if self._task.done():
+            self._task.result()
         self._task.add_done_callback(_log_failure)
 
     async def __aexit__(self, *_: object) -> None:
         self.stop()
         await self._task
 
-    async def _work(self, client: Client) -> None:
+    def _prepare_block(self, on_registered: Callable[[], object]) -> None:
+        self._check_not_running()
+        self._is_stopped = False
+        self._on_registered = on_registered
+
+    def _check_not_running(self) -> None:
         if self._life_cycle is not None:
             raise UsageError("this worker is running already: make another Worker")
+
+    def _stop_thread(self) -> None:
+        self.stop()
+        while self._thread.is_alive():
+            self._thread.join(WAIT_SLICE)
+
+    async def _work(self, client: Client) -> None:
+        self._check_not_running()
         threads = threads_for(client.process)
         with threads.background_loop() as loop:
             # A deadline around `run` must not apply to the methods or to the calls of the store.
@@ -153,6 +198,7 @@ class Worker:
                 threads,
                 background=context.run(Inbox, loop),
                 application=context.run(Inbox, asyncio.get_running_loop()),
+                on_registered=self._on_registered,
             )
             life_cycle = self._life_cycle = LifeCycle(setup)
             try:
