@@ -1,17 +1,12 @@
 """The bytes that each class and each actor count for the quotas."""
 
-import msgspec
 import pytest
 
 import liferaft
 from liferaft.actors.mail import Failed, MailEffects, MailRequest, Page, PageDrop
 from liferaft.actors.store import actor_store, failed
-from liferaft.actors.store.ledger import ClassFigures
 from liferaft.admin.recipe_warnings import quota_warnings
-from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.recipes.quota import Quota, QuotaKind
-from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.testing.simulated import SimulatedCluster
 from tests.actors.harness import Probe, simulated
 from tests.actors.store_bench import Bench, Hand, mail, sent, timer
@@ -109,25 +104,3 @@ async def test_sizes_are_listed_in_pages_and_sort_by_size(cluster: SimulatedClus
         sizes = [each async for each in probes.asizes()]
 
     assert ["a", "c", "b"] == [each.key for each in sorted(sizes)]
-
-
-def test_the_figures_of_version_6_can_be_loaded() -> None:
-    stored = msgspec.msgpack.encode({"actors": 3, "raised": 1})
-
-    FieldCheck(ClassFigures, is_snapshot=True).check(stored)
-
-    assert msgspec.msgpack.decode(stored, type=ClassFigures).is_used
-
-
-def test_data_from_before_the_sizes_of_classes_is_refused() -> None:
-    def code_of(version: int) -> ActiveCode:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(actor_store.ActorStore, "liferaft_version", version)
-            old = ReplicatedMachine({"ActorStore": actor_store.ActorStore()})
-        return msgspec.msgpack.decode(old.versions.first_code(), type=ActiveCode)
-
-    versions = ReplicatedMachine({"ActorStore": actor_store.ActorStore()}).versions
-
-    versions.check_readable(code_of(6))
-    with pytest.raises(liferaft.ConfigurationError, match=r"version 5 of ActorStore.*up --reset"):
-        versions.check_readable(code_of(5))

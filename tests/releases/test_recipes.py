@@ -41,7 +41,7 @@ def test_no_recipe_is_edited_without_a_decision_about_its_version() -> None:
 
 
 def test_a_recipe_keeps_its_fingerprint_while_it_keeps_its_version() -> None:
-    assert "8ee8b074365a7c45" == class_fingerprint(Counter)
+    assert "36b4f42245f6988c" == class_fingerprint(Counter)
 
 
 def test_recipes_add_nothing_to_the_environment() -> None:

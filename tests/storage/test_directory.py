@@ -130,15 +130,6 @@ async def test_every_flipped_byte_of_the_identity_is_detected(disk: FaultyDisk) 
             b'{"version":9,"who":"n1"}\n',
             "has format version 9, and this version of liferaft reads only version 5",
         ),
-        (
-            b'{"version":2,"cluster_name":"blue","node_id":"n1","configuration":{"voters":["n1"]}}\n',
-            "has format version 2, .* use the version that wrote it",
-        ),
-        (
-            # The commands in the log of version 3 have a longer header.
-            b'{"version":3,"cluster_name":"blue","node_id":"n1","disk_id":"d1"}\n',
-            "has format version 3, .* use the version that wrote it",
-        ),
         (b'{"version":5}\n', "cannot be read by this version of liferaft"),
         (b"[]\n", "cannot be read by this version of liferaft"),
         (b'{"version":5,"cluster_name":"\xff"}\n', "cannot be read by this version of liferaft"),

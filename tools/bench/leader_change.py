@@ -176,7 +176,7 @@ def _exit_with_stdin() -> None:
 
 
 if __name__ == "__main__":
-    # Clients connect under load. An older build has no `wait_log` to import.
+    # Clients connect under load, and would warn that they wait.
     logging.getLogger("liferaft.rpc.waiting").disabled = True
     first, end, step, count = map(int, sys.argv[2:])
     threading.Thread(target=_exit_with_stdin, daemon=True).start()

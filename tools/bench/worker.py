@@ -78,6 +78,6 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    # Clients connect under load. An older build has no `wait_log` to import.
+    # Clients connect under load, and would warn that they wait.
     logging.getLogger("liferaft.rpc.waiting").disabled = True
     main()

@@ -107,7 +107,7 @@ class _SessionRecord(Struct):
 class Coordination:
     """Sessions and their claims. `session` is the result of `open`."""
 
-    liferaft_version = 3
+    liferaft_version = 1
 
     def __init__(self) -> None:
         self._sessions: dict[int, _SessionRecord] = {}

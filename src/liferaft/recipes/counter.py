@@ -29,7 +29,7 @@ class _Count(Struct, frozen=True, gc=False, array_like=True):
 class Counter:
     """Integers of 64 bits. Each begins at 0, and a counter at 0 needs no memory."""
 
-    liferaft_version = 2
+    liferaft_version = 1
 
     def __init__(self) -> None:
         self._counts: table.Table[_Count] = []

@@ -46,7 +46,7 @@ class _Slot(Struct, gc=False):
 class RateLimiter:
     """Named sliding windows."""
 
-    liferaft_version = 2
+    liferaft_version = 1
 
     def __init__(self) -> None:
         self._windows: dict[str, list[_Slot]] = {}

@@ -235,7 +235,7 @@ _RowT = TypeVar("_RowT", _Place, _Letter)
 class JobQueue:
     """Queues with priorities, delays, retries and dead letters. A queue needs no creation."""
 
-    liferaft_version = 5
+    liferaft_version = 1
 
     def __init__(self) -> None:
         self._jobs: table.Table[Job] = []

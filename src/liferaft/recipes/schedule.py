@@ -119,7 +119,7 @@ class _Schedule(Struct):
 class Schedule:
     """The definitions and the claimed run times of named schedules."""
 
-    liferaft_version = 2
+    liferaft_version = 1
 
     def __init__(self) -> None:
         self._schedules: dict[str, _Schedule] = {}

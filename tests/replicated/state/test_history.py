@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 from liferaft import ConfigurationError, History, InterfaceError
+from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.snapshot import (
     MachineHead,
@@ -44,7 +45,7 @@ def snapshot_of(instance: object) -> list[bytes]:
     hosted = type(instance)()
     objects = {"Room": state_of(hosted)}
     vars(hosted).update(vars(instance))
-    return list(write_snapshot(MachineHead(0, LogTime()), {}, TimerQueue(), objects))
+    return list(write_snapshot(MachineHead(0, LogTime(), ActiveCode()), {}, TimerQueue(), objects))
 
 
 def restored(chunks: list[bytes], instance: Any) -> Any:

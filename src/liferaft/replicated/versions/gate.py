@@ -27,7 +27,6 @@ from liferaft.cluster.upgrades.active_code import (
     ids_of,
 )
 from liferaft.errors import (
-    ConfigurationError,
     InterfaceError,
     InvalidArgument,
     InvariantViolated,
@@ -105,7 +104,10 @@ def change_in(frame: bytes | memoryview, active: ActiveCode) -> ActiveCode | Non
     try:
         change = msgspec.msgpack.decode(frame, type=ActiveCode)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise InvariantViolated(f"an entry contains no valid change of code: {error}") from error
+        raise InvariantViolated(
+            f"an entry contains no valid change of code: {error}. If another version of liferaft"
+            " wrote this log, start the node with that version"
+        ) from error
     return change if change.revision == active.revision + 1 else None
 
 
@@ -170,17 +172,8 @@ class VersionGate:
         return {self.former_names.get(name, name): each for name, each in active.classes.items()}
 
     def check_readable(self, active: ActiveCode) -> None:
-        """Raise `ConfigurationError` if a class in `active` is too new or too old for this node."""
-        stored = ids_of(self._renamed(active))
-        check_not_lower(self.report.own, stored)
-        for name, hosted in self._objects.items():
-            oldest = getattr(type(hosted.instance), "_LIFERAFT_OLDEST_VERSION", 0)
-            if name in stored and stored[name].version < oldest:
-                raise ConfigurationError(
-                    f"the data has version {stored[name].version} of {name}, which was never"
-                    " released and has no migration, so it was not loaded. Use the liferaft that"
-                    " wrote it, or begin with empty data directories, as `liferaft up --reset` does"
-                )
+        """Raise `ConfigurationError` if a class in `active` is too new for this node."""
+        check_not_lower(self.report.own, ids_of(self._renamed(active)))
 
     # Entries that change the active code.
 

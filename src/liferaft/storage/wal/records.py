@@ -23,8 +23,7 @@ entries of earlier records with index N or higher. A record with an empty body i
 proves that the records before it were synced.
 
 A segment of version 1 continues the log. A segment of version 2 resets the log after a snapshot:
-all earlier entries are discarded, but the hard state remains. An older program that does not know
-version 2 then reports an unsupported version, not a damaged log.
+all earlier entries are discarded, but the hard state remains.
 """
 
 import struct
