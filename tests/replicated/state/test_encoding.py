@@ -10,6 +10,7 @@ import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError, InvariantViolated
+from liferaft.replicated.state.digest import encoded_state
 from liferaft.replicated.state.encoding import CustomState, ObjectState, PlainState, state_of
 from liferaft.replicated.state.encoding_check import EncodingCheck
 
@@ -405,3 +406,35 @@ def test_a_restore_that_fails_later_ends_the_node() -> None:
 
     with pytest.raises(InvariantViolated, match=r"Picky\.restore\(\) failed .*too much"):
         state.install({"snapshot()": ("a", "b")})
+
+
+@dataclass
+class Folder:
+    parent: "Folder | None"
+    children: list["Folder"]
+
+
+def test_a_cycle_is_not_reported_as_a_wrong_type() -> None:
+    class Tree:
+        def __init__(self) -> None:
+            self.root: Folder = Folder(None, [])
+
+    state = state_of(tree := Tree())
+    tree.root.children.append(Folder(tree.root, []))
+
+    with pytest.raises(ConfigurationError, match=r"Tree\.root .* parent's key"):
+        list(state.pieces(EncodingCheck()))
+    with pytest.raises(ConfigurationError, match="parent's key"):
+        encoded_state("Tree", tree)
+
+
+def test_any_in_a_custom_state_is_refused_with_an_alternative() -> None:
+    class Settings:
+        def snapshot(self) -> dict[str, Any]:
+            return {}
+
+        def restore(self, state: dict[str, Any]) -> None:
+            pass
+
+    with pytest.raises(ConfigurationError, match=r"json\.dumps"):
+        state_of(Settings())
