@@ -23,7 +23,7 @@ import msgspec
 import pytest
 from msgspec import Meta
 
-from liferaft.errors import ProtocolError
+from liferaft.errors import InterfaceError, ProtocolError
 from liferaft.rpc.schema.description import (
     Description,
     EnumDescription,
@@ -281,3 +281,18 @@ def test_an_invalid_identifier_is_refused_anywhere_in_a_description(name: str) -
 def test_a_malformed_description_is_refused(fault: Description) -> None:
     with pytest.raises(ProtocolError):
         interface_class(fault)
+
+
+def test_a_replaced_datetime_class_is_named_as_the_reason_for_a_refusal() -> None:
+    real = dt.datetime
+
+    class Diary:
+        def note(self, when: dt.datetime) -> None: ...
+
+    # Python 3.14 would evaluate the annotation only after the replacement.
+    Diary.note.__annotations__["when"] = real
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(dt, "datetime", type("FakeDatetime", (real,), {}))
+        with pytest.raises(InterfaceError, match=r"Diary\.note.*freezegun"):
+            Interface.of(Diary)
