@@ -47,7 +47,7 @@ def test_up_refuses_a_port_in_use_and_its_nodes_end_with_it(tmp_path: Path) -> N
     with up.start("liferaft", "up", TODO, "--json") as process:
         pid = json.loads(line_of(process))["pids"]["n1"]
         second = up.run("up", "--data", "other")
-        assert "Start the nodes with --recipes" in up.run("kv", "list").stderr
+        assert "start its nodes with --recipes" in up.run("kv", "list").stderr
 
     assert (2, True) == (second.returncode, f"{up.address} is in use" in second.stderr)
     assert not (tmp_path / "other").exists()

@@ -275,7 +275,11 @@ def describe(error: Exception) -> str:
 
 def _with_advice(error: Exception) -> Exception:
     if isinstance(error, NoSuchObject):
-        return NoSuchObject(f"{error}. Start the nodes with --recipes (liferaft.RECIPES in Node)")
+        return NoSuchObject(
+            f"{error}. Actors and recipes need a cluster, such as that of `liferaft up`, and do not"
+            " work with `liferaft serve`. If this is a cluster, start its nodes with --recipes"
+            " (liferaft.RECIPES in Node)"
+        )
     return error
 
 

@@ -240,7 +240,7 @@ class VersionGate:
             or method in hosted.interface.methods
             or hasattr(hosted.instance, method)
         ):
-            return "which this node does not have: it needs the class that the other nodes run"
+            return "which this node does not have: it needs the class that wrote the entry"
         if difference := self._difference_in_use(active):
             return f"and was written for {difference}"
         return ""
