@@ -18,13 +18,14 @@ namespace=${namespace:-default}
 
 # The certificate of the nodes is valid in only one namespace.
 if [ -s "$folder/namespace" ] && [ "$(cat "$folder/namespace")" != "$namespace" ]; then
-    fail "$folder is for the namespace $(cat "$folder/namespace"), not $namespace. Nothing was changed. Name another folder."
+    fail "$folder is for the namespace $(cat "$folder/namespace"), not $namespace. Nothing was changed. Name another folder. If no cluster uses this one, as after a mistyped namespace, you can delete it instead, which loses its keys."
 fi
 
 # Pods with certificates from different authorities would refuse each other.
 missing=
 for name in node admin worker client; do
-    authority=$(kubectl get secret "liferaft-$name" --ignore-not-found -o 'go-template={{index .data "authority.crt" | base64decode}}')
+    authority=$(kubectl get secret "liferaft-$name" --ignore-not-found -o 'go-template={{index .data "authority.crt" | base64decode}}') ||
+        fail "Cannot read authority.crt of the secret liferaft-$name. Nothing was changed."
     if [ -z "$authority" ]; then
         missing="$missing $name"
     elif [ "$authority" != "$(cat "$folder/authority.crt" 2>/dev/null)" ]; then
@@ -33,7 +34,8 @@ for name in node admin worker client; do
 done
 
 mkdir -p "$folder"
-grep -qsxF '*.key' "$folder/.gitignore" || printf '\n*.key\n' >> "$folder/.gitignore"
+# The pattern also matches a temporary file such as .authority.key.new, which a killed run may leave.
+grep -qsxF '*.key*' "$folder/.gitignore" || printf '\n*.key*\n' >> "$folder/.gitignore"
 echo "$namespace" > "$folder/namespace"
 if [ -e "$folder/authority.key" ] && [ ! -e "$folder/authority.crt" ]; then
     fail "$folder has authority.key without authority.crt. If an interrupted run has left that key, delete it, and repeat this command."

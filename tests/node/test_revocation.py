@@ -154,7 +154,7 @@ def test_the_folder_of_a_removed_host_opens_nothing(cluster: Cluster, tmp_path: 
         "--id=n9",
         f"--peers=n9={cluster.host('n3')}:7400,n1={cluster.host('n1')}:7400",
     )
-    refusal = re.compile("n9: cannot join yet: .* the access of n3 was revoked")
+    refusal = re.compile("n9: cannot join yet.* the access of n3 was revoked")
     assert wait_until(lambda: bool(refusal.search(cluster.log("n3"))))
     assert ["n1", "n4"] == sorted(cluster.wait_healthy().addresses)
 

@@ -60,7 +60,7 @@ class EventKind(Enum):
         ),
     )
     CLUSTER_FOUND = logging.INFO, "cluster {cluster_id}"
-    JOIN_DELAYED = logging.WARNING, "cannot join yet: {reason}"
+    JOIN_DELAYED = logging.WARNING, "cannot join yet, and keeps trying: {reason}"
     MEMBERS_CHANGED = logging.INFO, "{changes}"
 
     ELECTION_TIMEOUT = (

@@ -213,7 +213,7 @@ class ProblemKind(Enum):
         "no-leader",
     )
     LEADER_SILENT = _Wording(
-        "no leader answers: the other nodes last followed {leader}",
+        "no leader answers this client: the other nodes last followed {leader}",
         "if it has failed, a majority elects another leader within seconds",
         "no-leader",
     )
