@@ -34,8 +34,8 @@ def test_up_restarts_a_killed_node_stops_on_ctrl_c_and_keeps_its_data(tmp_path: 
     assert "no cluster runs in liferaft-data" in up.run("kill", "n1").stderr
     assert (
         f"liferaft: liferaft-data holds the data of 3 nodes with {TODO} and the recipes. To keep"
-        f" using it, run this command with `{TODO} --recipes`. For a new cluster, add --reset to"
-        " delete the data, or --data FOLDER to use another folder\n"
+        f" using it, run this command with `{TODO} --recipes`. For a new cluster, add --data"
+        " FOLDER to use another folder, or --reset to delete the data\n"
     ) == up.run("up").stderr
 
     with up.cluster(TODO, "--recipes"):
@@ -119,7 +119,7 @@ def test_up_is_quiet_reloads_its_classes_and_resets_its_data(tmp_path: Path) -> 
 
     file.write_text(source.replace("total", "count"))
     reason, advice = up.run("up", "shop:Shop").stderr.splitlines()
-    assert ("Shop.total" in reason, "add --reset" in advice) == (True, True)
+    assert ("Shop.total" in reason, "--reset" in advice) == (True, True)
     file.write_text(source.replace("(self)", "(self, amount)"))
     refused = up.run("up", "shop:Shop", "--reset").stderr
     assert "  Shop.add(amount): the parameter is not annotated" in refused.splitlines()
@@ -131,20 +131,30 @@ def test_up_is_quiet_reloads_its_classes_and_resets_its_data(tmp_path: Path) -> 
         assert ("10\n", True) == (up.run("call", "add").stdout, notes.exists())
 
 
-def test_up_offers_a_reset_if_the_class_was_edited_after_a_crash(tmp_path: Path) -> None:
+def test_one_start_with_the_old_code_keeps_the_data_after_a_crash(tmp_path: Path) -> None:
     up, file = Up(tmp_path), tmp_path / "shop.py"
-    file.write_text("class Shop:\n    total: int = 0\n    def add(self) -> None: self.total += 1")
+    old_code = "class Shop:\n    total: int = 0\n    def add(self) -> int:\n"
+    old_code += "        self.total += 1\n        return self.total\n"
+    edited_code = old_code.replace("+= 1", "+= 10")
+    file.write_text(old_code)
     with up.cluster("shop:Shop"):
         assert 0 == up.run("call", "add").returncode
         # A node that stops takes a snapshot. This copy has only the log, as after a crash.
         shutil.copytree(
             tmp_path / "liferaft-data", tmp_path / "crashed", ignore=shutil.ignore_patterns("*.new")
         )
-    file.write_text(file.read_text().replace("+= 1", "+= 10"))
+    file.write_text(edited_code)
     answer = up.run("up", "shop:Shop", "--data=crashed")
 
     assert (2, "") == (answer.returncode, answer.stdout)
-    assert re.search("crashed holds calls .*Shop was edited.* add --reset", answer.stderr)
+    assert re.search("crashed holds calls .*Shop was edited.* old code.* --reset", answer.stderr)
+
+    file.write_text(old_code)
+    with up.cluster("shop:Shop", "--data=crashed"):
+        pass
+    file.write_text(edited_code)
+    with up.cluster("shop:Shop", "--data=crashed"):
+        assert "11\n" == up.run("call", "add").stdout
 
 
 def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) -> None:

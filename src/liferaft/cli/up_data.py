@@ -20,7 +20,7 @@ from liferaft.system.operating_system import IS_WINDOWS
 
 DATA_DEFAULT: Final = Path("liferaft-data")
 
-START_ANEW: Final = "add --reset to delete the data, or --data FOLDER to use another folder"
+START_ANEW: Final = "add --data FOLDER to use another folder, or --reset to delete the data"
 
 
 class Contents(msgspec.Struct, frozen=True):

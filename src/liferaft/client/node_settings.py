@@ -147,11 +147,15 @@ class NodeSettings:
     accept_changed_code: bool = False
     """Execute log entries that no node has executed yet, although the hosted classes or their
     environment have changed since the entries were written. Use it only if a log message asks for
-    it. See docs/guides/operations/rolling-upgrades.md."""
+    it, and first try to start one node with the old code, which loses nothing. With this option,
+    results may change, and an acknowledged call is lost if its method was renamed or now fails. See
+    docs/guides/operations/rolling-upgrades.md."""
 
     skip_entry: str = ""
     """Skip this command, which no node can execute: a log index such as 7, or 7.2 for the second of
-    several commands in entry 7. Use it only if a log message asks for it."""
+    several commands in entry 7. Use it only if a log message names the entry. If the command lacks
+    memory, first give the nodes more. The changes of a skipped command are lost. See
+    docs/guides/operations/stuck-commands.md."""
 
 
 PATHS: Final = (
