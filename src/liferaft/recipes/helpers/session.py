@@ -169,7 +169,8 @@ class AsyncSession(AsyncHelper[Coordination]):
                 `NotGranted`. With 0 it does not wait, and None sets no limit.
             value: up to 1,024 characters, which `members` shows to other clients.
             reentrant: whether a task or thread that already holds the lock in this way gets the
-                same grant again, instead of waiting for itself.
+                same grant again, instead of waiting for itself. Do not use it if the thread or task
+                serves other requests while it holds the lock, because they would get the lock too.
 
         Returns:
             The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
@@ -252,8 +253,12 @@ class AsyncSession(AsyncHelper[Coordination]):
             if is_own and not (held.is_lost or held.has_warned):
                 held.has_warned = True
                 log.warning(
-                    "this thread or task waits for the lock %r, which it has taken itself. To take"
-                    " it again, use `session.lock(name, reentrant=True)` in both places",
+                    "this thread or task waits for the lock %r, which it has taken itself. If the"
+                    " thread took it for another request, as in a `def` dependency of FastAPI,"
+                    " use `async def` and AsyncSession there. Do not make such a lock reentrant:"
+                    " requests would hold it together, and lose updates. Only if one `with` block"
+                    " is nested in the other, use `session.lock(name, reentrant=True)` in both"
+                    " places",
                     name,
                 )
 
@@ -718,7 +723,8 @@ class Session(Blocking[AsyncSession]):
                 `NotGranted`. With 0 it does not wait, and None sets no limit.
             value: up to 1,024 characters, which `members` shows to other clients.
             reentrant: whether a task or thread that already holds the lock in this way gets the
-                same grant again, instead of waiting for itself.
+                same grant again, instead of waiting for itself. Do not use it if the thread or task
+                serves other requests while it holds the lock, because they would get the lock too.
 
         Returns:
             The lock, which is not held yet. Take it in a `with` statement, or with `acquire`.
