@@ -111,9 +111,9 @@ def test_the_advice_for_a_silent_node_follows_the_failure_that_any_side_knows(
     ("failures", "advice"),
     [
         (["network"], ["check the address"]),
-        (["paused"], ["continue or restart"]),
+        (["paused"], ["read the logs"]),
         (["tls"], ["TLS settings of this client"]),
-        (["network", "paused"], ["check the address", "continue or restart"]),
+        (["network", "paused"], ["check the address", "read the logs"]),
     ],
 )
 def test_the_facts_and_the_advice_say_why_no_node_answers(

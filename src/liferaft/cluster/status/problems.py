@@ -60,6 +60,10 @@ _FREE_SPACE: Final = (
     "a-disk-is-full-or-slow",
     "df -h {data:quoted}",
 )
+_IF_STUCK: Final = (
+    "If a command never ends, it blocks a restarted node again: follow"
+    " docs/guides/operations/stuck-commands.md. Otherwise continue or restart"
+)
 _RENEW: Final = (
     (
         "renew all certificates where `liferaft init` ran, and copy them with their keys to their"
@@ -144,7 +148,7 @@ class ProblemKind(Enum):
     )
     PAUSED = _Wording(
         "accepts connections but does not answer: its process is stuck or paused",
-        "on the machine of {node}, read the log, and continue or restart the process",
+        f"on the machine of {{node}}, read the log. {_IF_STUCK} the process",
         "a-node-is-paused-or-stuck",
         "ps -eo pid,stat,args | grep 'liferaft node'",
     )
@@ -243,7 +247,7 @@ def by_severity(problems: Iterable[Problem]) -> tuple[Problem, ...]:
 
 
 _REMEDIES: Final = {
-    "paused": "continue or restart the processes that are paused or stuck",
+    "paused": f"read the logs of the nodes that are paused or stuck. {_IF_STUCK} their processes",
     "tls": (
         "check the TLS settings of this client, and then the certificates of the nodes. If one has"
         " expired, renew all of them: `liferaft certs renew`"
