@@ -128,7 +128,8 @@ class HistoryType:
         except Exception as error:  # the constructor of a user's class may raise anything
             raise UnfitPage(
                 f"the items {page.first} to {page.last} of {self.where} do not fit the worker's"
-                f" class ({text_of(error)}). Start a worker whose class can read them, or drop them"
+                f" class ({text_of(error)}). Start a worker whose class can read them. Otherwise"
+                f" drop_before({page.last + 1}) deletes them, and also all earlier items"
             ) from error
 
     def first_defaults(self, old: Mapping[str, bytes]) -> dict[str, bytes]:

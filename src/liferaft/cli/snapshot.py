@@ -152,6 +152,9 @@ def restore(
 ) -> int:
     """Restore a backup into the data directory of one node.
 
+    If a majority of the nodes still has its data, use `liferaft member replace` for the others
+    instead, which loses nothing. A restored cluster lacks all writes after the backup.
+
     Stop all nodes, run this command with the same backup in the folder of each one, and start them
     again. Their settings, certificates and tokens stay as they are, and so do those of the clients.
 

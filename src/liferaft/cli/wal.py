@@ -271,7 +271,8 @@ def _warning(inspection: Inspection, lost: AfterDamage, backup: str) -> list[str
         _damage(inspection),
         f"A repair would cut the log there. {_loss(inspection, lost)}",
         f"The original files would be kept in {backup}. Nothing was changed.",
-        f"{_alternatives(inspection.directory)} Give --yes only if neither is possible.",
+        _alternatives(inspection.directory),
+        "Give --yes only if the node cannot rejoin, and no backup has more of the data.",
     ]
 
 

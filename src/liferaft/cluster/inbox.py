@@ -119,8 +119,9 @@ class Inbox:
         if now >= self._duplicate_logged_at + DUPLICATE_LOG_INTERVAL:
             self._duplicate_logged_at = now
             _log.error(
-                "two nodes run as %s of cluster %s, at %s and at %s: stop one of them, and start it"
-                " with another --id and an empty data directory",
+                "two nodes run as %s of cluster %s, at %s and at %s: stop the one that was started"
+                " by mistake. Keep its data directory, which may have acknowledged writes. To add"
+                " it as a further node, give it another --id and a new --data",
                 node_id,
                 self._table.cluster,
                 known,

@@ -381,7 +381,8 @@ def rejoin_advice(directory: str) -> str:
         " rejoin from its peers as a new member, under a new name (`liferaft init NEW_NAME=HOST"
         " --replaces OLD_NAME`, or without the folders of `init`, `liferaft member replace`). A"
         f" cluster of one node has its data nowhere else: keep {directory}, and restore a backup"
-        " (`liferaft snapshot restore`) or cut the damage off (`liferaft wal repair`)"
+        " (`liferaft snapshot restore`) or cut the damage off (`liferaft wal repair`). A restore"
+        " loses the writes after the backup, and a repair loses those from the damage on"
     )
 
 

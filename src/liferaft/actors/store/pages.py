@@ -112,8 +112,10 @@ class Pages(StatePart):
                     break  # The method may never need this page.
                 raise InvalidState(
                     f"the items {row.first} to {row.last} of a history are damaged or missing on"
-                    " each node that can be reached. Start the nodes that are down, restore a"
-                    f" backup, or let the actor call drop_before({row.last + 1})"
+                    " each node that can be reached. Start the nodes that are down, or follow the"
+                    " advice of `liferaft status` to take the items from a backup. Otherwise let"
+                    f" the actor call drop_before({row.last + 1}), which also deletes all earlier"
+                    " items"
                 ) from error
         if is_cold:
             raise NotYet

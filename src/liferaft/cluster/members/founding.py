@@ -309,8 +309,9 @@ class ClusterDiscovery:
             self._log_waiting(
                 f"{directory.path} was restored from a backup, but {report.node_id} at {address}"
                 f" belongs to cluster {founding.cluster}, which was founded without this directory."
-                " Stop that node, and restore the same backup there. If that cluster is the right"
-                f" one, move {directory.path} away instead, and add this node under a new name"
+                f" To keep the data of that cluster, move {directory.path} away, and add this node"
+                " under a new name. To use the backup instead, stop that node, and restore the same"
+                " backup there. That loses all writes that the backup does not contain"
             )
         elif own in report.retired:
             self._on_failure(
@@ -422,7 +423,8 @@ def replacement_advice(node_id: NodeId) -> str:
         " node from the new folder. Otherwise start it under a new name with `--join`, a new data"
         f" directory and no certificate or token named {node_id}, and run"
         f" `liferaft member replace ADDRESSES {node_id} NEW_NAME NEW_ADDRESS`. If a majority has"
-        " lost its data, use `liferaft recover` on a remaining member instead"
+        " lost its data, use `liferaft recover` on a remaining member instead. That loses the"
+        " writes that this member has not received"
     )
 
 

@@ -207,13 +207,15 @@ class ProblemKind(Enum):
     NOT_FOUNDED = _Wording(
         "there is no cluster yet on {nodes}",
         "a new cluster begins when all nodes of --peers run; their logs say which ones are missing."
-        " If an earlier cluster has lost its disks, stop the nodes and restore a backup instead",
+        " If an earlier cluster has lost its disks, stop the nodes and restore a backup instead."
+        " The writes after that backup are lost",
         "no-leader",
     )
     NO_LEADER = _Wording(
         "the cluster has no leader; voters that answer: {answering} of {voters}",
         "commands fail until a majority of the voters run, can write, and reach each other. If"
-        " their disks are lost for good, recover the cluster from a remaining node",
+        " their disks are lost for good, recover the cluster from a remaining node. That loses the"
+        " writes that this node has not received",
         "no-leader",
     )
     LEADER_SILENT = _Wording(

@@ -82,7 +82,9 @@ def restore_backup(
             if has_data and not may_replace:
                 raise DataDirectoryError(
                     f"{directory} belongs to a node already, and was not changed. Pass --replace"
-                    " to move its files to a subdirectory and restore the backup in their place"
+                    " to move its files to a subdirectory and restore the backup in their place."
+                    " The restored cluster lacks all writes after the backup, so if the present"
+                    " cluster still works, first run `liferaft snapshot save` with another file"
                 )
             head = replace(
                 content.head, cluster_name=identity.cluster_name, configuration=configuration
