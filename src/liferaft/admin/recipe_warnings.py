@@ -68,7 +68,10 @@ def backup_warnings(statuses: Iterable[NodeStatus]) -> Iterator[Problem]:
                 node=status.node_id,
                 facts={"directory": status.backups.directory, "count": count},
                 text=f"it has deleted old backups because their volume lacks space: {count:,}",
-                action="enlarge the volume, lower --backup-keep, or move --backup-directory",
+                action=(
+                    "enlarge the volume, or move --backup-directory. Otherwise lower --backup-keep,"
+                    " which deletes the oldest backups"
+                ),
                 section="a-disk-is-full-or-slow",
             )
 
@@ -86,12 +89,15 @@ def quota_warnings(
         level = "full" if used_bytes >= limit_bytes else "nearly full"
         option = " --disk" if kind == "disk" else ""
         cause = f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit"
-        action = "delete data, or raise the quota"
+        action = "raise the quota if each node has room, or delete data that you no longer need"
         command = f"liferaft quota {recipe} SIZE{option}"
         if actors is not None and actors.classes:
             class_bytes, name = max((quota_bytes(each, kind), each.name) for each in actors.classes)
             cause += f"; {name} uses {class_bytes:,} bytes"
-            action = f"shrink or delete the largest actors, or raise the quota with `{command}`"
+            action = (
+                f"if each node has room, raise the quota with `{command}`. Otherwise shrink or"
+                " delete large actors whose data you no longer need"
+            )
             command = f"{_command('keys', name)} --largest --by {kind}"
         yield Problem(
             "quota_full",
@@ -120,7 +126,7 @@ def queue_warnings(queues: Iterable[QueueStatus]) -> Iterator[Problem]:
                 "dead_jobs",
                 facts={"queue": name, "count": count},
                 text=f"the queue {name} has {_letters(count)}",
-                action="correct the cause, and then retry or drop each letter",
+                action="correct the cause, and then retry each letter. A dropped one never runs",
                 command=shlex.join(["liferaft", "queue", "dead", *arguments]),
                 section="jobs-fail-or-a-schedule-is-overdue",
             )
@@ -144,8 +150,9 @@ def actor_warnings(status: ActorsStatus) -> Iterator[Problem]:
             text="commands that grow an actor are refused",
             cause=VOLUME_IS_FULL,
             action=(
-                "delete actors, or free space on the nodes that lack it. If only the leader does,"
-                " transfer the leadership. Growth then continues by itself"
+                "free space on the nodes that lack it. If only the leader does, transfer the"
+                " leadership. Otherwise delete actors whose data you no longer need. Growth then"
+                " continues by itself"
             ),
             section="actors-cannot-grow",
         )
@@ -207,7 +214,7 @@ def _dead_letters(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Proble
             "dead_letters",
             facts={"class": figures.name, "count": count},
             text=f"{figures.name} has {_letters(count)}",
-            action="correct the cause, and then retry or drop each letter",
+            action="correct the cause, and then retry each letter. A dropped one never runs",
             command=_command("dead", figures.name),
             section="actors-have-dead-letters",
         )
@@ -251,7 +258,7 @@ def _large_actor(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[Pr
             "actor_large",
             facts={"class": name, "key": largest.key, "size_bytes": largest.size_bytes},
             text=f"{name}[{largest.key!r}] is near its size limit, at {percent} %",
-            action="remove old data from its state, or spread the data over more actors",
+            action="spread its data over more actors, or remove data that you no longer need",
             command=_command("status", name),
             section="an-actor-is-near-its-size-limit",
         )

@@ -495,9 +495,10 @@ class JobQueue:
             # Keys outlive their jobs, so the quota can be full while all queues are empty.
             jobs = sum(map(len, self._jobs))
             keys = sum(map(len, self._keys))
-            advice = f"complete or delete some of the {jobs:,} jobs"
+            advice = f"complete some of the {jobs:,} jobs"
             if keys:
                 advice += f", wait until the {keys:,} keys of the last 24 hours expire"
+            advice += ", or delete jobs that need not run"
             self._quota.check("JobQueue", added_bytes, advice)
 
     def _count_attempt(self, queue: str) -> None:

@@ -38,8 +38,9 @@ class Quota(Struct):
         if not self.has_room(added_bytes):
             raise QuotaExceeded(
                 f"{recipe} uses {self.used_bytes:,} bytes of its quota of {self.limit_bytes:,}, and"
-                f" this call needs {added_bytes:,} more. Nothing was changed: {advice}, or raise"
-                f" the quota with `liferaft quota {recipe} SIZE`"
+                f" this call needs {added_bytes:,} more. Nothing was changed. If each node has"
+                f" enough memory, raise the quota with `liferaft quota {recipe} SIZE`. Otherwise"
+                f" {advice}"
             )
 
     def set_limit(self, limit_bytes: int) -> None:

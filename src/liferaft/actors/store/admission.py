@@ -138,8 +138,9 @@ class MailAdmission(StatePart):
             mailbox = self._mailboxes.of_actor(mail.actor)
             is_full = mailbox is not None and len(mailbox.mails) >= MAILBOX_MAX
             added_bytes = size_bytes + key_bytes
+            advice = "delete actors or dead letters that you no longer need"
             try:
-                self._ledger.quota.check("ActorStore", added_bytes, "delete actors or dead letters")
+                self._ledger.quota.check("ActorStore", added_bytes, advice)
             except QuotaExceeded as error:
                 return MailError("quota", f"{error}. {SIZE_ADVICE}")
         if not self._ledger.has_volume_for_mail(mail, size_bytes + key_bytes):

@@ -55,7 +55,7 @@ _FREE_SPACE: Final = (
     (
         "on the machine of {node}, free space, enlarge the volume, or stop other users of the disk."
         " If the node stays behind, replace it. Do not delete files in the data directory, except"
-        " for replaced-* after a restore"
+        " for replaced-* if you no longer need the data from before a restore"
     ),
     "a-disk-is-full-or-slow",
     "df -h {data:quoted}",
