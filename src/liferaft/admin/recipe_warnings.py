@@ -244,7 +244,8 @@ def _stuck_method(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[P
             text=f"{subject} has run for {longest.seconds:,.0f} s on {longest.worker}",
             action=(
                 "if it is stuck, end the worker with `kill -9`; "
-                "start it with --time-limit and --processes 2"
+                "start it with --time-limit and --processes 2. Its unfinished methods can then run"
+                " again, and repeat their effects outside of the cluster"
             ),
             section="a-method-of-an-actor-is-stuck",
         )

@@ -53,7 +53,8 @@ class ClientSettings:
     """File with the token for the server. By default the variable LIFERAFT_TOKEN is used."""
 
     insecure: bool = False
-    """Allow sending the token without TLS to another machine."""
+    """Allow sending the token without TLS to another machine. Prefer TLS: without it, anyone who
+    reads the traffic can use the token."""
 
     def credentials(self) -> Tls | None:
         """Return the TLS settings, or None for a connection without TLS."""

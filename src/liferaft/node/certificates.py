@@ -257,7 +257,10 @@ def _paths(directory: Path, name: str) -> tuple[Path, Path]:
 def _check_free(*paths: Path, force: bool) -> None:
     taken = [path for path in paths if path.exists()]
     if taken and not force:
-        raise ConfigurationError(f"{taken[0]} is there already: choose another name, or --force")
+        raise ConfigurationError(
+            f"{taken[0]} is there already: choose another name or directory. --force replaces the"
+            " certificate and its key, and the old key is lost"
+        )
 
 
 def _write(

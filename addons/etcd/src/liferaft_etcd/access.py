@@ -44,7 +44,8 @@ def listen(address: Address, client: Client, settings: Mapping[str, Any]) -> soc
         raise ConfigurationError(
             "etcd's clients send no token, so the etcd API would bypass the cluster's tokens:"
             " require client certificates with the setting tls_authority. On 127.0.0.1, the setting"
-            " insecure also allows it"
+            " insecure also allows it, but every user of this machine can then read and change the"
+            " keys"
         )
     # A node without tls_authority admits each client, so its certificate grants nothing. The
     # certificate in a client's configuration may well do so.

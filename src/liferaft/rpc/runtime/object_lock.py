@@ -296,7 +296,7 @@ class Ticket:
                 f"the server ended {name}, which has run in part: its stream had waited"
                 f" {STALL_MAX:g} s for the client, and another call needed the object. Collect the"
                 " items with list(...) before you use or send them, or decorate the method with"
-                " @liferaft.concurrent"
+                " @liferaft.concurrent, which lets other calls change the object while it runs"
             )
             logger.warning("%s. The client is %s", error, peer)
             end(error)

@@ -53,7 +53,8 @@ class StuckCalls:
         if stuck := [each.text for each in lasting if is_full or each.is_given_up]:
             logger.warning(
                 "a client gave up a call %g s ago, and this still runs: %s. %s. If it never"
-                " returns, restart the server",
+                " returns, restart the server, which loses the state that its objects have in"
+                " memory",
                 STUCK_AFTER,
                 ", ".join(dict.fromkeys(stuck)),
                 "Other calls wait for it" if is_full else "It keeps its thread",
