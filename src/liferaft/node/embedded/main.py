@@ -46,7 +46,7 @@ from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.wire.exceptions import make_printable
 from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
-from liferaft.system.operating_system import end_descriptor
+from liferaft.system.operating_system import drop_unwritable_output, end_descriptor
 
 POLL_INTERVAL: Final = 0.1
 """Seconds between checks of whether the application still runs, and between attempts to lock the
@@ -254,6 +254,7 @@ def main() -> None:
     # A program that a hosted class starts must not keep the socket open after the node has ended.
     control.set_inheritable(False)
     refuse_breakpoints()
+    drop_unwritable_output()
     # Disable buffering, because a buffered read could also consume a following `STOP` message.
     with control.makefile("rb", buffering=0) as lines:
         line = lines.readline()
