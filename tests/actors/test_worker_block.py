@@ -30,9 +30,11 @@ class Renamed:
 async def test_an_async_block_raises_a_refusal_before_it_begins(cluster: SimulatedCluster) -> None:
     async with liferaft.Worker([Probe]):
         await liferaft.acall(liferaft.Actors(Probe)["a"].note, "stored")
+    began = cluster.now
 
     with pytest.raises(liferaft.ConfigurationError, match="drops `notes`"):
         await liferaft.Worker([Renamed], cluster=cluster.client()).__aenter__()
+    assert cluster.now - began < 1
 
 
 @simulated
@@ -78,6 +80,14 @@ def test_a_blocking_block_raises_a_refusal_before_it_begins(
             liferaft.Worker([Renamed]).__enter__()
 
 
+def test_a_blocking_block_begins_without_an_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker_module, "REGISTRATION_WAIT", 0.01)
+    monkeypatch.setattr(Exchange, "run", lambda _: asyncio.Event().wait())
+
+    with LocalActors(), liferaft.Worker([Probe]):
+        assert not liferaft.Actors(Probe).status().workers
+
+
 def test_ctrl_c_during_the_wait_stops_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     has_stopped = threading.Event()
 
@@ -118,3 +128,15 @@ def test_a_forked_child_leaves_the_block_without_waiting_for_the_worker() -> Non
         block.enter_context(liferaft.Worker([Probe]))
 
         assert "left" == in_a_forked_child(leave)
+
+
+@pytest.mark.processes
+async def test_a_forked_child_leaves_an_async_block_without_waiting() -> None:
+    def leave() -> str:
+        asyncio.run(worker.__aexit__())
+        return "left"
+
+    worker = liferaft.Worker([Probe])
+    with LocalActors():
+        async with worker:
+            assert "left" == in_a_forked_child(leave)

@@ -125,7 +125,6 @@ class Worker:
         client_of(self._cluster)  # An invalid setting must raise now, however slow the thread is.
         has_answer = threading.Event()
         self._prepare_block(has_answer.set)
-        self._pid = os.getpid()
         self._ended = Future[None]()
         self._ended.add_done_callback(lambda _: has_answer.set())
         run = partial(complete, with_decimal_context(self.run), self._ended)
@@ -166,13 +165,15 @@ class Worker:
         self._task.add_done_callback(_log_failure)
 
     async def __aexit__(self, *_: object) -> None:
-        self.stop()
-        await self._task
+        if self._pid == os.getpid():
+            self.stop()
+            await self._task
 
     def _prepare_block(self, on_registered: Callable[[], object]) -> None:
         self._check_not_running()
         self._is_stopped = False
         self._on_registered = on_registered
+        self._pid = os.getpid()
 
     def _check_not_running(self) -> None:
         if self._life_cycle is not None:
