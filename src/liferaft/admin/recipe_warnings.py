@@ -151,8 +151,8 @@ def actor_warnings(status: ActorsStatus) -> Iterator[Problem]:
             cause=VOLUME_IS_FULL,
             action=(
                 "free space on the nodes that lack it. If only the leader does, transfer the"
-                " leadership. Otherwise delete actors whose data you no longer need. Growth then"
-                " continues by itself"
+                " leadership. Otherwise delete actors whose data you no longer need. Growth"
+                " continues by itself once the nodes have more free space than their reserve"
             ),
             section="actors-cannot-grow",
         )
