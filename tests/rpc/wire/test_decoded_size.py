@@ -129,7 +129,7 @@ class Amount(NamedTuple):
     value: Decimal
 
 
-HUGE = named("Decimal", "1e401")
+HUGE = named("Decimal", "1e4001")
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_the_limit_applies_to_a_record_that_is_first_used_outside_of_the_model()
 
 def test_the_limit_applies_to_a_model_under_any_after_a_decimal_without_a_limit() -> None:
     codec = ValueCodec(Any, [pydantic.create_model("Page", words=(Counter, ...))], is_stored=True)
-    assert Decimal("1e401") == codec.decode(encode(HUGE))
+    assert Decimal("1e4001") == codec.decode(encode(HUGE))
 
     with pytest.raises(Mismatch, match="an exponent of at most"):
         codec.decode(encode(named("Page", {"words": {"a": HUGE}})))

@@ -72,9 +72,9 @@ STAND_IN: Final = "__liferaft_stand_in__"
 
 encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
 
-_EXPONENT_MAX: Final = 400
+_EXPONENT_MAX: Final = 4000
 """For a `Decimal` in a model. In `int | Decimal`, pydantic computes all digits of 1e999999999.
-This limit covers the range of `float`. With 4000, a list of 300 KB cost a node 2 s."""
+A lower limit would refuse ordinary results: zero times 1.0001, repeated 100 times, is 0E-400."""
 _DECIMAL_LENGTH_MAX: Final = 4000
 """The characters of such a `Decimal`. pydantic's time grows with the square of their number."""
 _FOLD: Final = "_fold=1"
