@@ -18,6 +18,7 @@ from liferaft.cli.main import _with_address_option, create_app
 from liferaft.rpc.transport.tcp import reason_of
 from liferaft.system.operating_system import (
     allocate,
+    drop_unwritable_output,
     is_broken_pipe,
     may_be_killed,
     new_event_loop,
@@ -422,3 +423,19 @@ def test_a_loop_is_made_while_another_thread_fails_to_import_uvloop(
 
     with closing(new_event_loop()) as loop:
         assert isinstance(loop, asyncio.BaseEventLoop)
+
+
+@pytest.mark.parametrize("name", ["stdout", "stderr"])
+def test_no_print_fails_once_unwritable_output_is_dropped(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader, writer = os.pipe()
+    with os.fdopen(writer, "w", encoding="utf-8") as pipe, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", pipe)
+        patch.setattr(sys, "stderr", pipe)
+        drop_unwritable_output()
+
+        print("\ud800", file=getattr(sys, name), flush=True)
+        assert b"\\ud800\n" == os.read(reader, 100)
+        os.close(reader)
+        print("lost", file=getattr(sys, name), flush=True)
