@@ -29,7 +29,7 @@ from liferaft.system.operating_system import (
 
 # Each text runs as sitecustomize, so that it also applies to the processes that liferaft starts.
 WITHOUT_LINUX = """
-import asyncio, os, pathlib, sys, time, types
+import asyncio, os, pathlib, sys, time, types, typing_extensions
 import liferaft.errors
 for module, name in (os, "fdatasync"), (os, "posix_fallocate"), (time, "CLOCK_BOOTTIME"):
     vars(module).pop(name, None)
