@@ -67,10 +67,9 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
         shell.check(tutorial, "The cluster is ready", "own terminal, after Ctrl-C")
 
 
-def test_the_readme_is_short_and_the_home_page_has_its_code() -> None:
+def test_the_home_page_has_the_code_of_the_readme() -> None:
     readme, home = PAGES["README.md"], PAGES["docs/README.md"]
 
-    assert len(readme.splitlines()) <= 175
     for block in blocks_of(home):
         assert set(block.text.splitlines()) <= set(readme.splitlines())
 

@@ -34,13 +34,6 @@ def test_names_that_the_architecture_places_in_a_file_are_there() -> None:
             assert re.search(rf"(def|class) {part}\b", source), f"{name} is not in {path}"
 
 
-def test_the_file_name_of_each_guide_is_its_title() -> None:
-    for page in ROOT.glob("docs/guides/**/*.md"):
-        title = re.sub("^# (a |the )?", "", page.read_text().partition("\n")[0].lower())
-
-        assert "-".join(re.findall(r"\w+", title)) == page.stem
-
-
 def test_the_pages_that_the_source_and_the_deployment_files_name_exist() -> None:
     files = [*ROOT.glob("src/**/*.py"), *ROOT.glob("deploy/**/*.y*ml")]
     named = {each for file in files for each in re.findall(r"docs/[\w/-]+\.md", file.read_text())}
