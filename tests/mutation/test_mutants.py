@@ -25,7 +25,7 @@ def run_tests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunTests]:
 
 
 def test_every_known_failure_has_a_mutant() -> None:
-    page = (ROOT / "docs" / "explanation" / "reliability.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "development" / "known-failures.md").read_text(encoding="utf-8")
     numbers = [int(number) for number in re.findall(r"^\| (\d+) \|", page, flags=re.MULTILINE)]
 
     assert numbers == sorted({number for mutant in ALL for number in mutant.failures})
