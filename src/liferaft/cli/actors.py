@@ -44,9 +44,7 @@ LARGEST_DEFAULT: Final = 20
 ClassName = Annotated[str, Parameter(name="CLASS", help="Name of the class, such as Cart.")]
 Key = Annotated[str, Parameter(help="Key of the actor.")]
 
-actors = App(
-    name="actors", help="Inspect and delete actors, send messages, and handle dead letters."
-)
+actors = App(name="actors", help="Inspect and delete actors, send messages, and retry failed ones.")
 
 
 @actors.command
@@ -55,9 +53,10 @@ def status(
 ) -> int:
     """Show the classes, their workers, and the methods that have run longest.
 
-    TURNS are the actors and queries that a worker runs now, and SLOTS is its concurrency. MAILS
-    include due timers. MEMORY and DISK are the bytes that count for the two quotas. The warnings
-    are those that `liferaft status` has about actors.
+    TURNS is the number of actors and queries that a worker runs now, and SLOTS is its concurrency.
+    MAILS counts the waiting and running calls and messages, and the due timers. MEMORY and DISK are
+    the bytes that count against the memory quota and the disk quota. The warnings are those that
+    `liferaft status` prints about actors.
     """
     store = connection.client().connect(ActorStore)
     try:
@@ -83,11 +82,12 @@ def keys(
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Print the keys that have an actor or mail in order, one on each line.
+    """Print the keys of a class's actors in sorted order, one on each line.
 
-    MEMORY and DISK are the bytes that a key counts for the two quotas: its state, histories,
-    timers, mail and dead letters. A pipe gets only the keys, except with --sizes, --largest or
-    --json.
+    A key is also listed if it has calls or messages but no stored state yet. MEMORY and DISK are
+    the bytes that count against the memory quota and the disk quota. They include the actor's
+    state, histories, timers, calls, messages and dead letters. If the output goes to a pipe, only
+    the keys are printed, except with --sizes, --largest or --json.
 
     Parameters
     ----------
@@ -130,7 +130,8 @@ def show(
 ) -> int:
     """Print the state and the timers of an actor. The exit status is 1 if it does not exist.
 
-    A history has its length and its last items. Long values are cut, except with --json.
+    For a `liferaft.History`, it prints the length and the last items. Long values are truncated,
+    except with --json.
     """
     with _stored(name, connection) as stored:
         found = stored.state(key)
@@ -148,12 +149,15 @@ def delete(
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Delete an actor with its timers and mail. The exit status is 1 if it did not exist.
+    """Delete an actor with its timers, waiting calls, messages and dead letters.
+
+    The exit status is 1 if the actor did not exist.
 
     Parameters
     ----------
     is_all
-        Delete all actors and all mail of a class that no worker runs. That frees its name.
+        Delete all actors of the class, with their calls and messages. No worker may be running the
+        class. Afterwards, another class can use its name.
     """
     if is_all == (key is not None):
         raise BadInput("pass either a key or --all. Nothing was changed")
@@ -184,7 +188,8 @@ def send(
 ) -> int:
     """Store a message for an actor: `liferaft actors send Cart ann add milk 2`.
 
-    No worker needs to run now, but one must have run the class before, to describe its methods.
+    No worker needs to run now. However, a worker must have run the class before, because the
+    cluster learns the methods of a class from its workers.
 
     Parameters
     ----------
@@ -223,7 +228,8 @@ def dead(
 ) -> int:
     """List the dead letters of a class, or print one with its traceback.
 
-    The exit status is 1 if no dead letter has the id.
+    A dead letter is a message, timer or call that failed permanently. The exit status is 1 if no
+    dead letter has the id.
     """
     with _stored(name, connection) as stored:
         if letter is None:
@@ -251,7 +257,10 @@ def retry(
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Give dead letters their attempts again. The exit status is 1 if none has the id."""
+    """Retry messages, timers and calls that failed permanently (dead letters).
+
+    Their failure counts restart at zero. The exit status is 1 if no dead letter has the id.
+    """
     check_choice(letter, is_all=is_all)
     with _stored(name, connection) as stored:
         count = stored.retry_dead(letter)
@@ -268,7 +277,7 @@ def drop(
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Delete dead letters. The exit status is 1 if none has the id."""
+    """Delete dead letters. The exit status is 1 if no dead letter has the id."""
     check_choice(letter, is_all=is_all)
     with _stored(name, connection) as stored:
         count = stored.drop_dead(letter)

@@ -83,9 +83,10 @@ def issue(
 def renew(
     *names: str, host: tuple[str, ...] = (), directory: Path = Path("cluster"), json: Json = False
 ) -> int:
-    """Give folders of `liferaft init` a new key and certificate.
+    """Replace the keys and certificates in the folders that `liferaft init` has written.
 
-    The command warns in the last 90 days of the authority, and refuses after its end.
+    The command warns if the certificate authority expires within 90 days, and fails if the
+    authority has expired.
 
     See docs/guides/operations/revocation-and-key-changes.md.
 
@@ -115,7 +116,7 @@ def renew(
 
 @certs.command
 def add_authority(*, directory: Path = Path("cluster"), json: Json = False) -> int:
-    """Begin to change the authority of `liferaft init`: create a new one, and trust both.
+    """Begin to replace a cluster's certificate authority: create a new one, and trust both.
 
     Parameters
     ----------
@@ -133,7 +134,7 @@ def add_authority(*, directory: Path = Path("cluster"), json: Json = False) -> i
 
 @certs.command
 def drop_authority(*, directory: Path = Path("cluster"), json: Json = False) -> int:
-    """End the change of the authority: trust only the new one.
+    """Finish replacing a cluster's certificate authority: trust only the new one.
 
     Parameters
     ----------
@@ -188,7 +189,7 @@ def token(
 
 @certs.command
 def drop_tokens(file: Path, /, *, json: Json = False) -> int:
-    """End the change of tokens: keep only the newest token of each name.
+    """Finish replacing tokens: keep only the newest token of each name.
 
     Parameters
     ----------

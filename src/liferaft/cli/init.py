@@ -40,13 +40,15 @@ def init(
         The nodes as NAME=HOST or NAME=HOST:PORT. The default port is 7400, and metrics and health
         are served at the port plus 100.
     directory
-        Directory for the folders. Keep it: it has the key for the certificates of later nodes.
+        Directory for the folders. Keep it, because it has the key that signs the certificates of
+        nodes that you add later.
     replaces
         Name of a node, running or not, that the new node replaces.
     client
-        Name of a further client, which gets its own folder and can be locked out alone; may be
-        repeated. A running cluster accepts it at once. The folder lists the nodes that `init`
-        knows, also those that `liferaft member remove` has removed since: take these out.
+        Name of a further client, which gets its own folder so that you can revoke its access
+        separately; may be repeated. A running cluster accepts the client at once. The client's
+        configuration lists all nodes that `init` knows. If you have removed a node with `liferaft
+        member remove`, delete its address from that configuration.
     worker
         Like --client, with the role worker: it may also run the methods of actors, and register
         servers.

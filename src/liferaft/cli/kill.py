@@ -14,7 +14,7 @@ from liferaft.system.operating_system import kill_process, may_have_open
 
 
 def kill(node: str, /, *, data: Path = DATA_DEFAULT, json: Json = False) -> int:
-    """Kill a node of `liferaft up`, to try a failure: `liferaft kill leader`.
+    """Kill a node started by `liferaft up`, to test failover: `liferaft kill leader`.
 
     The process ends at once, as with `kill -9`. `liferaft up` starts it again after 5 seconds.
 

@@ -12,7 +12,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, print_data, printable, report
 from liferaft.recipes.helpers.store import Store
 
-kv = App(name="kv", help="Read, write and watch the key-value store.")
+kv = App(name="kv", help="Read, write and watch the key-value store of a cluster.")
 
 
 @kv.command

@@ -113,7 +113,7 @@ def elect(
     return runner.main(work)
 
 
-locks = App(name="locks", help="List the holders and waiters of all locks, or release one.")
+locks = App(name="locks", help="List the holders and waiters of all locks, or release a lock.")
 
 
 @locks.command(name="list")

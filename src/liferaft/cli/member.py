@@ -104,9 +104,10 @@ def remove(
         Name of the member. Its process exits if it is running.
     force
         Remove the member even if one further failure could then stop the cluster. Also remove
-        members that have its name and its credentials, such as n2.3f9a for n2. First try without
-        this option, and follow the advice of the refusal. With it, the cluster stops if no majority
-        of the remaining voters runs, and large values that only this member has are lost.
+        members that share its name and its credentials: removing n2 then removes n2.3f9a too. First
+        try without this option, and follow the advice in the error message. With this option, the
+        cluster stops unless a majority of the remaining voters is running, and large values of
+        actors that only this member stores are lost.
     """
     Admin(connection.client()).remove(node, force=force)
     report(json, {"removed": node}, f"{node} was removed")

@@ -20,7 +20,7 @@ from liferaft.recipes.queue import Counts, Job, JobQueue, State
 
 QueueName = Annotated[str, Parameter(help="Name of the queue.")]
 
-queue = App(name="queue", help="Put jobs into queues, work on them, and handle dead letters.")
+queue = App(name="queue", help="Put jobs into queues, run them, and retry failed jobs.")
 
 
 @queue.command

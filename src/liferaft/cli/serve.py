@@ -64,26 +64,26 @@ def serve(
 
     It executes one call at a time, except where a method or its class has `@liferaft.concurrent`.
     Its state is lost when the process ends. After a signal, the server answers the running calls,
-    and its clients move to other servers; a second signal interrupts that. The server uses the TLS
-    settings of the connection options. See
+    and its clients move to other servers; a second signal interrupts this graceful shutdown. The
+    server uses the TLS settings of the connection options. See
     docs/guides/remote-objects/served-objects.md.
 
     Parameters
     ----------
     served
-        The class, as module:Class. module:name is a function that returns the object, or the
-        object itself. Modules are also found in the current directory.
+        The class, as module:Class. You can also pass module:name to name an existing object, or a
+        function that returns the object. Modules are also found in the current directory.
     listen
-        Address to listen on. By default it is the first configured address, 127.0.0.1:7401, where
-        clients need no address. With --register, or if that address belongs to a node, it is a
-        free port of 127.0.0.1.
+        Address to listen on. By default it is the first configured address, or else
+        127.0.0.1:7401, so that clients find the server without being given an address. With
+        --register, or if that address belongs to a node, the default is a free port of 127.0.0.1.
     register
-        Enter the server into the registry of the cluster at --address, so that clients reach it as
-        name:NAME. Several servers can have one name. On a secured cluster, this needs the role
-        worker or admin.
+        Register the server under this name in the cluster at --address, so that clients reach it at
+        the address name:NAME. Several servers can share a name. On a secured cluster, this needs
+        the role worker or admin.
     advertise
-        HOST or HOST:PORT that --register enters in place of --listen, such as the address of a
-        container's host.
+        With --register: the HOST or HOST:PORT that clients connect to, if it differs from --listen.
+        An example is the address of a container's host.
     reload
         For development: when a Python file below the current directory changes, answer the running
         calls and start again, with a new object.
@@ -92,10 +92,10 @@ def serve(
         error, and the process ends when its `def` methods have returned.
     tokens
         File with the digests of the accepted tokens, from `liferaft certs token --file`; by
-        default the setting tokens.
+        default the value of the setting `tokens`.
     log_level
-        Lowest level of log messages on stderr. It overrides a module's own configuration of
-        logging. Without either, the level is warning.
+        Lowest level of log messages on stderr. It overrides the level that your own code
+        configures. If neither sets a level, it is warning.
     """
     if advertise and not (register and listen):
         raise ConfigurationError("--advertise needs --register, and --listen such as 0.0.0.0:7600")

@@ -55,7 +55,10 @@ _UNITS: Final = {"": 1, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12} | {
 
 Memory = Annotated[
     str,
-    Parameter(help="Memory for decoding the state, besides 100 times its compressed size."),
+    Parameter(
+        help="Memory that decoding the state may use, in addition to 100 times the state's"
+        " compressed size."
+    ),
 ]
 
 snapshot = App(name="snapshot", help="Save, verify, print and restore backups of a cluster.")
@@ -68,8 +71,8 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
     FILE is created or replaced when the backup is complete and verified. A large state may take
     minutes: --timeout limits only the time in which the leader does not answer.
 
-    If no reachable node has some large values, the backup is saved as FILE.incomplete, and the exit
-    status is 6.
+    Nodes store the large values of actors separately, on disk. If such a value is missing on all
+    reachable nodes, the backup is saved as FILE.incomplete, and the exit status is 6.
 
     Parameters
     ----------
@@ -89,7 +92,7 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
 def status(file: Path, /, *, memory: Memory = MEMORY_DEFAULT, json: Json = False) -> int:
     """Verify a backup, or a snapshot in a node's data directory, and describe its content.
 
-    Exits with status 0 if it is intact, and 6 if it is damaged or lacks large values.
+    Exits with status 0 if it is intact, and 6 if it is damaged or lacks large values of actors.
 
     Parameters
     ----------
@@ -117,9 +120,9 @@ def status(file: Path, /, *, memory: Memory = MEMORY_DEFAULT, json: Json = False
 def dump(file: Path, /, *, memory: Memory = MEMORY_DEFAULT) -> int:
     """Print the state in a backup, or in a snapshot of a node, as JSON.
 
-    It needs no classes, and decodes the states, histories and mail of actors. Bytes appear as text,
-    or after "base64:" if they are not UTF-8, and all keys become text. So the output is for reading
-    and searching; it cannot be restored.
+    It needs no classes, and decodes the states, histories, calls and messages of actors. Bytes
+    appear as text if they are valid UTF-8, and otherwise in Base64 with the prefix "base64:". All
+    keys become text. So the output is for reading and searching; it cannot be restored.
 
     Parameters
     ----------

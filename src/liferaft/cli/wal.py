@@ -33,7 +33,7 @@ from liferaft.storage.repair import next_backup_directory
 from liferaft.storage.repair import repair as repair_directory
 from liferaft.storage.snapshots.backup_file import count_missing_values
 
-wal = App(name="wal", help="Inspect, verify and repair the log of a node.")
+wal = App(name="wal", help="Inspect, verify and repair the write-ahead log of a node.")
 
 
 @wal.command

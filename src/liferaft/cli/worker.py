@@ -32,8 +32,8 @@ def worker(
 ) -> int:
     """Run the methods of actors until SIGTERM or Ctrl-C: `liferaft worker shop:Cart shop:Mailer`.
 
-    The worker waits for the cluster, and survives its outages. After a signal, it finishes and
-    commits the running methods; a second signal interrupts them. See
+    The worker waits for the cluster, and survives its outages. After a signal, it finishes the
+    running methods and saves their changes in the cluster; a second signal interrupts them. See
     docs/guides/actors/workers-and-class-changes.md.
 
     Parameters
@@ -41,19 +41,21 @@ def worker(
     classes
         The classes, as module:Class. Modules are also found in the current directory.
     concurrency
-        Number of actors that run a command at a time, in each process.
+        Maximum number of actors that run a command at the same time, in each process. A command is
+        a method without `@liferaft.query`.
     time_limit
-        Seconds after which a method has failed. If a def method continues, its process exits with
-        status 1.
+        Maximum running time of a method, in seconds. A method that takes longer counts as failed.
+        An `async def` method is cancelled at the limit. A `def` method cannot be cancelled, so if
+        it keeps running, the worker process exits with status 1.
     processes
-        Run this number of worker processes, and start one again if it ends. They end at once at a
-        second signal, or if this process is killed.
+        Run this number of worker processes, and restart any that exits. They exit immediately if
+        this process gets a second signal or is killed.
     reload
         For development: when a Python file below the current directory changes, finish the running
         methods and start again.
     log_level
-        Lowest level of log messages on stderr. It overrides a module's own configuration of
-        logging. Without either, the level is info.
+        Lowest level of log messages on stderr. It overrides the level that your own code
+        configures. If neither sets a level, it is info.
     """
     if not classes:
         raise ConfigurationError("name a class, as in `liferaft worker shop:Cart`")

@@ -37,11 +37,12 @@ class NodeSettings:
 
     remove_object: list[str] | None = None
     """Name of an object that the cluster no longer hosts. Its state and its timers are deleted when
-    a majority runs with this option. See docs/guides/operations/rolling-upgrades.md."""
+    a majority of the nodes runs with this option. See
+    docs/guides/operations/rolling-upgrades.md."""
 
     rename_object: list[str] | None = None
-    """OLD=NEW gives the state of the object OLD to the hosted object NEW, when a majority runs with
-    this option."""
+    """OLD=NEW gives the state of the object OLD to the hosted object NEW, when a majority of the
+    nodes runs with this option."""
 
     listen: str = ""
     """Address to listen on; by default this node's address in --peers."""
@@ -92,8 +93,9 @@ class NodeSettings:
     the state of the others. 0 disables the comparison. Must be equal on all nodes."""
 
     wait_max: float = 0.3
-    """Maximum queueing delay of a command in seconds; commands that would wait longer wait in
-    their clients instead. See docs/reference/limits.md."""
+    """Maximum queueing delay of a command in seconds. If a command would be queued for longer, the
+    leader refuses it, and the client automatically resends it later, until the call's deadline. See
+    docs/reference/limits.md."""
 
     profile: Literal["default", "lan", "wan"] = "default"
     """Election timeout: 1 s (default), 0.1 s (lan) or 3 s (wan). Must be equal on all nodes."""
@@ -153,8 +155,8 @@ class NodeSettings:
 
     skip_entry: str = ""
     """Skip this command, which no node can execute: a log index such as 7, or 7.2 for the second of
-    several commands in entry 7. Use it only if a log message names the entry. If the command lacks
-    memory, first give the nodes more. The changes of a skipped command are lost. See
+    several commands in entry 7. Use it only if a log message names the entry. If the command runs
+    out of memory, first give the nodes more memory. The changes of a skipped command are lost. See
     docs/guides/operations/stuck-commands.md."""
 
 
