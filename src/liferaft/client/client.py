@@ -36,16 +36,17 @@ InterfaceT = TypeVar("InterfaceT")
 class Client:
     """The address and the credentials of a cluster. It holds no connection.
 
-    A setting that is not given comes from its variable, such as LIFERAFT_ADDRESS, or else from the
-    configuration file. Without any, the client finds the cluster of `liferaft up`. Raises
-    `ConfigurationError` for an invalid setting, and `UsageError` in a replicated class.
+    A setting that is not given comes from its environment variable, such as LIFERAFT_ADDRESS, or
+    else from the configuration file. If no address is set anywhere, the client finds the cluster of
+    `liferaft up`. Raises `ConfigurationError` for an invalid setting, and `UsageError` in a
+    replicated class.
 
     Args:
         address: the addresses of the nodes, separated by commas.
         config: the configuration file; by default LIFERAFT_CONFIG, or liferaft.toml in the current
             directory.
         token: the secret that the cluster requires, instead of `token_file` or LIFERAFT_TOKEN.
-        settings: the connection options of the commands, such as `timeout` or `tls_authority`.
+        settings: the connection options of the command line, such as `timeout` or `tls_authority`.
     """
 
     # The clients of tests do not read a configuration.

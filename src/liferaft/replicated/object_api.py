@@ -44,9 +44,13 @@ _outside_generator = random_module.SystemRandom()
 def query(method: MethodT) -> MethodT:
     """Mark a method that only reads. All other methods are commands.
 
-    A replicated object answers a query without a log entry, and by default linearizably. A query of
-    a replicated object or an actor can raise `NotYet` to wait, and `liferaft.watch` follows its
-    result. A late query raises `DeadlineExceeded`, and never `CommandTimedOut`.
+    A replicated object answers a query without writing to the cluster's log. By default the query
+    is linearizable: it sees every command that finished before the query was called. A query of a
+    replicated object or an actor can raise `NotYet` to wait for a change, and `liferaft.watch`
+    yields a query's result as it changes.
+
+    A query that times out raises `DeadlineExceeded`, and never `CommandTimedOut`. You can safely
+    retry it, because queries change nothing.
 
     Args:
         method: a method that does not change its object.
@@ -216,12 +220,15 @@ def generation() -> int:
 def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> None:
     """Call `method(*arguments)` once, on every node, when `seconds` of log time have passed.
 
+    Log time is the cluster's own clock, which `liferaft.monotonic` reads. It does not advance while
+    the cluster has no leader.
+
     `method` is an annotated method of the replicated object, such as `self._expire`, and may be
     private. The method and the arguments identify the timer: another call with the same method and
-    arguments replaces its due time. The arguments are copied. The timer runs before any later
+    arguments reschedules the timer. The arguments are copied. The timer runs before any later
     command whose log time has reached the due time. The timer runs even if no client sends a
     command. In an actor, the timer belongs to that actor, runs in a worker, and its delay counts
-    from the commit of the command.
+    from the moment when the cluster saves the changes of the method that called `after`.
 
     Raises `InvalidArgument` if `seconds` is negative, infinite or NaN, or if the arguments do not
     match the method; `Overloaded` if the cluster has too many timers; and `UsageError` outside of a

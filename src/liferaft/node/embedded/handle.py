@@ -41,8 +41,9 @@ class Node:
     and `peers`, the node forms a single-node cluster, which keeps its state in memory unless `data`
     names a directory. See docs/guides/replicated/nodes-in-your-application.md.
 
-    Raises `ConfigurationError` or `AddressError` for invalid settings, and `ConfigurationError` for
-    a class that another process cannot load, and on Windows.
+    Raises `ConfigurationError` or `AddressError` for invalid settings. Also raises
+    `ConfigurationError` if the child process cannot load a class, and on Windows, where `Node` is
+    not supported.
 
     Args:
         objects: a mapping of object names to classes, or one class to host under its class name.

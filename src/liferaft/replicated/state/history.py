@@ -48,18 +48,20 @@ class History(Generic[ItemT]):
     """An append-only sequence without a limit on its length, such as the messages of a chat.
 
     Declare it as an attribute: `self.messages: liferaft.History[Message] = liferaft.History()`. In
-    an actor, only its end is part of the state, and older items are read from the cluster on
-    demand. In a served or replicated object, all items are in memory.
+    an actor, only the newest items are part of the state, and older items are read from the cluster
+    on demand. In a served or replicated object, all items are in memory.
 
     Indexes, slices, iteration and `reversed` return copies. An `async def` method of an actor must
     use `aread` instead, or it gets `UsageError`.
 
-    An item keeps its index for ever, so `len` also counts dropped items. Slices and iteration skip
-    these, and their indexes raise `IndexError`. A history is true if it has a kept item.
+    `drop_before` drops old items, and the other items keep their indexes. Slices and iteration skip
+    dropped items, and the index of a dropped item raises `IndexError`. `bool(history)` is false
+    once all items have been dropped, although `len(history)` still counts them.
 
     Args:
         items: the first items, which are copied.
-        first_index: the index of the first item. With it, a converted history keeps its indexes.
+        first_index: the index of the first item. When you build a new history from the items of an
+            old one, pass the old `first_index`, so that the items keep their indexes.
     """
 
     __slots__ = ("_contents",)

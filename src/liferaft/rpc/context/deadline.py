@@ -30,8 +30,8 @@ def deadline(seconds: float) -> "_Block":
 
     If an enclosing block has an earlier deadline, the earlier deadline applies.
 
-    A call that is not answered in time raises `DeadlineExceeded`; for a command that may have run,
-    that is a `CommandTimedOut`. Code that makes no call is not interrupted.
+    A call that is not answered in time raises `DeadlineExceeded`. A command that may have run
+    raises the subclass `CommandTimedOut`. Code that makes no call is not interrupted.
 
     Args:
         seconds: the time for all calls together, or `math.inf`. It replaces the stubs' `timeout`.

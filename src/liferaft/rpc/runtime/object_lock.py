@@ -58,10 +58,11 @@ QUEUED_TOO_LONG: Final = (
 
 
 def concurrent(decorated: DecoratedT) -> DecoratedT:
-    """Let one method of a served object, or all of them, run beside its other calls.
+    """Let one method of a served object, or all of them, run at the same time as other calls.
 
-    Such a method never waits for the object and never holds it. Use the decorator for a feed, a
-    large export, a method that waits for another call, or a `cancel` beside a slow call. A `def`
+    A served object normally has a lock that lets one call run at a time. A decorated method neither
+    waits for that lock nor holds it. Use the decorator for a long stream, a large export, a method
+    that waits for another call, or a `cancel` method that must run during a slow call. A `def`
     method then runs on another thread, so it needs its own locks and its own database connection.
 
     On a class, the decorator also applies to subclasses. A method that overrides a decorated method

@@ -138,7 +138,8 @@ def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], Decorated
     of its nearest built-in class.
 
     Args:
-        *exceptions: the exception classes. Several decorators add up.
+        *exceptions: the exception classes. If you use the decorator several times, the exceptions
+            of all uses are declared.
 
     Returns:
         A decorator for a method or a class.
