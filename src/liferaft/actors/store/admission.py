@@ -32,12 +32,16 @@ from liferaft.replicated.object_api import monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
 QUERY_BYTES_MAX: Final = 64 * MIB
-"""The queries of one class. They do not count for the quota, because a full one admits them."""
+"""The memory that the unfinished queries of one class may use. Queries have their own limit instead
+of counting for the quota, because actors must stay readable when the quota is full."""
 MAILBOX_MAX: Final = 10_000
 
 
 class MailAdmission(StatePart):
-    """Invariant: a refused request adds nothing."""
+    """Checks requests against the limits of the store, and passes on those that it accepts.
+
+    Invariant: a refused request adds nothing to the store.
+    """
 
     def __init__(
         self,
@@ -126,7 +130,7 @@ class MailAdmission(StatePart):
         return None
 
     def _add_mail(self, mail: Mail, key_bytes: int) -> MailError | None:
-        """Deliver a mail, or return the limit that forbids it."""
+        """Put a mail into its mailbox, or return an error if that would exceed a limit."""
         name = class_of(mail.actor)
         if name not in self._ledger.classes and not self._ledger.make_room_for([name]):
             text = f"there are {CLASSES_MAX} classes of actors. Nothing was executed"

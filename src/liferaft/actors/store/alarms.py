@@ -1,4 +1,8 @@
-"""`Alarms`: the times at which timers and repetitions are due, by class."""
+"""`Alarms`: the times at which timers and retries of failed messages are due, by class.
+
+When an alarm is due, the sweep removes it, and lets its actor wait for a worker. If too many timers
+of a class already wait, the class is *held*: its due alarms stay here until workers catch up.
+"""
 
 import math
 from collections.abc import Callable, Iterator
@@ -13,12 +17,13 @@ from liferaft.replicated.object_api import monotonic, now
 from liferaft.replicated.state.parts import StatePart
 
 ALARMS_WAITING_MAX: Final = 256
-"""The due timers of one class that wait for a worker. A mailbox needs more memory than an alarm, so
-further alarms are held until the workers have caught up."""
+"""The number of due timers of one class that may wait for a worker. Each of them needs a mailbox,
+which uses more memory than an alarm. So further alarms are held until the workers have caught
+up."""
 
 
 class TimerAlarm(Struct, frozen=True, gc=False, array_like=True, tag=1):
-    """The first timer of an actor."""
+    """The time at which the earliest timer of an actor is due."""
 
     due: float
     actor: str
@@ -43,12 +48,16 @@ class RetryAlarm(Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 
 class Alarms(StatePart):
-    """Invariant: a sweep is planned for the first alarm of each class that is not held."""
+    """All alarms, sorted by class and due time.
+
+    Invariant: unless a class is held, a sweep is planned for its earliest alarm.
+    """
 
     def __init__(self, sweep: Sweep) -> None:
         self._sweep = sweep
         self._table: table.Table[TimerAlarm | RetryAlarm] = []
-        # The values are log time minus wall time, because a query cannot read log time.
+        # For each held class, log time minus wall time. A query cannot read log time, so
+        # `count_held` estimates it from the wall time and this offset.
         self._held_classes: dict[str, float] = {}
 
     def add(self, alarm: TimerAlarm | RetryAlarm) -> None:
@@ -57,11 +66,11 @@ class Alarms(StatePart):
         self._sweep.plan(alarm.due)
 
     def cancel(self, alarm: TimerAlarm | RetryAlarm) -> None:
-        """Remove an alarm, unless it was taken already."""
+        """Remove an alarm. Do nothing if `take_due` has already removed it."""
         table.remove(self._table, alarm.key)
 
     def is_held(self, alarm: TimerAlarm) -> bool:
-        """Return whether an alarm is not yet taken, and its class is held."""
+        """Return whether an alarm is still in the table and belongs to a held class."""
         is_class_held = class_of(alarm.actor) in self._held_classes
         return is_class_held and table.find(self._table, alarm.key) is not None
 
@@ -73,7 +82,7 @@ class Alarms(StatePart):
         return table.count(self._table, (class_name,), (class_name, log_time))
 
     def release(self, class_name: str) -> None:
-        """Look at the held alarms of a class again, because fewer timers may be waiting."""
+        """Plan a sweep if a class is held, because it may have room for more due timers now."""
         if class_name in self._held_classes:
             self._sweep.plan_now()
 

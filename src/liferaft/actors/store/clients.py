@@ -26,16 +26,17 @@ from liferaft.replicated.state.parts import StatePart
 
 CLIENTS_MAX: Final = 10_000
 WAITS_MAX: Final = 100_000
-"""The actors for whose change one client waits."""
+"""The number of actors that one client can watch for changes at the same time."""
 UNREAD_BYTES_MAX: Final = 32 * MIB
-"""The responses of one client. Like its waits, they do not count for the quota, or one client
-could let the commands of all others fail."""
+"""The memory that the unread responses of one client may use. Responses and waits do not count for
+the quota. Otherwise one client could fill the quota, and the commands of all others would fail."""
 
 _RESPONSE_BYTES: Final = 200
 """The memory of a response besides its contents."""
 
 _SMALL_BYTES: Final = MAIL_BYTES - _RESPONSE_BYTES
-"""An answer of this size needs less memory than its mail did, so it is always kept."""
+"""An answer up to this size needs no more memory than the mail that it replaces. So it is kept even
+if its client has too many unread responses."""
 
 _UNREAD: Final = (
     "this client has too many unread replies. Make fewer calls at once, and do not block its event"
@@ -45,9 +46,11 @@ BEHIND: Final = MailError("overloaded", f"{_UNREAD}. Nothing was changed")
 
 
 class StoredClient(Struct, gc=False):
-    """A client. `batch_responses` is the result of its last `submit`, whose number is `batch`.
+    """The store's record of a client.
 
-    `received` counts the responses before `unread`. `waits` has the number of a `Wait` by actor.
+    `batch` is the number of the client's last `submit`, and `batch_responses` the result of that
+    call. `received` counts the responses that the client has confirmed, and `unread` has the later
+    ones. `waits` maps each actor that the client watches to the request number of its `Wait`.
     """
 
     id: int
@@ -61,7 +64,7 @@ class StoredClient(Struct, gc=False):
     waits: dict[str, int] = {}
 
     def call_id(self, batch: int, number: int) -> str:
-        """Return the call id of a request. A client cannot repeat it, because its batches rise."""
+        """Return the call id of a request. It is unique, because batch numbers only increase."""
         return f"{self.name}-{batch}-{number}"
 
 
@@ -91,7 +94,7 @@ class Clients(StatePart):
         return client
 
     def expire(self, client_id: int) -> bool:
-        """End a client's lease, and remove a slice of its data. Return whether it is gone."""
+        """End a client's lease, and remove a slice of its data. Return whether all is removed."""
         client = self.by_id[client_id]
         client.lease.has_ended = True
         changed(client_id)
@@ -112,7 +115,7 @@ class Clients(StatePart):
         self._forget_responses(client, received - client.received)
 
     def note_batch(self, client: StoredClient, batch: int, responses: list[Response]) -> None:
-        """Keep the result of a `submit` for its repetitions."""
+        """Keep the result of a `submit`, to return it again if the client retries the call."""
         client.batch = batch
         client.batch_responses = responses
 
@@ -132,7 +135,8 @@ class Clients(StatePart):
     def add_wait(self, client: StoredClient, wait: Wait) -> MailError | None:
         """Let a client wait for the next change of an actor, or return why it cannot."""
         if wait.actor in client.waits:
-            # The sweep has not yet reached the wait for an earlier revision.
+            # The client still has a wait for an earlier revision, which the sweep has not yet
+            # answered. Answer that wait now, because the new one replaces it.
             self._add_response(client, Response(client.waits[wait.actor], Revised()))
         elif len(client.waits) >= WAITS_MAX:
             return MailError("limit", f"one client can wait for at most {WAITS_MAX:,} actors")
@@ -152,12 +156,13 @@ class Clients(StatePart):
             self._answer_waits(actor, SLICE // 16)  # One commit can change hundreds of actors.
 
     def sweep(self) -> None:
-        """Answer a slice of the waits that `wake` has left."""
+        """Answer a slice of the waits that `wake` has left unanswered."""
         count = 16 * SLICE
         while self._revised and count > 0:
             actor = next(iter(self._revised))
             del self._revised[actor]
-            # This may also answer a newer wait, whose client then only repeats its query.
+            # This may also answer a wait that was added after the change. That is harmless: its
+            # client only runs its query once more.
             count -= 1 + self._answer_waits(actor, count)
         if self._revised:
             self._sweep.plan_now()
@@ -187,7 +192,7 @@ class Clients(StatePart):
         return len(client_ids)
 
     def _remove_wait(self, client_id: int, actor: str) -> int:
-        """Return the number of the removed request."""
+        """Remove a client's wait for an actor, and return the request number of that wait."""
         del self._waiting[actor][client_id]
         if not self._waiting[actor]:
             del self._waiting[actor]

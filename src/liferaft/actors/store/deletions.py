@@ -1,4 +1,8 @@
-"""`Deletions`: deletes actors from outside. Nothing else drops an acknowledged message."""
+"""`Deletions`: deletes actors at the request of a client or an operator.
+
+This is the only place that drops waiting messages after their senders were told that they are
+stored. An actor that deletes itself keeps its waiting messages; see `reports`.
+"""
 
 from itertools import islice
 from typing import Final
@@ -20,7 +24,11 @@ _DELETED_IN_TURN: Final = MailError("unknown", "the actor was deleted while a wo
 
 
 class Deletions(StatePart):
-    """Invariant: each dropped mail is counted in the result, and its caller gets an error."""
+    """Removes an actor from all parts of the store.
+
+    Invariant: each dropped mail is counted in the returned `Deleted`. If a caller waits for the
+    mail, that caller gets an error.
+    """
 
     def __init__(
         self,

@@ -1,6 +1,7 @@
 """Reads the store for direct queries, and adds their figures to its status.
 
-A direct query is not in the log, and changes nothing here; see `actors.switchboard`.
+A *direct query* is a query that the leader passes to a worker from memory, without a log entry. It
+changes nothing in the store; see `actors.switchboard`.
 """
 
 from collections.abc import Iterable
@@ -20,7 +21,7 @@ from liferaft.replicated.object_api import QueryContext, running
 
 
 class Source(Struct, frozen=True):
-    """An actor as a query gets it, and the workers whose code may be able to read it."""
+    """The data that a direct query needs, and the workers whose code may be able to decode it."""
 
     row: Row
     state: bytes | None
@@ -37,9 +38,10 @@ class DirectReader(Struct, frozen=True):
     placement: Placement
 
     def source_of(self, actor: str) -> Source | None:
-        """Return what a query of an actor needs, or None if it has to wait in the log."""
+        """Return the data for a direct query, or None if the query must go through the log."""
         name = class_of(actor)
-        # Otherwise direct queries could take each slot that becomes free.
+        # Queries from the log that already wait for a worker go first. Otherwise direct queries
+        # could take each slot that becomes free, and the waiting queries would never run.
         if any(each.kind == "query" and each.class_name == name for each in self.mailboxes.lines):
             return None
         row = self.rows.read(actor)
@@ -51,7 +53,7 @@ class DirectReader(Struct, frozen=True):
 
 
 class DirectCounts(Struct):
-    """The direct queries of one class that this node has passed on since its start."""
+    """Counts the direct queries of one class that this node has handled since it started."""
 
     mails: int = 0
     completed: int = 0
@@ -61,7 +63,7 @@ class DirectCounts(Struct):
 
 
 class DirectFigures(Protocol):
-    """The `Switchboard`, as the status sees it."""
+    """The part of `Switchboard` that the status and the metrics read."""
 
     counts: dict[str, DirectCounts]
 
@@ -76,7 +78,8 @@ def direct_figures() -> DirectFigures | None:
     """Return the figures of the node that runs this query or gauge; None without a node."""
     context = running.context
     part = context.leader_part if isinstance(context, QueryContext) else None
-    return cast("DirectFigures | None", part)  # `ActorStore` names the class of its part.
+    # The cast is safe, because `ActorStore._LIFERAFT_LEADER_PART` names `Switchboard`.
+    return cast("DirectFigures | None", part)
 
 
 def with_direct(status: ActorClassStatus) -> ActorClassStatus:

@@ -1,7 +1,7 @@
 """`IdempotencyKeys`: remembers the keys of `send_once` for a day, as digests.
 
-Ten keys a second are 864,000 in a day. As objects of their own they would fill the default quota,
-so many digests share one byte string.
+Ten keys per second add up to 864,000 in a day. With one Python object for each key, they would fill
+the default quota. So the store concatenates many digests into one byte string.
 """
 
 import hashlib
@@ -22,7 +22,8 @@ _DIGEST_BYTES: Final = 16
 _BUCKETS: Final = 2**14
 """The buckets themselves need at most 2 MiB, which the quota does not count."""
 _GROUP_SECONDS: Final = 1.0
-"""A key expires up to this much later than it could."""
+"""Keys that arrive within this many seconds can share a group, and then expire together. So a key
+is kept up to this much longer than `KEY_SECONDS`."""
 _GROUP_BYTES: Final = 220
 
 KEY_BYTES_MAX: Final = _GROUP_BYTES + 2 * _DIGEST_BYTES
@@ -43,7 +44,11 @@ def digest_of(actor: str, idempotency_key: str) -> bytes:
 
 
 class IdempotencyKeys(StatePart):
-    """Invariant: each digest is in one bucket and in one group, in both in the order of its age."""
+    """Stores each digest twice: in a *bucket* to look it up, and in a *group* to expire it.
+
+    Invariant: each digest is in exactly one bucket and one group, and both keep their digests
+    oldest first. So the digest that expires next is always at the start of its bucket.
+    """
 
     def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
         self._ledger = ledger
@@ -53,7 +58,8 @@ class IdempotencyKeys(StatePart):
         self._newest_group: int = 0
 
     def __contains__(self, digest: bytes) -> bool:
-        # A match across two digests is as unlikely as two equal ones.
+        # This search could also match the end of one digest and the start of the next. That is as
+        # unlikely as a hash collision, so it is ignored.
         return digest in self._buckets.get(_bucket_of(digest), b"")
 
     def add(self, digest: bytes) -> None:

@@ -9,11 +9,16 @@ from liferaft.recipes.errors import Lost
 from liferaft.replicated.object_api import generation, monotonic, random
 
 _RENEWAL_PART: Final = 0.05
-"""Moving a timer costs as much as a mail, so a lease is renewed only after this part of it."""
+"""The fraction of a lease's duration that must pass before the lease is renewed again. Rescheduling
+its timer costs as much as handling a mail, so the store does not do that in every call."""
 
 
 class HolderLease(Struct, gc=False):
-    """The right to call the store. After its end, the holder is removed in slices."""
+    """The right of a client or a worker, the *holder*, to call the store.
+
+    When the lease expires, the store deletes the holder's records in batches, so that other
+    commands can run in between.
+    """
 
     generation: int
     renewed: float
@@ -21,12 +26,16 @@ class HolderLease(Struct, gc=False):
 
     def check_generation(self) -> None:
         """Raise `Lost` if the lease comes from a backup."""
-        # A backup has the clients and turns of its time, but not what they have done since.
+        # A backup contains the clients and turns that existed when it was taken. Their processes
+        # have continued since then, so what they send would not match the restored state.
         if self.generation != generation():
             raise Lost("the cluster was restored")
 
     def renew(self, seconds: float) -> bool:
-        """Return whether the timer of a lease with this duration has to be set again."""
+        """Renew a lease that lasts `seconds`, unless it was renewed very recently.
+
+        Return True if it was renewed. The caller must then reschedule the timer that ends it.
+        """
         if monotonic() <= self.renewed + _RENEWAL_PART * seconds:
             return False
         self.renewed = monotonic()
@@ -39,10 +48,13 @@ def new_lease() -> HolderLease:
 
 
 def new_holder_id() -> int:
-    """Return a secret id: it is its holder's only proof of identity."""
+    """Return a random id for a new client or worker.
+
+    The id must stay secret, because it is its holder's only proof of identity.
+    """
     return int(random() * 2**31) << 32 | int(random() * 2**32)
 
 
 def public_name(holder_id: int) -> str:
-    """Return a name that no other cluster gives out, and that does not reveal the id."""
+    """Return a name for a client that is unique across clusters, and hides its secret id."""
     return hashlib.blake2b(holder_id.to_bytes(8), digest_size=8).hexdigest()

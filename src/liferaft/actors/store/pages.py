@@ -15,15 +15,16 @@ from liferaft.replicated.blob import Blob, BlobMissing, load_blob
 from liferaft.replicated.state.parts import StatePart
 
 READ_BYTES: Final = 256 * 1024
-"""A read ends at this size, give or take one page."""
+"""A read adds no further page once it has this many bytes. Its last page may exceed the limit."""
 
 _Key: TypeAlias = tuple[str, HistoryId, int]
-"""The actor, the history, and the last index of a page. So an index is in the first page whose key
-is not lower, and the pages before an index are a range of keys."""
+"""The key of a page: its actor, its history, and the index of its last item. With the last index in
+the key, a search that starts at the index of an item finds that item's page first. The pages that
+end before an index also form one range of keys."""
 
 
 class PageRow(Struct, frozen=True, gc=False, array_like=True):
-    """A `Page`, whose body comes from `Ledger.keep`."""
+    """A stored `Page`. Its `body` comes from `Ledger.keep`, which makes a large one a `Blob`."""
 
     actor: str
     history: HistoryId
@@ -48,7 +49,7 @@ class Pages(StatePart):
         self._ledger = ledger
         self._sweep = sweep
         self._table: table.Table[PageRow] = []
-        # The end of each range, by its start.
+        # The ranges of keys that the sweep still has to delete, as a map from start to end.
         self._dropped: dict[_Key, _Key] = {}
 
     def check_new(self, actor: str, pages: Iterable[Page]) -> None:
@@ -76,7 +77,9 @@ class Pages(StatePart):
 
     def drop_all(self, actor: str) -> None:
         """Drop the pages of a deleted actor."""
-        # A new actor with this key runs in later turns, so its histories have greater ids.
+        # The actor may be created again before the sweep has finished. Its new pages are outside of
+        # this range, because the id of a history begins with the number of a turn, and later turns
+        # have greater numbers.
         self._drop((actor, (0, 0), 0), (actor, (self._ledger.last_id + 1, 0), 0))
 
     def sweep(self) -> None:
@@ -96,9 +99,11 @@ class Pages(StatePart):
             self._sweep.plan_now()
 
     def read(self, actor: str, history: HistoryId, start: int, stop: int) -> list[Page]:
-        """Return the page with the index `start` and some that follow, or none without the first.
+        """Return the page that contains the item `start`, and some following pages.
 
-        Raises `NotYet` while the node reads them, and `InvalidState` if the first one is damaged.
+        The result is empty if no page contains that item. Raises `NotYet` while the node reads
+        pages from its disk, and `InvalidState` if no reachable node has an intact copy of the first
+        page.
         """
         pages = []
         is_cold = False
@@ -122,7 +127,7 @@ class Pages(StatePart):
         return pages
 
     def spaces(self) -> Iterator[Space]:
-        """Yield all that this part counts for the quotas."""
+        """Yield the space of each page, so that tests can check the ledger's totals."""
         return map(self._space, table.rows(self._table, ()))
 
     def _space(self, row: PageRow) -> Space:

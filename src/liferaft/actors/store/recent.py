@@ -1,7 +1,7 @@
 """`RecentCalls`: how the last calls and queries of a class have ended.
 
-The store keeps this, so that one look at the status shows a class that fails now. The totals would
-show that only to an observer that has read them before.
+With these outcomes, a single status shows whether a class is failing right now. With only the total
+counts, an operator would have to read the status twice and compare the numbers.
 """
 
 from operator import attrgetter, itemgetter
@@ -12,13 +12,18 @@ from msgspec import Struct
 from liferaft.actors.status import FailedCall
 
 RECENT_CALLS_MAX: Final = 50
-"""With this limit, a busy class shows a bad deployment and its correction at once."""
+"""The number of outcomes that are kept. It is small, so that the status of a busy class changes
+quickly after a bad deployment, and again after the fix."""
 RECENT_SECONDS: Final = 60.0
-"""Older calls are not recent, so failures stop counting also when no further call comes."""
+"""Calls older than this are not counted. Otherwise a class that gets no further calls would be
+shown as failing for ever."""
 
 
 class RecentCalls(Struct, gc=False):
-    """The wall time and the outcome of the last calls, the oldest first, and the last failure."""
+    """The outcomes of the last calls, and the details of the last failure.
+
+    `outcomes` has, oldest first, the wall time at which each call ended and whether it failed.
+    """
 
     outcomes: list[tuple[float, bool]] = []
     last_failure: FailedCall | None = None
@@ -31,7 +36,7 @@ class RecentCalls(Struct, gc=False):
             self.last_failure = failure
 
     def joined(self, other: "RecentCalls") -> "RecentCalls":
-        """Return the calls of both, such as those in the log and the direct queries."""
+        """Return the merge of two records, such as those of logged calls and of direct queries."""
         outcomes = sorted(self.outcomes + other.outcomes, key=itemgetter(0))
         failures = filter(None, (self.last_failure, other.last_failure))
         last = max(failures, key=attrgetter("failed_wall"), default=None)
@@ -39,7 +44,9 @@ class RecentCalls(Struct, gc=False):
 
     def count(self, now_wall: float) -> tuple[int, int]:
         """Return the number of recent calls, and of the failed ones among them."""
-        # A query has no log time. `abs` keeps a clock that is set back from prolonging a warning.
+        # This uses wall time, because a query cannot read log time. If the clock is set back, old
+        # calls appear to be in the future. Without `abs`, they would all count as recent, and a
+        # warning about them would last too long.
         recent = [
             has_failed
             for time_wall, has_failed in self.outcomes

@@ -1,7 +1,8 @@
-"""Finds the reports that no correct worker sends, before they change anything.
+"""Rejects the invalid reports of a faulty worker, before they change anything in the store.
 
-A worker enforces the same limits itself, with better messages. So it never sends a report that
-fails here, and can leave out a state that a later report of the same commit replaces.
+A correct worker enforces the same limits itself, with better error messages, so its reports always
+pass. The worker relies on this when it omits a state that a later report in the same commit
+replaces: if that later report were rejected, the earlier change would be lost.
 """
 
 from collections.abc import Collection
@@ -41,7 +42,8 @@ def check_effects(effects: MailEffects, mail: Mail, timer_ids: Collection[str]) 
     check_range("the number of mails", len(effects.messages) + len(effects.timers), 0, MESSAGES_MAX)
     _check_sent(effects.messages, MESSAGE_PREFIX)
     if effects.is_deleted:
-        return  # Its timers are never stored.
+        # The actor has deleted itself, so its new timers are never stored, and need no check.
+        return
     _check_sent(effects.timers, TIMER_PREFIX)
     if any(each.actor != mail.actor for each in effects.timers):
         raise BadInput("a timer belongs to another actor")
@@ -60,7 +62,8 @@ def check_pages(report: Done, effects: MailEffects) -> None:
     for page in effects.pages:
         check_range("the size of a page", len(page.body), 1, VALUE_BYTES_MAX)
         check_range("the first index of a page", page.first, 0, page.last)
-        # In both cases, the deletion of the actor would miss the page.
+        # Deleting an actor must delete all of its pages. The deletion would miss a page whose
+        # history has the id of a future turn, and a page of an actor that has no state.
         if not (0, 0) <= page.history < (report.turn + 1, 0):
             raise BadInput("no turn so far can have begun the history of a page")
         if report.state is None:

@@ -23,15 +23,18 @@ _ROW_BYTES: Final = 260
 """The memory of a row besides its key, its state and its timers."""
 
 _TRACKED_BYTES: Final = LARGE_ACTOR_BYTES // 2
-"""A large actor has this much in its state or in its timers. So a command that changes only a
-smaller state need not measure the timers of an actor that is not tracked."""
+"""`Rows` tracks the size of an actor once its state or its timers have this many bytes. Each large
+actor is tracked, because one of the two makes up at least half of its size. So if a command changes
+only the state of an untracked actor, and that state stays below this size, the timers need not be
+measured."""
 
 
 class Row(Struct, frozen=True, gc=False, array_like=True):
-    """An actor, whose `key` is "Class/key". One that does not exist has only the defaults.
+    """The stored data of one actor, whose `key` is "Class/key".
 
-    Each new state comes from `Ledger.keep`, and gets a new `revision`. A worker needs at least
-    `version` of the class to read it.
+    For an actor that does not exist, all other fields have their defaults. Each new state comes
+    from `Ledger.keep`, and gets a new `revision`. To read the state, a worker needs at least this
+    `version` of the class.
     """
 
     key: str
@@ -70,16 +73,22 @@ class Rows(StatePart):
         self._sizes: dict[str, int] = {}
 
     def read(self, actor: str, near: int | None = None) -> Row:
-        """Return the row of an actor, which need not exist."""
+        """Return the row of an actor, or an empty row if the actor does not exist."""
         return table.find(self._table, actor, near) or Row(actor)
 
     def look_up(self, actor: str) -> tuple[Row, int]:
-        """Return the row of an actor, and a value for `near` that saves most of the next search."""
+        """Return the row of an actor, and a hint for its position in the table.
+
+        Passing the hint as `near` to `read` or `write` saves most of their search.
+        """
         row, near = table.locate(self._table, actor)
         return row or Row(actor), near
 
     def write(self, new: Row, near: int | None) -> None:
-        """Replace a row, move its alarm, and wake its clients. Use `Mailboxes.write_row`."""
+        """Replace a row, reschedule its alarm, and notify the clients that wait for a new state.
+
+        Call this only through `Mailboxes.write_row`, which also updates the actor's mailbox.
+        """
         if new.state is not None or new.timers:
             old = table.store(self._table, new, near) or Row(new.key)
         else:
@@ -111,7 +120,7 @@ class Rows(StatePart):
         return self._ledger.space(row.key, _row_bytes(row) if row.exists else 0, row.state or b"")
 
     def spaces(self) -> Iterator[Space]:
-        """Yield all that this part counts for the quotas."""
+        """Yield the space of each row, so that tests can check the ledger's totals."""
         return map(self.space, table.rows(self._table, ""))
 
     def _track_size(self, row: Row) -> None:

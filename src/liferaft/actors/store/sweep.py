@@ -1,7 +1,8 @@
-"""`Sweep`: the time at which the store continues with work that no command has done.
+"""`Sweep`: schedules the work that commands leave for later.
 
-A command stops its node while it runs. So it handles only a slice of a long task, and plans a sweep
-for the rest. `ActorStore._run_sweep` is the timer that does that work.
+A command blocks its node while it runs. So it handles only a bounded part of a long task, called a
+*slice*, and plans a *sweep* for the rest. A sweep is one run of the timer `ActorStore._run_sweep`,
+which handles the due alarms and the next slice of the unfinished tasks.
 """
 
 from typing import Final
@@ -10,16 +11,21 @@ from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.state.parts import StatePart
 
 SLICE: Final = 128
-"""The turns that one command assigns, and the items of each kind that one sweep handles."""
+"""The size of a slice: how many turns one command assigns, and how many items of one kind a sweep
+handles. Tasks with cheaper or more expensive items use a multiple or a fraction of it."""
 
 
 def due_after(seconds: float) -> float:
-    """Return the log time after a delay, in whole microseconds like that of the sweep's timer."""
+    """Return the log time `seconds` from now, rounded to microseconds as the sweep's timer is."""
     return round(monotonic() + seconds, 6)
 
 
 class Sweep(StatePart):
-    """Invariant: between commands, a timer is set for the earliest time that a part has planned."""
+    """Remembers when the next sweep is due.
+
+    Invariant: between commands, the sweep's timer is set for the earliest time that any part of the
+    store has passed to `plan`.
+    """
 
     def __init__(self) -> None:
         self._due: float | None = None
@@ -36,7 +42,7 @@ class Sweep(StatePart):
         self.plan(monotonic())
 
     def new_delay(self) -> float | None:
-        """Return the delay with which the caller must set the timer; None if it is right."""
+        """Return the delay to which the caller must set the sweep's timer, or None to leave it."""
         if self._due is None or self._is_armed:
             return None
         self._is_armed = True
