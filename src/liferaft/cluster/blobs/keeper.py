@@ -1,4 +1,4 @@
-"""`BlobKeeper`: the blobs of one node, as its snapshots, its queries and other nodes use them."""
+"""`BlobKeeper`: manages the blobs of one node for its snapshots, its queries and other nodes."""
 
 import asyncio
 import logging
@@ -29,29 +29,36 @@ from liferaft.storage.disk import Disk
 from liferaft.storage.snapshots.store import SnapshotStore
 
 LOAD_BYTES: Final = 2 * 1024 * 1024
-"""The values that are read before the waiting queries are evaluated again."""
+"""The node loads requested blobs in batches of about this size, and evaluates the waiting queries
+again after each batch."""
 
 SEARCH_AGAIN_AFTER: Final = 1.0
-"""Seconds for which queries fail at once for a blob that no member had. Then they ask again: after
-a member has come back, the repair can take minutes until it reaches that blob."""
+"""If no member could supply a blob, queries that need it fail at once for this many seconds. The
+next query then starts a new search. Queries do not rely on the repair, because it can take minutes
+to reach that blob after a member has come back."""
 
 COLLECT_INTERVAL: Final = 300.0
 """A node with blobs takes a snapshot if it had none for this many seconds. Only snapshots free the
 space of deleted actors, and a cluster with few writes would take none for days."""
 
 SCRUB_RUN: Final = 64
-"""The scrub reads this many neighbours in the file, and then continues at a random place."""
+"""The scrub reads this many adjacent blobs of the file, and then continues at a random place."""
 
 _SCRUB_PLACES: Final = 2**20
 
 SCRUB_SPEED_UP: Final = 32
-"""Damage seldom comes alone, so the node reads this much faster once it has found some."""
+"""Once the node has found a damaged blob, others are probably damaged too. The scrub then reads
+faster by this factor."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
 
 class _Requests:
-    """The blobs for which queries wait. Each is requested once, until its batch is handled."""
+    """A queue of the blobs for which queries wait.
+
+    A blob stays in the queue until its batch is handled, so that further queries for the same blob
+    cause no second read.
+    """
 
     def __init__(self, handle: Callable[[list[BlobId]], Awaitable[None]]) -> None:
         self.ids: Final[dict[BlobId, None]] = {}
@@ -74,7 +81,10 @@ class _Requests:
 
 
 class BlobKeeper:
-    """Runs the writer and the repair, and reads blobs. Each read reports what the disk lacks."""
+    """Runs the writer and the repair, and reads blobs.
+
+    If a read finds that a blob is missing or damaged on disk, the keeper tells the repair.
+    """
 
     def __init__(
         self,
@@ -94,10 +104,11 @@ class BlobKeeper:
         self._store = snapshots.blobs
         self._members = members
         self._driver = driver
-        # Two queues, so that a member that does not answer delays no read of the own disk.
+        # There are two queues, so that waiting for an unresponsive member delays no local read.
         self._from_disk = _Requests(self._load_from_disk)
         self._from_members = _Requests(self._load_from_members)
-        # One call of a transfer reads while another verifies. More would take all threads.
+        # Allow two calls at once, so that one can read from disk while the other verifies hashes.
+        # More calls could occupy all threads.
         self._sending = asyncio.Semaphore(2)
         self._has_found_damage = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -121,8 +132,10 @@ class BlobKeeper:
         await cancel_and_wait(*self._tasks)
 
     def snapshot_stored(self) -> None:
-        """Begin to delete the blobs that only the snapshots before the kept ones have named."""
-        self.writer.error = None  # The blobs of a failed write are stored or dropped by now.
+        """Begin to delete the blobs that are no longer needed now that a new snapshot is stored."""
+        # An earlier write error no longer matters: the snapshot has stored the blobs that it names,
+        # and the unused ones were dropped.
+        self.writer.error = None
         self.writer.must_sweep.set()
 
     def installed(self, manifest: Manifest) -> None:
@@ -143,7 +156,12 @@ class BlobKeeper:
     async def read(
         self, index: int | None, ids: list[BlobId], *, asks_members: bool
     ) -> list[bytes | None]:
-        """See `BlobSource`. A backup `asks_members`; two members would ask each other for ever."""
+        """Return the compressed values of blobs, as `BlobSource.read` does.
+
+        With `asks_members`, fetch the blobs that this node lacks from the other members. Backups
+        use that. Requests from members must not, or two nodes that both lack a blob would ask each
+        other for ever.
+        """
         self._check_request(index, ids)
         if len(ids) > 1 and sum(map(size_of, ids)) > READ_BYTES:
             raise InvalidArgument(f"a call can read one blob, or at most {READ_BYTES} bytes")
@@ -158,7 +176,8 @@ class BlobKeeper:
             raise InvalidArgument(f"a call can have {BATCH_ITEMS} ids, of {ID_BYTES} bytes each")
         if self.repair.file_error is not None:
             raise Refused(self.repair.file_error)
-        # Without its snapshot, a deleted blob would look like a lost one.
+        # Once a snapshot is deleted, its blobs may be deleted too. Refuse the request then, or the
+        # reader would conclude that those blobs are lost.
         if index is not None and not self._snapshots.keep_for_reader(index):
             raise Refused(f"the node no longer has the snapshot up to {index}")
 
@@ -223,7 +242,10 @@ class BlobKeeper:
                     _log.debug("unused values stay on the disk for now: %s", error)
 
     async def _keep_scrubbing(self) -> None:
-        """Read all blobs again and again. Otherwise damage would collect on the followers."""
+        """Read all blobs regularly to find damage, until cancelled.
+
+        Followers rarely read blobs for any other reason, so damage would accumulate unnoticed.
+        """
         await self.memory.is_used.wait()
         while True:
             try:
@@ -240,7 +262,8 @@ class BlobKeeper:
         salt = asyncio.get_running_loop().time()
 
         async def shuffled(ids: list[BlobId]) -> list[int]:
-            # In the plain order, a node that restarts often would never reach the end of its file.
+            # Use a different order in each scrub. If each began at the start of the file, a node
+            # that restarts often would never check the end.
             runs = [each // SCRUB_RUN for each in await self.positions(None, ids)]
             return [zlib.crc32(f"{run * salt}".encode()) % _SCRUB_PLACES for run in runs]
 

@@ -49,7 +49,8 @@ class Members:
     ) -> AsyncGenerator[Found, None]:
         """Yield those of the blobs that a node has, in batches. RPC errors propagate."""
         async with self._reach(node) as stub:
-            # Find a silent node by an empty question, because a piece has a long time limit.
+            # First send an empty request with a short timeout. The download has a long timeout, and
+            # would be slow to notice a node that does not answer.
             with deadline(QUESTION_TIMEOUT):
                 await stub.positions(self._cluster(), index, [])
             locate = partial(stub.positions, self._cluster(), index)

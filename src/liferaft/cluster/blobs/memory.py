@@ -1,4 +1,7 @@
-"""`BlobMemory`: all that commands and queries know about blobs. It never uses the disk."""
+"""`BlobMemory`: the blobs in a node's memory.
+
+Commands and queries reach blobs only through this class, which never accesses the disk.
+"""
 
 import asyncio
 from collections import OrderedDict
@@ -19,7 +22,7 @@ _MIB: Final = 1024 * 1024
 class BlobLimits(msgspec.Struct, frozen=True):
     """The limits of a node's blobs. Only tests and the simulator change them.
 
-    - `cache_bytes`: the values that stay in memory after a read.
+    - `cache_bytes`: the size of the cache for values that were read for queries.
     - `unwritten_bytes`: above this, new values are written without waiting for a snapshot. Below
       it, a value that is replaced before the next snapshot is never written.
     - `unwritten_bytes_max`: above this, the node applies no further entries.
@@ -35,9 +38,11 @@ class BlobLimits(msgspec.Struct, frozen=True):
 
 
 class Period:
-    """The time from one snapshot to the next: the blobs at its start, and those made in it.
+    """The blobs that the state may name between one snapshot and the next.
 
-    The manifest is empty until the snapshot is stored. Until then, the earlier periods stay.
+    `manifest` lists the blobs of the snapshot that begins the period, and `made` the blobs that
+    commands have created since. The manifest is empty until that snapshot is stored. Until then,
+    the earlier periods are kept, so that their blobs are not deleted.
     """
 
     def __init__(self, manifest: Manifest = NO_BLOBS) -> None:
@@ -48,8 +53,8 @@ class Period:
 class BlobMemory:
     """The blobs of one state machine.
 
-    Invariant: `periods` has each blob of the state, and of a snapshot that is being written. Each
-    of those is in `unwritten`, or was written to the disk.
+    Invariant: if the state, or a snapshot that is being written, names a blob, one of the `periods`
+    lists it. Each such blob is in `unwritten`, or was written to the disk.
     """
 
     def __init__(self) -> None:
@@ -59,20 +64,23 @@ class BlobMemory:
         self.unwritten_bytes = 0
         self.missing: Final = MissingBlobs()
         self.is_used: Final = asyncio.Event()
-        """Set at the first blob. A node without blobs does no work for them."""
+        """Set when the node gets its first blob. The scrub, the repair and the extra snapshots wait
+        for this event, so that they cost nothing on a node without blobs."""
         self.request: Callable[[BlobId], None] = lambda _: None
-        """Lets the `BlobKeeper` read a blob, and then call `loaded`."""
+        """Asks the `BlobKeeper` to read a blob in the background. The keeper then calls
+        `loaded`."""
         self.on_loaded: Callable[[], None] = lambda: None
         """Wakes the node's waiting queries."""
         self.on_resized: Callable[[], None] = lambda: None
-        """Tells the `BlobWriter` of a change of `unwritten_bytes`. It may pause the driver."""
+        """Tells the `BlobWriter` that `unwritten_bytes` has changed. Above the limits, the writer
+        begins to write blobs, or also pauses the applying of log entries."""
         self._cache: OrderedDict[BlobId, bytes] = OrderedDict()
         self._cached_bytes = 0
         self._is_in_snapshot = False
         caches.add(self)
 
     def free_in_child(self) -> None:
-        """Drop all values, because snapshots and digests need only the ids."""
+        """Free all values in a forked child, which needs only ids for a snapshot or a digest."""
         self.unwritten.clear()
         self._cache.clear()
 
@@ -80,7 +88,7 @@ class BlobMemory:
         """Keep a value that a command has made, and return its id."""
         blob = id_of(data)
         self.is_used.set()
-        # It counts as new even if the disk has it: the writer may be deleting that copy.
+        # Treat the blob as new even if it is on disk, because the writer may be deleting that copy.
         self.periods[-1].made[blob] = None
         self.missing.remove(blob)
         if blob not in self.unwritten:
@@ -98,7 +106,8 @@ class BlobMemory:
 
     def loaded(self, values: Mapping[BlobId, Verified]) -> None:
         """Cache values that were requested, and wake the queries that wait for blobs."""
-        # Make room first, so that the queries find all of the new values.
+        # Evict old values before adding the new ones. In the other order, a new value could be
+        # evicted before its query has read it.
         while self._cached_bytes > self.limits.cache_bytes:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1])
         for blob, value in values.items():
@@ -123,14 +132,19 @@ class BlobMemory:
 
     @contextmanager
     def snapshot(self) -> Iterator[Period]:
-        """Begin a period at the index of a snapshot. Store it and set the manifest in the block."""
+        """Begin a new period, because a snapshot of the current state is being taken.
+
+        Inside the `with` block, the caller must store the snapshot and set the period's `manifest`.
+        If the block succeeds, the earlier periods are forgotten.
+        """
         period = Period()
         self.periods.append(period)
         self._is_in_snapshot = True
         try:
             yield period
         except BaseException:
-            # Join the two periods again, because snapshots on a full disk can fail for days.
+            # The snapshot has failed, so merge its period into the previous one. Otherwise periods
+            # would pile up, because snapshots on a full disk can fail for days.
             self.periods[self.periods.index(period) - 1].made.update(period.made)
             self.periods.remove(period)
             raise

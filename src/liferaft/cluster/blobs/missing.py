@@ -1,4 +1,4 @@
-"""`MissingBlobs`: the blobs that a node needs and lacks, and what its members have answered."""
+"""`MissingBlobs`: the blobs that a node needs but lacks, and whether other members have them."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -7,22 +7,30 @@ from liferaft.storage.blobs.values import BlobId
 
 
 class MissingBlobs:
-    """Invariant: `failing` is a part of `lost`, and `lost` a part of `ids`."""
+    """Tracks each missing blob until it is stored again or no longer needed.
+
+    Invariant: `failing` is a subset of `lost`, and `lost` is a subset of `ids`.
+    """
 
     def __init__(self) -> None:
         self.ids: Final[dict[BlobId, None]] = {}
         """The blobs that the node's file is known to lack."""
         self.lost: Final[set[BlobId]] = set()
-        """Those that no reachable member had at the last attempt."""
+        """The missing blobs that no reachable member could supply in the last search."""
         self.failing: Final[set[BlobId]] = set()
-        """Those for which a query has just made that attempt. Only they let queries fail."""
+        """Blobs that a query recently needed and no member could supply. For `SEARCH_AGAIN_AFTER`
+        seconds, queries that need them fail instead of searching again."""
 
     def add(self, blob: BlobId) -> None:
         """Note that the file lacks a blob."""
         self.ids[blob] = None
 
     def note_lost(self, ids: Iterable[BlobId]) -> set[BlobId]:
-        """Note that no member had some blobs. Return those that were not stored meanwhile."""
+        """Mark blobs that no member could supply as lost, and return the marked ones.
+
+        Blobs that are no longer missing, for example because they were stored during the search,
+        are skipped.
+        """
         lost = self.ids.keys() & ids
         self.lost.update(lost)
         return lost

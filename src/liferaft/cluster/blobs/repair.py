@@ -1,6 +1,7 @@
 """`BlobRepair`: stores the blobs that the node's file lacks, from wherever they can be found.
 
-A blob that no member has stops nothing here: only a query that needs it fails.
+If no member has a blob, the node keeps running and repairs the other blobs. Only the queries that
+need the lost blob fail.
 """
 
 import asyncio
@@ -28,13 +29,15 @@ from liferaft.storage.disk import size_text
 from liferaft.storage.snapshots.store import SnapshotStore
 
 CHECK_INTERVAL: Final = 1.0
-"""Seconds between two checks for a deleted file, and for new work."""
+"""Seconds between two checks of whether the blob file was deleted, or blobs need a repair."""
 
 REPAIR_AGAIN_AFTER: Final = 4.0
-"""Further seconds until the members are asked again for blobs that none of them had."""
+"""If no member had some blobs, the repair waits this many seconds, in addition to `CHECK_INTERVAL`,
+before it asks the members again."""
 
 SNAPSHOT_AGAIN_AFTER: Final = 30.0
-"""Seconds between the snapshots that find out whether the state still names such blobs."""
+"""While blobs are lost, the repair takes snapshots at least this many seconds apart. Only a
+snapshot shows whether the state still names those blobs."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -42,7 +45,9 @@ _log: Final = logging.getLogger("liferaft.cluster")
 class BlobRepair:
     """Keeps the node's blobs complete.
 
-    Invariant: a file that was set aside is deleted only when the present one has all needed blobs.
+    A malformed blob file is set aside and replaced by a new file, but it may still contain the last
+    copy of a blob. Invariant: such an old file is deleted only when the current file has all needed
+    blobs.
     """
 
     def __init__(
@@ -63,11 +68,15 @@ class BlobRepair:
         self._snapshot_after = 0.0
         self._missing = memory.missing
         self.file_error: str | None = None
-        """Why the file cannot be opened. Its blobs are then neither readable nor lost."""
+        """Why the blob file cannot be opened, or None if it can. During such an error, the blobs in
+        the file cannot be read, but they may still be intact."""
         self._scanned_for: set[BlobId] = set()
 
     def note_missing(self, ids: Iterable[BlobId]) -> bool:
-        """Note blobs that the disk lacks, and return whether that is a new fault."""
+        """Mark blobs that the disk lacks for repair, and return whether any was not yet marked.
+
+        Blobs that are not yet written, or no longer needed, are ignored.
+        """
         count = len(self._missing.ids)
         for blob in ids:
             if blob not in self._memory.unwritten and self._memory.is_needed(blob):
@@ -88,7 +97,8 @@ class BlobRepair:
         rest = dict.fromkeys(await self._writer.absent(manifest))
         if not rest:
             return
-        await self._writer.sweep()  # The blobs of abandoned fetches could fill the disk.
+        # First delete unused blobs. Those left by abandoned snapshot transfers could fill the disk.
+        await self._writer.sweep()
         total = size_text(sum(map(size_of, rest)))
         _log.info("copying %d large values of %s from %s", len(rest), total, source)
         await self._store_all(self._members.copy(source, index, list(rest)), rest, is_repair=False)
@@ -128,7 +138,8 @@ class BlobRepair:
             await self._discard_old_files(generation)
 
     async def _discard_old_files(self, generation: int) -> None:
-        # A backup or a member may be reading an older snapshot.
+        # First copy the blobs that only the old files have. Include the blobs of older snapshots,
+        # because a backup or another member may be reading such a snapshot.
         rest: dict[BlobId, None] = {}
         for chunk in chunks(chain(self._memory.needed(), *self._snapshots.manifests())):
             rest.update(dict.fromkeys(chunk))
@@ -144,7 +155,8 @@ class BlobRepair:
         await self._store_all(self._read(self._store.get, list(rest)), rest)
         await self._store_all(self._members.search(rest), rest)
         repaired = count - len(rest)
-        # The copy may have taken minutes, in which all nodes have dropped some of the others.
+        # Copying may have taken minutes. A blob that was not found may have become unused in that
+        # time, and been deleted on all nodes. Do not report such a blob as lost.
         await self._forget_unneeded()
         rest = dict.fromkeys(filter(self._missing.ids.__contains__, rest))
         count = repaired + len(rest)
@@ -160,7 +172,8 @@ class BlobRepair:
             _log.error("no reachable member has %d damaged or missing large values", len(rest))
         now = asyncio.get_running_loop().time()
         if now >= self._snapshot_after:
-            # The others may have deleted them because the state no longer names them.
+            # The other members may have deleted these blobs because the state no longer names them.
+            # Take a snapshot to find out: its manifest lists the blobs that are still needed.
             self._snapshot_after = now + SNAPSHOT_AGAIN_AFTER
             await self._driver().take_snapshot()
             await self._forget_unneeded()
@@ -194,13 +207,15 @@ class BlobRepair:
         """Store the values that a source yields, and remove them from `rest`."""
         async with aclosing(source):
             async for found in source:
-                # They are not lost, even if this disk is full.
+                # Mark the blobs as found before writing them. They are not lost, even if the write
+                # fails because this disk is full.
                 for blob in found:
                     self._missing.note_found(blob)
                 if found:
                     await self._writer.put(packed_forms(found), is_repair=is_repair)
                 if is_repair and not all(map(self._memory.is_needed, found)):
-                    # A snapshot and its sweep may have dropped a blob while it was being copied.
+                    # A new snapshot may have shown a blob to be unused while it was being copied.
+                    # The deletion after that snapshot may be over already, so request another one.
                     self._writer.must_sweep.set()
                 for blob in found:
                     self._missing.remove(blob)

@@ -1,7 +1,8 @@
 """Reads many blobs from a node, in the order of its file, for followers and for backups.
 
-The order of the ids is random, so reading in that order would need a seek for each blob. The
-receiver therefore asks for the positions first. The sender keeps no state and no transaction.
+Ids are hashes, so their order is unrelated to the order in the file. Reading by id would need a
+disk seek for each blob. The receiver therefore first asks for the positions of the blobs, and then
+requests the blobs in that order. The sender keeps no cursor and no open transaction between calls.
 """
 
 import asyncio
@@ -23,7 +24,8 @@ BLOB_OBJECT: Final = "_blobs"
 """The name of the `BlobSource` on every node."""
 
 READ_BYTES: Final = 1024 * 1024
-"""The values of one call before their compression: as much as the largest state has."""
+"""The limit for the total uncompressed size of the blobs that one call reads, called a *piece*. It
+equals the size limit of an actor's state."""
 
 _GROUP_POSITIONS: Final = 4096
 _PLACED: Final = struct.Struct(f"<H{ID_BYTES}s")
@@ -39,16 +41,17 @@ class BlobSource(Protocol):
 
     @idempotent
     async def positions(self, cluster: str, index: int | None, ids: list[bytes]) -> list[int]:
-        """Return the position of each blob in the node's file; any number if it has none."""
+        """Return each blob's position in the node's file, or any number for a missing blob."""
 
     @idempotent
     async def read(self, cluster: str, index: int | None, ids: list[bytes]) -> list[bytes | None]:
-        """Return the compressed values of one piece; None for each that this node lacks."""
+        """Return the compressed value of each blob, or None for a blob that this node lacks."""
 
 
 async def in_file_order(locate: Locate, ids: Iterable[BlobId]) -> Iterator[BlobId]:
     """Return the ids in the order of their positions."""
-    # One sort of a million ids would block the event loop for a second.
+    # Sorting a million ids at once would block the event loop for a second. So group them by ranges
+    # of positions, and sort each group only when the iterator reaches it.
     groups: defaultdict[int, bytearray] = defaultdict(bytearray)
     async with aclosing(pipelined(locate, chunks(ids))) as answers:
         async for page, positions in answers:
@@ -66,7 +69,7 @@ async def download_blobs(
 ) -> AsyncGenerator[dict[BlobId, bytes | None], None]:
     """Yield the compressed values in pieces, which the caller must verify.
 
-    A blob that the source lacks has None. Raises the errors of `pipelined`.
+    The value is None for a blob that the source lacks. Raises the errors of `pipelined`.
     """
     loop = asyncio.get_running_loop()
     ordered = await in_file_order(locate, ids)
@@ -76,7 +79,8 @@ async def download_blobs(
             _check_count(piece, len(values))
             yield dict(zip(piece, values, strict=True))
             size_bytes = sum(len(each) for each in values if each is not None)
-            # The caller writes several pieces at once, and may make up for a second of that.
+            # Limit the speed to `bytes_per_second`. The download falls behind while the caller
+            # writes several pieces at once, so let it catch up by at most one second.
             due = max(due, loop.time() - 1) + size_bytes / bytes_per_second
             await asyncio.sleep(due - loop.time())
 

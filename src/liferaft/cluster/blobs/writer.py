@@ -1,4 +1,4 @@
-"""`BlobWriter`: writes blobs to the node's disk, and deletes those that nothing names."""
+"""`BlobWriter`: writes blobs to the node's disk, and deletes those that are no longer needed."""
 
 import asyncio
 import logging
@@ -27,7 +27,7 @@ class BlobDriver(Protocol):
         """End the node."""
 
     def pause_applying(self, is_paused: bool, /) -> None:
-        """Begin no further entry, or continue."""
+        """Pause or resume the applying of log entries."""
 
     async def take_snapshot(self) -> object:
         """Store the present state."""
@@ -36,9 +36,12 @@ class BlobDriver(Protocol):
 class BlobWriter:
     """The only part that changes the blobs on disk.
 
-    Invariant: it deletes no blob that the state, a kept snapshot or an incoming one names. The lock
-    is held from the choice of a batch to its deletion. So if a blob is needed again meanwhile, its
-    write or the check for its presence comes after the deletion.
+    Invariant: the writer deletes no blob that is named by the state, by a snapshot on disk, or by a
+    snapshot that is being received.
+
+    A blob can become needed again while it is being deleted. So the writer holds its lock from
+    choosing a batch of unused blobs until they are deleted. Writes and `absent` take the same lock.
+    They therefore run after the deletion, and never rely on a copy that is about to vanish.
     """
 
     def __init__(
@@ -63,10 +66,14 @@ class BlobWriter:
         snapshots.on_expired = self.must_sweep.set
 
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
-        """Call a method of the store on a thread. A failed sync ends the node, as for the log."""
+        """Call a method of the blob store on a thread.
+
+        A failed sync ends the node, as it does for the Raft log, because written data may be lost.
+        """
 
         def remembering() -> ResultT:
-            # This runs on the thread, because the calling task may be cancelled meanwhile.
+            # Record a failed sync here, on the thread. The calling task may be cancelled meanwhile,
+            # and would then never see the error.
             if self._failed_sync is not None:
                 raise self._failed_sync
             try:
@@ -96,7 +103,10 @@ class BlobWriter:
             await self._write(partial(self._store.repair if is_repair else self._store.put, packed))
 
     async def absent(self, ids: Iterable[BlobId]) -> list[BlobId]:
-        """Return those of some needed blobs that are not on disk."""
+        """Return the ids of the blobs that are not on disk.
+
+        Pass only needed blobs, because any other blob may be deleted right after this check.
+        """
         absent = []
         for page in chunks(ids):
             async with self._lock:
@@ -132,7 +142,7 @@ class BlobWriter:
                         await self.run(partial(self._store.delete, unused))
 
     def _unused(self, ids: list[BlobId]) -> list[BlobId]:
-        """Return those of the ascending ids that nothing names now."""
+        """Return the ids that neither the state nor a snapshot may name. `ids` must be sorted."""
         unused = set(ids)
         manifests = self._snapshots.manifests()
         for period in self._memory.periods:
