@@ -1,8 +1,12 @@
-"""The histories of an actor: divides each into the tail in the state, and pages outside of it.
+"""Stores the `History` attributes of an actor.
 
-The tail is stored like a list, and a `HistoryHead` beside it. So an attribute can change from
-`list[T]` to `History[T]`. A history gets an id with its first page. Its pages are stored under that
-id, and so follow it into another attribute.
+The newest items of a history are its *tail*, which is a part of the actor's state. The older items
+are in *pages*, which the store keeps outside of the state.
+
+The tail is encoded like a list, and a separate `HistoryHead` refers to the pages. An attribute can
+therefore change from `list[T]` to `History[T]` and keep its items. A history gets an id when its
+first page is written. Pages are stored under this id and not under the attribute's name, so a
+history keeps its pages when it moves to another attribute.
 """
 
 from collections.abc import Iterator, Mapping
@@ -30,14 +34,19 @@ from liferaft.rpc.wire.exceptions import text_of
 from liferaft.rpc.wire.values import ValueCodec
 
 PAGE_BYTES: Final = 16 * 1024
-"""The limit for a tail, and for the items of a page unless it has only one."""
+"""The maximum size of a tail, and of the items of a page. A larger item gets its own page."""
 
 
 class HistoryHead(Struct, frozen=True, array_like=True):
-    """The pages of `id` have the items from `first_index` to `tail_index`.
+    """The part of an actor's state that refers to the pages of one history.
 
-    `shape` names the last type of items that could read the newest page. `first_defaults` has the
-    first default of each field by its path. Only that default fits a page without the field.
+    The pages stored under `id` have the items from `first_index` up to, but not including,
+    `tail_index`.
+
+    `shape` describes the item type of the last class that could read the newest page.
+    `first_defaults` maps the path of each field to the first default that the field had. A class
+    may read a page that lacks the field only if it still has that default, because the old items
+    would otherwise change.
     """
 
     id: HistoryId | None = None
@@ -48,7 +57,11 @@ class HistoryHead(Struct, frozen=True, array_like=True):
 
 
 class HistoriesDump(Struct, frozen=True):
-    """The parts of the state by the names of their attributes, and the changes of the pages."""
+    """The data that a command must store for the histories of its actor.
+
+    `tails` and `heads` go into the state, and their keys are the names of the attributes. `pages`
+    are the new pages, and `drops` name the pages to delete.
+    """
 
     tails: dict[str, bytes] = {}
     heads: dict[str, HistoryHead] = {}
@@ -57,7 +70,11 @@ class HistoriesDump(Struct, frozen=True):
 
 
 class PageBody(Struct, frozen=True, array_like=True):
-    """A list that is encoded like an attribute, and the digests for `FieldCheck`."""
+    """The contents of a page.
+
+    `items` is encoded like a list attribute. `defaults` has the digests of the default values of
+    the items' fields, which `FieldCheck` needs.
+    """
 
     items: bytes
     defaults: tuple[bytes, ...]
@@ -72,7 +89,7 @@ class UnreadablePage(InvalidState):
 
 
 class UnfitPage(UnreadablePage):
-    """This worker cannot decode a page without a loss. Another one may."""
+    """This worker cannot decode a page without losing data. A worker with other code might."""
 
 
 class PageReader(Protocol):
@@ -85,14 +102,14 @@ class PageReader(Protocol):
         """Raise `UsageError` in an `async def` method."""
 
     def read(self, history: HistoryId, index: int, stop: int) -> Page:
-        """Return the page with an index, and prepare for those up to `stop`."""
+        """Return the page with the item at `index`. Later pages up to `stop` may be prefetched."""
 
     async def aread(self, history: HistoryId, index: int, stop: int) -> Page:
         """See `read`."""
 
 
 class HistoryType:
-    """The encoding of one history attribute, which messages call `where`."""
+    """Encodes and decodes one history attribute. `where` is its name in error messages."""
 
     def __init__(
         self, where: str, codec: ValueCodec, shape: str, check: FieldCheck, page_bytes: int
@@ -107,7 +124,10 @@ class HistoryType:
         self._defaults = tuple(sorted(field_defaults(codec.hint)))
 
     def cut(self, items: list[Any]) -> tuple[list[tuple[int, bytes]], bytes]:
-        """Return the number of items and the body of each full page, and the remaining tail."""
+        """Split items into full pages and a tail.
+
+        Returns the number of items and the body of each page, and the encoded tail.
+        """
         whole = self._encode(items)
         if len(whole) <= self._page_bytes:
             return [], whole
@@ -133,7 +153,10 @@ class HistoryType:
             ) from error
 
     def first_defaults(self, old: Mapping[str, bytes]) -> dict[str, bytes]:
-        """Return `old` with the defaults of new fields, and without those of removed fields."""
+        """Return the new value of `HistoryHead.first_defaults`, whose stored value is `old`.
+
+        Known fields keep their first default, new fields are added, and removed fields are dropped.
+        """
         return {path: first for path, own in self._by_path.items() if (first := old.get(path, own))}
 
     def _encode(self, items: list[Any]) -> bytes:
@@ -173,10 +196,13 @@ class _Source(Struct):
 
 
 class Histories:
-    """The histories of one loaded actor. After an error, that instance must be dropped.
+    """The histories of one loaded actor.
 
-    Invariant: with the `pages` and `drops` of each `dump`, the store has exactly the pages that
-    its `heads` need, besides those of attributes that the class does not know.
+    `dump` changes the histories in place. If it fails, the actor must be loaded again.
+
+    Invariant: if the store applies the `pages` and `drops` of each `dump`, it has exactly the pages
+    to which the `heads` of that dump refer. It also keeps the pages of attributes that the class
+    does not know.
     """
 
     def __init__(self, types: Mapping[str, HistoryType], reader: PageReader) -> None:
@@ -186,7 +212,11 @@ class Histories:
         self._heads: dict[str, HistoryHead] = {}
 
     def load(self, attributes: dict[str, Any], heads: Mapping[str, HistoryHead]) -> None:
-        """Replace the decoded tails and the initial histories by histories that can have pages."""
+        """Replace each history attribute by a `History` that can read its pages.
+
+        Before this, the attribute is either the stored tail as a list, or the `History` that
+        `__init__` has created.
+        """
         for name, kind in self._types.items():
             value = attributes.get(name)
             if isinstance(value, History):
@@ -204,10 +234,13 @@ class Histories:
             self._heads[name] = head
 
     def trial_reads(self, attributes: Mapping[str, Any]) -> Iterator[tuple[ItemSource, int]]:
-        """Yield the last index in the kept pages of each history whose type of items has changed.
+        """Yield the items that show whether this class can read the existing pages.
 
-        The caller must read these before `dump`. A tail can be empty, so a class that does not fit
-        could otherwise add items, after which no class could read all of them.
+        For each history whose item type has changed, this is the last item of the newest page.
+
+        The caller must read these items before `dump`. Decoding the tail proves nothing, because
+        the tail can be empty. An incompatible class could then append items, and afterwards no
+        class could read both the old and the new items.
         """
         kept = {id(contents_of(each)) for each in attributes.values() if isinstance(each, History)}
         for contents in self._owned:
@@ -218,7 +251,9 @@ class Histories:
                 yield source, contents.tail_index - 1
 
     def dump(self, attributes: Mapping[str, Any], check: EncodingCheck) -> HistoriesDump:
-        """Move the items of full pages out of the live tails, and return what must be stored.
+        """Cut tails that are too long into pages, and return the data that must be stored.
+
+        The items of the new pages are removed from the tails in memory.
 
         Raises `InvalidState` or `ConfigurationError` if a history cannot be stored.
         """
@@ -260,7 +295,11 @@ class Histories:
         return head, tail, pages
 
     def _head_of(self, kind: HistoryType, contents: HistoryContents) -> HistoryHead:
-        """Return the head that a history brings into an attribute; raises `InvalidState`."""
+        """Return the existing head of a history, or an empty head if the history is new.
+
+        Raises `InvalidState` if the history belongs to another instance, or comes from an attribute
+        with another item type.
+        """
         source = contents.pages
         if not isinstance(source, _Source):
             return HistoryHead()

@@ -1,7 +1,9 @@
 """`Exchange`: all calls from a worker to the store.
 
-It has one waiting query for new turns, and one `commit` in flight with all reports since the last
-one. Each commit also renews the lease. Direct queries have a second pair of such calls.
+The worker keeps one query open, which waits for new turns. It sends one `commit` at a time, with
+the reports that have accumulated since the previous commit. Each commit also renews the lease.
+Direct queries, which bypass the log, use a second pair of calls in the same way: `offers` and
+`relay`.
 """
 
 import asyncio
@@ -23,7 +25,7 @@ from liferaft.recipes.helpers.base import AsyncHelper, persist
 from liferaft.rpc.runtime.typed_calls import acall
 
 ready_log: Final = logging.getLogger("liferaft.actors.ready")
-"""Has only the line that says that a worker is ready, which `liferaft worker` always prints."""
+"""A separate logger for the line that a worker is ready, which `liferaft worker` always prints."""
 
 RENEWAL_INTERVAL: Final = 1.0
 GATHER_INTERVAL: Final = 0.001
@@ -73,7 +75,10 @@ class Exchange(AsyncHelper[ActorStore]):
                 self.forget_lease()
 
     def forget_lease(self) -> None:
-        """Give up the turns and the reports. They move to other workers when the lease ends."""
+        """Cancel all turns and discard their reports.
+
+        The store reassigns the unfinished mails when the lease ends.
+        """
         self.worker_id = None
         self._turns.forget_all()
 
@@ -96,7 +101,8 @@ class Exchange(AsyncHelper[ActorStore]):
                 else:
                     cold.pop(turn.number, None)
                     self._turns.begin(turn, received)
-            # A poll takes longer than a quick method, so it follows the commit of that method.
+            # Sending the next poll takes longer than running a quick method. Wait briefly, so that
+            # the commit of such a method is sent first.
             self._may_poll.clear()
             timer = loop.call_later(GATHER_INTERVAL, self._may_poll.set)
             await self._may_poll.wait()
@@ -140,7 +146,10 @@ class Exchange(AsyncHelper[ActorStore]):
             await self._gather_reports()
 
     async def _gather_reports(self) -> None:
-        """Wait while further reports keep arriving: a commit costs as much as a dozen of them."""
+        """Delay the next commit briefly while more reports keep arriving.
+
+        A commit itself costs as much as a dozen reports, so larger batches save work.
+        """
         for _ in range(GATHER_STEPS):
             count = len(self._outbox)
             if not 0 < count < BATCH_ITEMS_MAX or not self._turns.has_unbegun_mail:
@@ -151,7 +160,11 @@ class Exchange(AsyncHelper[ActorStore]):
 
 
 async def _repeat_through_outage(commit: Callable[[], Awaitable[Receipt]]) -> Receipt:
-    """Log the first failure: an expired certificate looks like an outage that never ends."""
+    """Retry a commit until the cluster accepts it.
+
+    The first failure is logged, because its cause may need an operator. For example, an expired
+    certificate looks like an outage that never ends.
+    """
     try:
         return await commit()
     except RETRIES.errors as error:

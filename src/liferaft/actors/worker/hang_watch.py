@@ -1,6 +1,7 @@
-"""`HangWatch`: notices that the application's event loop begins no `async def` methods.
+"""`HangWatch`: detects that the application's event loop is blocked.
 
-A thread renews the lease, so the store would keep giving turns to such a worker.
+A blocked loop cannot begin `async def` methods. But the background thread still renews the lease,
+so without this check, the store would keep giving turns to the worker.
 """
 
 import asyncio
@@ -17,8 +18,9 @@ CHECK_INTERVAL: Final = 0.25
 class HangWatch:
     """Ends the turns that wait for the application's loop for too long.
 
-    Invariant: a waiting turn is either ended here or begins its method, never both. The atomic
-    removal from `_waiting` decides that between the two threads.
+    Invariant: a waiting turn is either ended here or begins its method, never both. The background
+    thread and the application's thread each try to pop the turn from `_waiting`, and only one
+    succeeds.
     """
 
     def __init__(
@@ -30,7 +32,8 @@ class HangWatch:
         self._loop = asyncio.get_running_loop()
         # This clock advances only with the checks, so a pause of the whole process does not count.
         self._seconds = 0.0
-        # Each turn has the event that ends it, and a waiting one the time since which it waits.
+        # `_watched` maps each turn to the event that ends it. `_waiting` has the turns that wait
+        # for the loop, with the value of `_seconds` at which each began to wait.
         self._watched: dict[RunningTurn, asyncio.Event] = {}
         self._waiting: dict[RunningTurn, float] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -50,7 +53,7 @@ class HangWatch:
         self._waiting.pop(turn, None)
 
     def note_waiting(self, turn: RunningTurn) -> None:
-        """Note that no method of a turn runs, from any thread."""
+        """Record that a turn now waits for the application's loop. Any thread may call this."""
         self._waiting[turn] = self._seconds
 
     def may_begin(self, turn: RunningTurn) -> bool:
@@ -69,13 +72,15 @@ class HangWatch:
         for turn in waiting:
             if self._waiting.pop(turn, None) is not None:
                 turn.takes_no_more_mail = True
-                self._background.post(self._watched[turn].set)  # after the turn's reports
+                # Use the inbox, so that the reports which the turn has posted are handled first.
+                self._background.post(self._watched[turn].set)
         if not self.is_hanging:
             log.warning(
                 "the event loop is blocked, so this worker takes no turns until it continues. Look"
                 " for blocking code in `async def` methods"
             )
-            # A loop that is slow each time must still begin methods, if no other worker does.
+            # Allow more time for the next turn. Otherwise a loop that is always slow would never
+            # begin a method, and there may be no other worker.
             self._limit *= 2
             self._set_hanging(True)
             self._application.post(self._background.post, self._set_hanging, False)

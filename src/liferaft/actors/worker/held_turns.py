@@ -42,24 +42,31 @@ from liferaft.errors import DeadlineExceeded
 from liferaft.recipes.helpers.base import RELEASE_WAIT
 
 CONCURRENCY_MAX: Final = 1000
-"""The limit for `concurrency`, and for the further slots of methods that wait for a query."""
+"""The highest allowed `concurrency`.
+
+It also limits the extra slots that a worker offers while its methods wait for queries.
+"""
 OVERTIME: Final = 1.0
-"""Seconds after its deadline at which a query is cancelled."""
+"""The worker cancels a query that still runs this many seconds after its deadline."""
 
 
 class Phase(enum.Enum):
     """The phases of a worker, in their order."""
 
     WORKING = enum.auto()
-    """It takes turns."""
+    """The worker accepts new turns."""
     FINISHING = enum.auto()
-    """It finishes its running methods, and takes only the queries that they may wait for."""
+    """The worker finishes its running methods. It accepts only queries, which they may wait for."""
     LEAVING = enum.auto()
-    """No method runs. It commits the last reports, and removes itself from the store."""
+    """No method runs. The worker commits its last reports, and removes itself from the store."""
 
 
 class HeldTurns:
-    """Invariant: only the reports of held turns reach the outbox, and they end each such turn."""
+    """Tracks each turn from its arrival to its end, and counts the slots that are in use.
+
+    Invariant: a method's report reaches the outbox only while the worker holds its turn. The
+    reports of a held turn are complete, so that they also end the turn in the store.
+    """
 
     def __init__(self, setup: WorkerSetup, outbox: Outbox) -> None:
         self._setup = setup
@@ -80,16 +87,19 @@ class HeldTurns:
             setup, outbox, self._note_report, self._end, self.wait_relayed
         )
         self._phase = Phase.WORKING
-        # A query has the timer that abandons it.
+        # The held turns. For a query with a deadline, the value is the timer that cancels it.
         self._turns: dict[RunningTurn, asyncio.TimerHandle | None] = {}
         self._late_calls = _LateCalls(setup, self._send, self._turns)
-        # These use no slot: turns that wait for this many queries, and abandoned queries.
+        # Two kinds of turn use no slot. `_waiting` has the turns whose methods wait for queries,
+        # with the number of those queries. `_abandoned` has the queries whose callers have left.
         self._waiting = Counter[RunningTurn]()
         self._abandoned: set[RunningTurn] = set()
         # The turns that were running at the start of the phase FINISHING.
         self._last_turns: list[RunningTurn] = []
         self._offered = Slots(0, 0)
-        # The store does not know direct queries, so the offer has `_withheld` fewer slots.
+        # `_queries` counts all held queries, and `_direct` has those that bypass the log. The store
+        # does not know about direct queries, so the worker subtracts them from the slots that it
+        # offers. `_withheld` is the number that it subtracted in the last commit.
         self._queries = 0
         self._direct: dict[RunningTurn, None] = {}
         self._withheld = 0
@@ -109,24 +119,30 @@ class HeldTurns:
         return self._phase is Phase.WORKING and not self.runner.hang_watch.is_hanging
 
     def offer_slots(self) -> Slots:
-        """Return the slots for the next commit."""
+        """Return the numbers of slots that the next commit offers to the store."""
         slots = self._slots()
         self._withheld = min(len(self._direct), slots.queries)
         self._offered = Slots(slots.commands, slots.queries - self._withheld)
         return self._offered
 
     def direct_numbers(self) -> tuple[int, ...]:
-        """Return the turns of the direct queries that have not been cancelled."""
+        """Return the turn numbers of the direct queries that have not been cancelled."""
         return tuple(each.number for each in self._direct if each.interruption is None)
 
     async def wait_relayed(self) -> None:
-        """Wait briefly until the leader has all `relays`. Otherwise these queries run again."""
+        """Wait briefly until the leader has received the reports of all finished direct queries.
+
+        If the worker leaves before a report has arrived, that query runs again.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_WAIT):
                 await self.relays.is_committed.wait()
 
     def begin(self, given: Turn, received: float) -> None:
-        """Run a turn that has arrived at this time, or give it back if the worker cannot."""
+        """Start a turn, or give it back if the worker cannot run it now.
+
+        `received` is the time at which the turn arrived.
+        """
         self._room.free = given.room
         turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
         is_stopping = not self._takes_turns and not (turn.is_query and self._slots().queries)
@@ -147,7 +163,11 @@ class HeldTurns:
         self.runner.start(turn)
 
     def _lacks_query_slot(self, turn: RunningTurn) -> bool:
-        """Return whether the store and the leader's memory have given out the same slot."""
+        """Return whether a query has arrived although all slots for queries are taken.
+
+        The store assigns the queries in the log, and the leader's `Switchboard` assigns the direct
+        queries. Both can choose the same free slot.
+        """
         if not turn.is_query or not (turn.is_direct or self._direct):
             return False
         return self._queries >= self._setup.concurrency and self._queries >= self._slots().queries
@@ -168,7 +188,7 @@ class HeldTurns:
         self._phase = Phase.LEAVING
 
     def interrupt(self) -> bool:
-        """Mark the methods as interrupted, from any thread. Return whether there are any."""
+        """Interrupt all held turns, and return whether there are any. Any thread may call this."""
         turns = self._turns.copy()
         for turn in turns:
             turn.interrupt(asyncio.CancelledError())
@@ -209,11 +229,12 @@ class HeldTurns:
         self._direct.clear()
         self._queries = 0
         self._room.clear()
-        # A method that still runs may add to the old cache.
+        # Replace the cache instead of clearing it, because a method that still runs could add a
+        # page from the old lease.
         self._host = replace(self._host, cache=PageCache())
 
     def _abandon_query(self, turn: RunningTurn) -> None:
-        """End a query whose caller has left. A thread may continue, but without its slot."""
+        """Cancel a query whose caller has left, and free its slot even if its thread continues."""
         turn.interrupt(DeadlineExceeded("the caller no longer waits for this query"))
         self.runner.cancel(turn)
         self._abandoned.add(turn)
@@ -232,7 +253,11 @@ class HeldTurns:
             self._return_withheld()
 
     def _return_withheld(self) -> None:
-        """Offer the slots of ended direct queries at once, if the store has used all others."""
+        """Request a commit to offer the slots that finished direct queries have freed.
+
+        This is urgent only if the store has filled all the query slots that it was offered.
+        Otherwise the next regular commit is early enough.
+        """
         direct = len(self._direct)
         if self._withheld > direct and self._queries - direct >= self._offered.queries:
             self._outbox.needs_commit.set()
@@ -259,7 +284,7 @@ class HeldTurns:
             del self._waiting[turn]
 
     def _note_free_slot(self) -> None:
-        """Tell the store of a further slot at once, if it may believe that all are taken."""
+        """Request a commit to offer a freed slot, if the store may consider this worker full."""
         if len(self._turns) >= min(self._offered.commands, self._offered.queries):
             self._outbox.needs_commit.set()
 
@@ -274,17 +299,19 @@ class HeldTurns:
         return self.relays if turn.is_direct else self._outbox
 
     def _report_from_method(self, turn: RunningTurn, report: Report) -> None:
-        # Busy methods can make hundreds of states before the worker's loop gets the GIL, so their
-        # own threads drop the replaced ones.
+        # Busy methods can produce hundreds of states before the worker's loop gets the GIL. So the
+        # method's own thread calls `put`, which frees the state that the new report replaces.
         outbox = self._outbox_of(turn)
         outbox.put(turn, report, held=self._turns)
         self._setup.background.post(outbox.announce)
 
 
 class _LateCalls:
-    """Tells the callers whose calls wait in this worker, in time, that they will not run.
+    """Reports the calls that still wait in this worker when their time to begin has passed.
 
-    One timer serves the deadlines of all turns, because few calls wait until theirs.
+    Their callers then learn before their own deadlines that the calls will not run.
+
+    All turns share one timer, because few calls ever wait that long.
     """
 
     def __init__(

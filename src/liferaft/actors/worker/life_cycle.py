@@ -6,8 +6,8 @@ A worker ends in one of two ways:
 
 - A *stop* commits all running methods, and waits for the cluster if necessary. Its causes are
   `Worker.stop`, the first signal or cancellation, and an error of the exchange.
-- An *interruption* cancels them, and waits for the cluster only briefly. Its cause is the second
-  signal or cancellation.
+- An *interruption* cancels the running methods, and waits for the cluster only briefly. Its cause
+  is the second signal or cancellation.
 
 A thread cannot be cancelled. If a `def` method continues after the second signal or after its time
 limit, the runner's `Pool` ends the process.
@@ -32,14 +32,17 @@ from liferaft.recipes.helpers.base import RELEASE_WAIT
 
 
 class LifeCycle:
-    """The application calls the public methods. The private ones run on the background loop."""
+    """Starts a worker on the background loop, and stops or interrupts it.
+
+    The application calls the public methods. The private methods run on the background loop.
+    """
 
     _main: asyncio.Task[None]
 
     def __init__(self, setup: WorkerSetup) -> None:
         self._setup = setup
         self._outbox = Outbox()
-        # Only the background loop can create them.
+        # `_work` sets this, because `HeldTurns` must be created on the background loop.
         self._turns: HeldTurns | None = None
         self._is_stop_requested = asyncio.Event()
 
@@ -70,7 +73,8 @@ class LifeCycle:
 
     def abort(self) -> None:
         """Interrupt the worker after the second Ctrl-C, and exit if a `def` method continues."""
-        # Mark the methods on this thread: it cancels their tasks next, which is not their failure.
+        # This thread is about to cancel the tasks of the `async def` methods. Mark their turns as
+        # interrupted first, or the cancellation would count as a failure of each method.
         if self._turns is not None and self._turns.interrupt():
             self._setup.background.post(self._turns.runner.pool.abort, 128 + signal.SIGINT)
 
@@ -89,7 +93,7 @@ class LifeCycle:
         exchanging = asyncio.create_task(exchange.run())
         exchanging.add_done_callback(lambda _: self._is_stop_requested.set())
         try:
-            # This returns when its one task has seen the stop, and all turns have ended.
+            # This returns when `_finish_at_stop` and all turns have ended.
             await pool.run(lambda: self._finish_at_stop(turns), 1)
         finally:
             turns.leave()
@@ -114,7 +118,10 @@ class LifeCycle:
             await turns.finish()
 
     async def _commit_last_reports(self, exchange: Exchange, *, is_interrupted: bool) -> None:
-        """Wait until the reports are committed, or give them up together with the lease."""
+        """Wait until the remaining reports are committed.
+
+        If the worker is interrupted, wait only briefly, and then abandon the reports and the lease.
+        """
 
         def on_sigterm(count: int) -> None:
             if count > 1:

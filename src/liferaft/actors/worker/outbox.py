@@ -22,8 +22,9 @@ from liferaft.actors.worker.turn import RunningTurn
 class _Group(Struct, eq=False):
     """Consecutive reports of one turn, which go into the same commit.
 
-    A commit is atomic, so it needs only the last state. `replaceable` is the report with that
-    state, and its place in `reports`.
+    A commit is atomic, so only the last state of the actor has to be sent. `replaceable` has the
+    index and the report whose state can be dropped when a newer state is added. `work` estimates
+    the cost of the reports for the store; see `_work_of`.
     """
 
     turn: RunningTurn
@@ -33,7 +34,10 @@ class _Group(Struct, eq=False):
     replaceable: tuple[int, Done] | None = None
 
     def try_add(self, report: Report) -> bool:
-        """Add a report and drop the state that it replaces, unless the group would be too large."""
+        """Add a report, and drop the earlier state that it replaces.
+
+        Returns False, and changes nothing, if the group would no longer fit into one commit.
+        """
         with_state = report if isinstance(report, Done) and report.state is not None else None
         replaced = self.replaceable if with_state else None
         work = self.work + _work_of(self.turn, report)
@@ -49,7 +53,7 @@ class _Group(Struct, eq=False):
             place, earlier = replaced
             self.reports[place] = replace(earlier, state=None)
         if with_state:
-            # The store accepts pages only together with a state.
+            # A report with pages must keep its state, because the store refuses pages without one.
             has_pages = with_state.effects is not None and with_state.effects.pages
             self.replaceable = None if has_pages else (len(self.reports) - 1, with_state)
         return True
@@ -61,8 +65,8 @@ class Outbox:
     Methods can be much faster than commits. So a turn begins no further mail once its waiting
     reports fill a commit, and the memory does not grow with the backlog.
 
-    Invariant: `is_committed` is set only while no announced report is here or in an unanswered
-    commit.
+    Invariant: once `announce` was called for a report, `is_committed` stays clear until the store
+    has answered the commit with that report, or the reports are discarded.
     """
 
     def __init__(self) -> None:
@@ -83,7 +87,10 @@ class Outbox:
         self.announce()
 
     def put(self, turn: RunningTurn, report: Report, held: Container[RunningTurn]) -> None:
-        """Add a report from any thread, if its turn is still `held`. `announce` must follow."""
+        """Add a report if its turn is still in `held`. Any thread may call this.
+
+        The worker's loop must call `announce` afterwards.
+        """
         with self._lock:
             if turn not in held:
                 return
@@ -97,7 +104,7 @@ class Outbox:
             self._groups.append(group)
 
     def announce(self) -> None:
-        """Ask for a commit, unless one has already taken all reports."""
+        """Ask for a commit, unless an earlier commit has already taken all reports."""
         if self._groups:
             self.is_committed.clear()
             self.needs_commit.set()
@@ -126,18 +133,20 @@ class Outbox:
                 size_bytes += group.size_bytes
                 reports += group.reports
         if reports:
-            self.is_committed.clear()  # Their `announce` may come later.
+            # A thread may have added these reports with `put`, and `announce` may not have run yet.
+            self.is_committed.clear()
         return reports
 
 
 def _work_of(turn: RunningTurn, report: Report) -> int:
-    """Return the store's work for a report, as a multiple of that for a plain one."""
+    """Estimate the store's work for a report. A report without effects or timers counts as 1."""
     work = 1 + len(turn.timers) // 8
     if isinstance(report, Done) and report.effects is not None:
         work += len(report.effects.messages) + len(report.effects.timers)
         work += len(report.effects.pages) + len(report.effects.drops)
     if turn.timers or (isinstance(report, Undone) and report.error):
-        work += 2  # It moves an alarm, or stores an error.
+        # The store must reschedule the actor's next timer, or record the error.
+        work += 2
     return work
 
 

@@ -1,7 +1,10 @@
-"""The pages of histories in a worker: those of the turn itself, the cache, and reads of the store.
+"""Reads and caches the pages of histories in a worker.
 
-A page never changes, and the id of its history is never used again. So a page is right for each
-state that names it, wherever it comes from.
+A turn looks for a page first among the pages that it has written itself, then in the worker's
+cache, and finally in the store.
+
+A page never changes, and the id of its history is never used again. So all three sources have the
+same items for an id and an index.
 """
 
 import asyncio
@@ -29,18 +32,22 @@ from liferaft.rpc.runtime.typed_calls import acall
 CACHE_BYTES: Final = 32 * MIB
 _INTERRUPTION_INTERVAL: Final = 0.2
 
-# A session that ends closes its stub, and the next attempt begins another one.
+# `StubClosed` means that the `MailSession` has ended. The retry starts a new session.
 _RETRIES: Final = RetryPolicy(errors=(*TEMPORARY, StubClosed))
 
 
 class PageDropped(asyncio.CancelledError):
-    """Ends a method whose page was dropped after its turn began. A query then runs again."""
+    """Cancels a method that needs a page which was dropped after its turn began.
+
+    If the method is a query, it runs again on the actor's new state.
+    """
 
 
 class PageCache:
-    """The committed pages that were used last, for all threads.
+    """A thread-safe cache of the most recently used pages. It has only committed pages.
 
-    It must not outlive a lease: after a restore, a history can get other items at the same indexes.
+    The worker must discard the cache when its lease ends. The cluster may have been restored from a
+    backup, and a history can then get different items at the same indexes.
     """
 
     def __init__(self) -> None:
@@ -50,14 +57,14 @@ class PageCache:
         self._size_bytes = 0
 
     def find(self, history: HistoryId, index: int) -> Page | None:
-        """Return the page with an index, if it is here."""
+        """Return the cached page that contains the item at `index`, or None."""
         with self._lock:
             if page := _find(self._table, history, index):
                 self._sizes.move_to_end(page.key)
             return page
 
     def add(self, page: Page) -> None:
-        """Keep a page, in the place of those that were unused for the longest time."""
+        """Add a page. If the cache is full, evict the least recently used pages."""
         with self._lock:
             if table.store(self._table, page) is None:
                 self._sizes[page.key] = PAGE_ROW_BYTES + len(page.body)
@@ -85,7 +92,8 @@ class TurnPages:
         self._cache = cache
         self._threads = threads
         self._numbers = itertools.count()
-        # The store may not have these pages yet, and may never accept them.
+        # The pages that this turn has written. They stay out of the shared cache, because the store
+        # may not have them yet, and may never accept them.
         self._written: table.Table[Page] = []
         self.loop_thread: threading.Thread | None = None
         """The thread that runs the `async def` methods of the turn."""
@@ -122,7 +130,7 @@ class TurnPages:
 
     def _accept(self, pages: list[Page]) -> Page:
         if not pages:
-            # The interruption also ends a method that catches the exception.
+            # Interrupt the turn too, so that the method is undone even if it catches the exception.
             self._turn.interrupt(PageDropped())
             raise PageDropped
         for page in pages:
@@ -130,19 +138,24 @@ class TurnPages:
         return pages[0]
 
     async def _fetch(self, history: HistoryId, index: int, stop: int) -> list[Page]:
-        """Wait for pages through all outages. Return none if the method must end."""
+        """Read pages from the store, and keep retrying while the cluster is unavailable.
+
+        Returns an empty list if the pages were dropped, or if the turn was interrupted.
+        """
         turn = self._turn
 
         async def ask(store: ActorStore) -> list[Page]:
             return await acall(store.pages, turn.actor, history, index, stop, turn.number)
 
         async def repeat() -> list[Page]:
-            deadline.clear()  # The worker interrupts a query whose deadline has passed.
+            # The read needs no deadline, because the worker interrupts an overdue query anyway.
+            deadline.clear()
             return await _RETRIES.arepeat(partial(loops.use, turn.client, ask))
 
         task = asyncio.create_task(repeat())
         try:
-            # Nothing cancels the wait of a `def` method, and its time limit would end the process.
+            # A `def` method cannot be cancelled, so check regularly for an interruption. If the
+            # method kept waiting here beyond its time limit, the worker's process would exit.
             while not task.done() and turn.interruption is None:
                 await asyncio.wait([task], timeout=_INTERRUPTION_INTERVAL)
             return task.result() if task.done() else []

@@ -1,7 +1,8 @@
 """`Room`: the bytes that a worker's commands may still add to the store.
 
-The store never refuses a commit, because later commands of the turn have already used its state. So
-the worker lets a command fail before it is reported.
+The store never refuses a commit for lack of space, because later commands of the turn have already
+built on the reported state. So the worker enforces the quotas: a command that does not fit fails,
+and its state is never reported.
 """
 
 import math
@@ -13,15 +14,20 @@ from liferaft.actors.mail import Done, Report, StoreRoom
 from liferaft.recipes.quota import MIB, QuotaKind
 
 REPLACED_BYTES: Final = 32 * MIB
-"""The part of the volumes' reserve that new large values may use if they only replace others.
+"""The extra bytes that commands may write to nearly full disks, to replace large values.
 
-The old values normally leave with the next snapshots. But a backup keeps them, and a value of the
-same length may compress worse. The rest of the reserve stays for deletions.
+These bytes come from the space that the nodes keep in reserve. A replacement normally needs space
+only until the next snapshots, when the old value is deleted. But a backup keeps the old value, and
+a new value of the same length may compress worse. So replacements are limited, and the rest of the
+reserve remains available for deletions.
 """
 
 
 class Room:
-    """Invariant: the uncommitted commands of this worker fit into the store's last known room."""
+    """Reserves space in the store for the commands that have run, but are not yet committed.
+
+    Invariant: these commands together fit into the free space that the store has reported last.
+    """
 
     def __init__(self) -> None:
         self.free = StoreRoom(0, 0, 0)
@@ -41,10 +47,14 @@ class Room:
         volume_bytes: int = 0,
         written_bytes: int = 0,
     ) -> QuotaKind | Literal["volume"] | None:
-        """Reserve room for a command until its commit, from any thread, or return what is full.
+        """Reserve space for a command until it is committed. Any thread may call this.
 
-        A command needs no room in a quota to which it adds nothing. `written_bytes` counts its new
-        large values in full, because the replaced ones stay on the volumes for a while.
+        Returns None on success. Otherwise it returns the quota that is full, or "volume" if the
+        disks of the nodes are full.
+
+        A full quota does not stop a command that adds nothing to it. `memory_bytes`, `disk_bytes`
+        and `volume_bytes` are the net growth. `written_bytes` is the whole size of the new large
+        values, because the values that they replace stay on the disks for a while.
         """
         # Freed bytes count only after the commit, because the store may ignore the report.
         memory_bytes = max(memory_bytes, 0)
@@ -57,7 +67,9 @@ class Room:
             if written_bytes and self._written_bytes + written_bytes > room + REPLACED_BYTES:
                 return "volume"
             if memory_bytes and self._memory_bytes + memory_bytes > self.free.memory_bytes:
-                return "volume" if room <= 0 else "memory"  # Full volumes also limit the mail.
+                # The store also reports less free memory when the disks are full, to limit new
+                # mail. In that case, name the disks as the cause.
+                return "volume" if room <= 0 else "memory"
             if disk_bytes and self._disk_bytes + disk_bytes > self.free.disk_bytes:
                 return "disk"
             claim = (memory_bytes, disk_bytes, volume_bytes, written_bytes)
@@ -69,7 +81,7 @@ class Room:
             return None
 
     def note_commit(self, reports: Iterable[Report], free: StoreRoom) -> None:
-        """End the claims of committed reports, which `free` now takes into account."""
+        """Release the space reserved for committed reports. `free` already accounts for them."""
         with self._lock:
             self.free = free
             for report in reports if self._claims else ():
@@ -82,7 +94,7 @@ class Room:
                         self._written_bytes -= written_bytes
 
     def clear(self) -> None:
-        """End all claims, because their reports will never be committed."""
+        """Release all reserved space, because the waiting reports will never be committed."""
         with self._lock:
             self._claims.clear()
             self._memory_bytes = 0

@@ -1,7 +1,8 @@
 """`TurnRunner`: runs `def` methods on threads, and `async def` methods on the application's loop.
 
-A `Pool`, which also serves jobs, enforces the time limit and handles SIGTERM. A turn is a task of
-that pool, except while it only needs a thread: a task would then cost more than a typical method.
+The class `Pool`, which the workers of job queues use too, enforces the time limit and handles
+SIGTERM. A turn normally runs as an asyncio task of the pool. But a `def` command that has no time
+limit and can begin at once gets only a thread, because a task costs more than a typical method.
 """
 
 import asyncio
@@ -73,7 +74,8 @@ class TurnRunner:
         """Begin to run a turn."""
         if (mail := turn.next_mail()) and self._needs_only_thread(turn, mail):
             self._start_thread(turn, mail, partial(self._thread_ended, turn))
-            self._without_task[turn] = None  # A stop must not wait for a thread that did not start.
+            # Record the turn only now. If the thread fails to start, a stop must not wait for it.
+            self._without_task[turn] = None
         else:
             self._start_task(turn)
 
@@ -85,14 +87,18 @@ class TurnRunner:
             turn.interrupt(asyncio.CancelledError())
 
     def note_lost(self, turn: RunningTurn) -> None:
-        """Let later commands of a turn's actor wait for it, because the store no longer does."""
+        """Make later commands of the same actor wait until this turn has ended.
+
+        The lease has ended, so the store can give out the actor again while the method still runs.
+        """
         if not turn.is_query:
             self._lost.setdefault(turn.actor, set()).add(turn)
 
     async def join_threads(self) -> None:
-        """Wait for the turns without a task. The caller must be a task of the pool."""
+        """Wait for the turns that have a thread but no task. Call this from a task of the pool."""
         if self._without_task:
-            # The caller stands in for their tasks, so that the pool awaits or interrupts them.
+            # The pool knows only tasks. The calling task therefore represents these turns, so that
+            # the pool waits for them or interrupts them.
             self.pool.begin_work()
             await self.pool.call(
                 self._wait_for_threads,
@@ -124,7 +130,7 @@ class TurnRunner:
                 await self._has_turn_ended.wait()
 
     def _needs_only_thread(self, turn: RunningTurn, mail: TurnMail) -> bool:
-        """Return whether a mail can begin at once, and runs without a limit on its time."""
+        """Return whether a mail is a `def` command that can begin now, and has no time limit."""
         if self._setup.time_limit is not None or turn.is_query or turn.actor in self._lost:
             return False
         return not turn.is_async(mail) and self._setup.threads.has_room(
@@ -156,7 +162,10 @@ class TurnRunner:
                 continue  # The turn has reported it.
 
     def _following(self, turn: RunningTurn, *, is_async: bool) -> TurnMail | None:
-        """Return the next mail if it can run in the same place, which saves two thread switches."""
+        """Return the next mail if it can follow directly on the same thread or event loop.
+
+        This saves two thread switches. With a time limit, each mail must go through the pool.
+        """
         if self._setup.time_limit is None and (mail := turn.next_mail()):
             return mail if turn.is_async(mail) == is_async else None
         return None
@@ -203,7 +212,7 @@ class TurnRunner:
     async def _wait_for_method(
         self, turn: RunningTurn, ended: asyncio.Event, cancel: Callable[[], None]
     ) -> None:
-        """Pass cancellations on, but keep the turn until its method has really ended."""
+        """Wait until the method has really ended, and forward each cancellation to it."""
         while not ended.is_set():
             try:
                 await ended.wait()
@@ -212,7 +221,12 @@ class TurnRunner:
                 cancel()
 
     async def _give_up(self, turn: RunningTurn, mail: TurnMail, error: Exception | None) -> None:
-        """Report a stuck method. Its turn moves when the lease ends, after the process has."""
+        """Prepare for the exit of the process, because a method cannot be stopped.
+
+        This reports the method's `error`, if there is one, and waits until all reports are
+        delivered. The store reassigns the turn only when the lease expires after the exit, so that
+        the next attempt does not overlap the stuck method.
+        """
         if error is not None:
             error.add_note(turn.stack())
             self._on_report(turn, turn.failure(mail, error, Stuck))

@@ -39,20 +39,25 @@ REGISTRATION_WAIT: Final = 3.0
 class Worker:
     """Runs actors of these classes: `liferaft.Worker([Cart, Mailer]).run()`.
 
-    In an application, `with` or `async with` runs the worker during a block. `def` methods run on
-    threads. `async def` methods run on the event loop of `arun` or `async with`, or else on a loop
-    of their own. The worker waits for the cluster, and survives its outages.
+    To run the worker inside an application, use it in a `with` or `async with` statement. `def`
+    methods run on threads. `async def` methods run on your event loop if you use `arun` or
+    `async with`, and otherwise on a loop that the worker creates. While the cluster is unavailable,
+    the worker waits for it.
 
-    Entering the block waits up to 3 seconds for the cluster. If the cluster refuses the worker, the
-    `with` statement raises that error, so that a bad release fails at its start. Without an answer,
-    the block begins. A later refusal is logged, and raised at the end of the block.
+    Entering the block waits up to 3 seconds for the cluster to accept the worker. If the cluster
+    refuses the worker, the `with` statement raises that error, so that a faulty release of your
+    application fails at startup. If the cluster does not answer in time, the block begins anyway.
+    If the cluster refuses the worker later, the error is logged, and raised at the end of the
+    block.
 
     Args:
-        classes: classes that can be made without arguments.
+        classes: the classes of the actors. Their constructors must need no arguments.
         cluster: the addresses of the nodes, or a `liferaft.Client`; by default the configured ones.
-        concurrency: the number of actors that run a command at a time. As many queries can run.
-        time_limit: seconds after which a method has failed. An `async def` method is cancelled. If
-            a `def` method has not ended a second later, the other methods are finished, and **the
+        concurrency: the maximum number of actors that run a command at the same time. The same
+            number of queries can run in addition.
+        time_limit: the maximum running time of a method, in seconds. A method that exceeds it
+            fails. An `async def` method is cancelled. A `def` method cannot be cancelled: if it
+            still runs a second later, the worker lets its other methods finish, and then **the
             process exits** with status 1.
 
     Raises:
@@ -92,7 +97,8 @@ class Worker:
     def run(self) -> None:
         """Work until `stop`, SIGTERM or Ctrl-C, and then finish and commit the running methods.
 
-        A second signal interrupts them, and ends the process if a `def` method continues.
+        A second signal interrupts the running methods. A `def` method cannot be cancelled, so if it
+        keeps running, the process exits.
 
         Raises:
             PermissionDenied: if the client's token lacks the role `worker`.
@@ -109,20 +115,31 @@ class Worker:
                 raise
 
     async def arun(self) -> None:
-        """Do the same as `run` on this event loop. A cancellation counts like a signal."""
+        """Do the same as `run` on this event loop.
+
+        Cancelling the task acts like a signal: the first cancellation lets the running methods
+        finish, and the second interrupts them.
+        """
         client = client_of(self._cluster)
-        # The pool runs on the background thread, which cannot set the handler of a signal.
+        # Only the main thread can install a signal handler. Install it here for the `Pool`, which
+        # reacts to SIGTERM but runs on the background thread.
         with client.process.catching_sigterm(lambda _: None):
             await self._work(client)
 
     def stop(self) -> None:
-        """Begin no more methods, from any thread. `run` returns when the others are committed."""
+        """Tell the worker to begin no more methods. Any thread may call this.
+
+        This does not wait. `run` returns when the running methods have finished, and the cluster
+        has saved their results.
+        """
         self._is_stopped = True
         if life_cycle := self._life_cycle:
             life_cycle.stop()
 
     def __enter__(self) -> None:
-        client_of(self._cluster)  # An invalid setting must raise now, however slow the thread is.
+        # Check the settings on this thread, so that the `with` statement raises their error even if
+        # the worker's thread is slow to start.
+        client_of(self._cluster)
         has_answer = threading.Event()
         self._prepare_block(has_answer.set)
         self._ended = Future[None]()
@@ -147,8 +164,8 @@ class Worker:
             self._ended.result()
 
     async def __aenter__(self) -> None:
-        # Without a result, a worker can be the lifespan of a FastAPI application.
-        # Signals are left to the application, which ends the block.
+        # This returns None, so that a worker can be the lifespan of a FastAPI application. It
+        # installs no signal handler: the application handles signals, and then leaves the block.
         has_answer = asyncio.Event()
         self._prepare_block(has_answer.set)
         self._task = asyncio.create_task(self._work(client_of(self._cluster)))
