@@ -1,7 +1,9 @@
 """Actors: one instance of a plain class per key, whose methods run in worker processes.
 
-The cluster stores only bytes, in the replicated class `ActorStore`. Callers and workers are its
-clients, and `mail` has the values that they exchange with it. A call takes this path:
+The cluster stores only bytes, in the replicated class `ActorStore`. Callers and workers are clients
+of this store. A call, query, message or timer that has not finished is a *mail*. A *turn* is the
+right of one worker to run the next mails of an actor. The module `mail` has the values that callers
+and workers exchange with the store. A call takes this path:
 
     stubs     `Actors(Cart)["ann"].add(...)` and `send` encode the arguments
     loops     chooses the event loop whose session carries the call

@@ -43,11 +43,14 @@ class Owner(Protocol):
         """The pending timers before this attempt, by their call ids."""
 
     def waiting(self) -> AbstractContextManager[None]:
-        """Free the turn's slot during a block."""
+        """Free the turn's slot while its method waits for a query, which may need that slot."""
 
 
 class Attempt:
-    """One run of one mail. `owner` is None while a worker checks a class before it starts."""
+    """One run of one mail, with the messages and timers that its method has created so far.
+
+    `owner` is None for the instance that a starting worker creates to check the class.
+    """
 
     def __init__(self, owner: Owner | None, call_id: str, number: int = 1) -> None:
         self.owner = owner
@@ -91,7 +94,7 @@ class Attempt:
         self._is_deleted = True
 
     def arm(self, seconds: object, method: object, arguments: tuple[Any, ...]) -> None:
-        """Set or move a timer; see `liferaft.after`."""
+        """Set or reschedule a timer; see `liferaft.after`."""
         owner = self._command("after")
         if not (isinstance(seconds, int | float) and 0 <= seconds <= SECONDS_MAX):
             raise _invalid_timer(f"the delay must be 0 to {SECONDS_MAX:,} seconds, not {seconds!r}")
@@ -109,7 +112,10 @@ class Attempt:
     def _timer_call(
         self, owner: Owner, method: object, arguments: tuple[Any, ...]
     ) -> tuple[str, bytes, bytes]:
-        """Return a timer's method, arguments and identity, and index the timers of that method."""
+        """Return the name of a timer's method, its encoded arguments, and its `timer_identity`.
+
+        The first call for a method also adds that method's pending timers to `_timer_ids`.
+        """
         try:
             signature = owner.code.timer_method(self.instance, method)
             encoded = encode_arguments(signature, signature.flatten(arguments, {}), len(arguments))
@@ -120,7 +126,8 @@ class Attempt:
             ids = self._timer_ids[signature.name] = {}
             for timer in owner.timers.values():
                 if timer.method == signature.name:
-                    # Arguments that this class cannot decode differ from all that it can pass.
+                    # Skip a timer whose arguments this class cannot decode. The class cannot pass
+                    # equal arguments, so it cannot refer to that timer.
                     with suppress(InvalidArgument):
                         ids[timer_identity(signature, timer.arguments)] = timer.call_id
         return signature.name, encoded, identity
@@ -134,8 +141,9 @@ class Attempt:
     def _new_mail(
         self, prefix: str, actor: str, method: str, arguments: bytes, delay: float = 0.0
     ) -> SentMail:
-        # The id is derived, so a command that runs again after a restore sends the same ids. The
-        # arguments are left out, because a timestamp among them would differ.
+        # The id is a hash and not random, so a command that runs again after a restore from a
+        # backup creates the same ids. The hash leaves out the arguments, because they may contain a
+        # timestamp that differs in each run.
         self._count += 1
         origin = encode((self.call_id, self._count, actor, method))
         new_id = prefix + hashlib.blake2b(origin, digest_size=12).hexdigest()
@@ -152,12 +160,13 @@ class Attempt:
 
 
 def _invalid_timer(reason: str) -> InvalidArgument:
-    # Without the mark, the caller would conclude that its own call was not executed.
+    # `InvalidArgument` normally tells a caller that its call was not executed. The mark says that
+    # this error comes from a call inside the method, which did run.
     return mark_as_call_error(InvalidArgument(f"invalid timer: {reason}. No timer was changed"))
 
 
-# A forked child has a copy of the attempt that is never committed. In a pool of processes, the
-# child would also keep it while it works for other actors.
+# A forked child must not count as a part of the actor. Its copy of the attempt is never committed,
+# and in a process pool, the child would keep that copy while it works for other actors.
 after_fork(lambda: actor_context.set(None))
 
 
@@ -179,11 +188,11 @@ def _attempt_for(function: str, replacement: str) -> Attempt:
 
 
 def key() -> str:
-    """Tell an actor its own key, in a method or in `__init__`.
+    """Return the key of the running actor. Call this in a method or in `__init__`.
 
     Returns:
-        The key, such as "ann" in `carts["ann"]`. It is "" in the instance with which a starting
-        worker checks the class.
+        The key, such as "ann" in `carts["ann"]`. When a worker starts, it creates one instance to
+        check the class. In that instance, the key is "".
 
     Raises:
         UsageError: outside of an actor.
@@ -196,10 +205,11 @@ def call_id() -> str:
     """Identify the running call, message or timer of an actor.
 
     A method can run again, for example after a crash of its worker. Pass this id to other services
-    as an idempotency key.
+    as an idempotency key, so that they can recognize a repeated request.
 
     Returns:
-        An id that is the same in each attempt. Only a query that runs again can get another one.
+        An id that stays the same when the method runs again. Queries are the exception: a query
+        that runs again may get a different id.
 
     Raises:
         UsageError: outside of an actor.
@@ -210,11 +220,12 @@ def call_id() -> str:
 def attempt() -> int:
     """Count the attempts of the running call, message or timer of an actor.
 
-    Use it to give up a step that keeps failing, before it becomes a dead letter after 10 failures.
-    Compare it with `>=`: a lost worker also counts, even if it had not begun the method.
+    After 10 failures, a message or timer becomes a dead letter, and is no longer retried. Use this
+    function to give up earlier. Compare the result with `>=`, because the method may not see each
+    number: the loss of a worker counts as an attempt, even if the method had not begun.
 
     Returns:
-        1 in the first attempt, and again after a dead letter was retried.
+        The number of this attempt, starting at 1. Retrying a dead letter restarts the count.
 
     Raises:
         UsageError: outside of an actor.
@@ -223,10 +234,11 @@ def attempt() -> int:
 
 
 def delete_actor() -> None:
-    """Delete the running actor with its timers, when its command commits.
+    """Delete the running actor and its timers, once the current command has succeeded.
 
-    The reply and the messages of this command are delivered. No mail is lost: waiting and later
-    calls and messages run on a new actor, and dead messages stay.
+    The command's reply and the messages that it sends are still delivered. Calls and messages that
+    are waiting, or arrive later, run on a new actor with the same key. Messages that have failed
+    permanently (dead letters) are kept.
 
     Raises:
         UsageError: in a query or `__init__`, and outside of an actor.

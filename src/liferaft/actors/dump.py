@@ -1,7 +1,8 @@
 """Shows the states, histories and mail in a backup of `ActorStore`, for `snapshot dump`.
 
-The store holds them as bytes, in rows that are arrays. Here each row gets the names of its fields,
-and its bytes are marked for decoding. No class of a user is needed.
+The store keeps this data as encoded bytes, in rows whose fields have no names. This module turns
+each row into a dict with the names of the fields, and wraps the bytes in `Encoded`, so that they
+are decoded for printing. It does not need the classes of the actors.
 """
 
 from typing import Any
@@ -20,7 +21,10 @@ from liferaft.replicated.dump import Encoded
 
 
 def readable(object_name: str, attribute: str, value: Any) -> Any:
-    """Return an attribute for printing; a `View`. Its caller reports forged rows as damage."""
+    """Return an attribute of the store in a form for printing. This function is a `View`.
+
+    A malformed row raises an exception here, which the caller reports as a damaged backup.
+    """
     if object_name != ActorStore.__name__:
         return value
     if attribute == "_mailboxes.by_key":

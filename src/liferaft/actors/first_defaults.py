@@ -1,7 +1,11 @@
-"""Refuses a page of a history that lacks a field whose default has changed.
+"""Detects that a changed default value would alter the old items of a history.
 
-Pages are never rewritten, so their items would change with the default. A field is identified by
-its path in the encoded data, because the names of records can change and need not be unique.
+Pages are never rewritten. An item that was stored before a field was added gets that field's
+default each time it is read, so a new default would silently change the item. The worker refuses
+such a page instead.
+
+A field is identified by its path in the encoded data, because the names of record classes can
+change and need not be unique.
 """
 
 from collections import Counter
@@ -18,7 +22,7 @@ from liferaft.rpc.wire.converters import STAND_IN, Compiler, encode, make_decode
 from liferaft.rpc.wire.records import Field, Layout
 
 _PATHS_PER_RECORD_MAX: Final = 16
-"""A recursive record has endless paths, so only the shortest ones count."""
+"""A recursive record type has infinitely many paths. Only this many of the shortest are checked."""
 
 
 class _Place(NamedTuple):
@@ -39,11 +43,15 @@ def defaults_by_path(hint: Any) -> dict[str, bytes]:
 
 
 def make_default_check(hint: Any, changed: Mapping[str, bytes]) -> msgspec.msgpack.Decoder[Any]:
-    """Return a decoder that refuses a missing field unless its default is that in `changed`."""
+    """Return a decoder that refuses a record if it lacks a field whose default has changed.
+
+    `changed` maps the path of each field to check to the field's first default, in encoded form.
+    """
 
     @cache
     def has_same_value(path: str) -> bool:
-        # The same default has another encoding if it is a record that has got a further field.
+        # Different bytes can still mean the same default, if the default is a record whose class
+        # has gained a field. So encode the first default with the current class, and compare that.
         owner, field = places[path].owner, places[path].field
         converter = compiler.compile_field(owner, field.name, field.hint)
         first = converter.unpack(make_decoder(converter.wire_type()).decode(changed[path]))

@@ -12,14 +12,15 @@ from liferaft.rpc.runtime.typed_calls import acall
 
 ITEMS_MAX: Final = 10
 READ_BYTES: Final = 256 * 1024
-"""No further page is read after this size, because the dashboard keeps repeating the read."""
+"""`read_end` stops after this many bytes of pages, because the dashboard calls it repeatedly."""
 
 
 class HistoryEnd(msgspec.Struct, frozen=True):
     """A `History` among the attributes of an `ActorState`.
 
-    `last_items` has up to 10 items, the newest last, and fewer once they exceed 256 KiB. If the
-    item before them could not be read, `error` has the reason.
+    `last_items` has the last 10 items of the history, with the newest at the end. It can have fewer
+    if they are large, because reading stops after 256 KiB. If it has fewer because an item could
+    not be read, `error` gives the reason.
     """
 
     length: int

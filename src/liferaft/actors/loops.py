@@ -1,8 +1,10 @@
 """Chooses the event loop whose session carries a request.
 
-A session has a connection and is a client of the store, and only its own loop can end it. Many
-programs make a loop for each call, and do not always close it. So a loop first uses the session of
-the background loop. It gets its own, which saves two thread switches, once it has made many calls.
+A `MailSession` holds a connection, and is registered as a client of the store. Only the event loop
+that runs a session can close it. Many programs create a loop for each call, and do not always close
+that loop, so a session for each loop would leak. A new loop therefore *borrows* the session of
+liferaft's background loop. After many calls, the loop gets its own session, which saves two thread
+switches per call.
 """
 
 import asyncio
@@ -26,7 +28,11 @@ BORROWED_MIN: Final = 200
 
 
 class _Borrower(Struct):
-    """A loop's requests through the background loop, and its unanswered commands by actor."""
+    """An event loop that borrows the session of the background loop.
+
+    `requests` counts all its requests so far. `open_commands` counts its unanswered calls and
+    messages for each actor.
+    """
 
     requests: int = 0
     open_commands: dict[str, int] = {}
@@ -67,8 +73,9 @@ def _borrower(client: Client, actor: str | None = None) -> _Borrower | None:
         return None
     loop = asyncio.get_running_loop()
     found = _borrowers.get(loop) or _borrowers.setdefault(loop, _Borrower())
-    # In another session, a message could overtake an earlier one. Only the same actor counts,
-    # because a busy loop always has an open command.
+    # If the loop switched sessions while a command is unanswered, a later message could overtake
+    # that command. So the loop keeps borrowing, but only for that actor. Otherwise a busy loop,
+    # which always has some unanswered command, would never switch.
     may_overtake = bool(found.open_commands) if actor is None else actor in found.open_commands
     return found if found.requests < BORROWED_MIN or may_overtake else None
 

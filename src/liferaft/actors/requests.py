@@ -22,7 +22,9 @@ from liferaft.actors.mail import (
 class OpenRequest(Struct, eq=False):
     """A request that must begin by the loop time `begin_by`.
 
-    Equal requests that only read can join this one. `shared` is then its copy without a number.
+    Callers with equal queries or equal `Wait` requests can share one `OpenRequest`. For these two
+    kinds, `shared` is the request before it got its number, and is the key for finding an equal
+    request. For a command, `shared` is None.
     """
 
     request: MailRequest | Wait
@@ -33,14 +35,15 @@ class OpenRequest(Struct, eq=False):
     is_sent: bool = False
     # The number of the last batch that contained it.
     batch: int | None = None
-    # The task that asks the leader for a direct query, which is then not in the outbox.
+    # For a direct query, the task that sends it to the leader. Such a query is not in the outbox.
     direct: asyncio.Task[None] | None = None
 
 
 class OpenRequests:
     """Numbers requests, keeps them in order until they are sent, and passes on their answers.
 
-    Invariant: a command that the store may have never returns to `outbox`, so it cannot run twice.
+    Invariant: once the store may have received a command, the command is never put back into
+    `outbox`. So it cannot run twice.
     """
 
     def __init__(self) -> None:
@@ -58,10 +61,15 @@ class OpenRequests:
         begin_by: float,
         start_direct: Callable[[OpenRequest], asyncio.Task[None]] | None = None,
     ) -> OpenRequest:
-        """Give a request its number and queue it or start it, or join an equal one."""
+        """Add a request, or return an equal open request whose answer the caller can share.
+
+        A new request gets a number. With `start_direct`, it is started as a direct query, and
+        otherwise it is queued for the next batch.
+        """
         shared = request if isinstance(request, Wait) or request.kind == "query" else None
         equal = None if shared is None else self._shared.get(shared)
-        # A query that was sent may have read the state before this one began.
+        # A query that was already sent cannot be shared. It may have read the state before the new
+        # query began, and so miss a change that the new caller has seen.
         if equal is not None and (isinstance(shared, Wait) or not equal.is_sent):
             equal.begin_by = max(equal.begin_by, begin_by)
             if not equal.is_sent and equal.direct is None:
@@ -80,14 +88,17 @@ class OpenRequests:
         return pending
 
     def use_log(self, pending: OpenRequest) -> None:
-        """Queue a request that is new, or that was a direct query."""
+        """Queue a request for the log. It is new, or a direct query that got no answer."""
         self._end_direct(pending)
         pending.is_sent = False
         self._queue(pending.request)
         self.has_added.set()
 
     def withdraw(self, pending: OpenRequest) -> None:
-        """Keep a request from beginning, if that is still possible. A sent message stays."""
+        """Keep a request from beginning, if that is still possible.
+
+        A message that has been sent is never withdrawn.
+        """
         request = pending.request
         if request.number not in self.by_number or pending.direct is not None:
             return
@@ -113,7 +124,7 @@ class OpenRequests:
                     waiter.set_result(response)
 
     def fail_all(self, error: Exception) -> None:
-        """Let each caller raise an error."""
+        """Fail all open requests, so that each waiting caller raises `error`."""
         self.outbox.clear()
         for pending in list(self.by_number.values()):
             self.remove(pending)
@@ -122,7 +133,11 @@ class OpenRequests:
                     waiter.set_exception(error)
 
     def lose_answers(self, error: Exception) -> None:
-        """Give up the commands that the store may have, and queue the other requests again."""
+        """Handle the loss of all outstanding answers, for example when the lease has expired.
+
+        Commands that the store may have received fail with an unknown outcome. Direct queries are
+        not affected. The other requests are safe to repeat, and are queued again.
+        """
         self.outbox.clear()
         for number, pending in list(self.by_number.items()):
             if pending.is_sent and pending.shared is None:
@@ -153,7 +168,8 @@ class OpenRequests:
     def put_back(self, unsent: list[OpenRequest], now: float) -> None:
         """Return requests to the front of the outbox, where their callers can withdraw them."""
         for pending in unsent:
-            self.outbox.pop(pending.request.number, None)  # its withdrawal
+            # Drop a queued `Withdrawal`, which has the same number as its request.
+            self.outbox.pop(pending.request.number, None)
         wanted: list[Request] = [
             each.request for each in unsent if each.waiters and each.begin_by > now
         ]

@@ -1,8 +1,9 @@
 """`MailSession`: the calls, messages and watches of one event loop to the actors of one cluster.
 
-A session has one `submit` in flight with all its new requests, and one waiting query for all
-answers. So ten thousand watches cost the leader one waiting query, also after an election. A query
-is first tried as a direct one, which needs no `submit`; see `switchboard`.
+A session sends one `submit` at a time, with a batch of its new requests. It receives all answers
+through a single waiting query of the store. So ten thousand watches cost the leader only one
+waiting query, even after an election. A query of an actor is first tried as a direct query, which
+bypasses the log and needs no `submit`; see `switchboard`.
 
 All `Actors` share the sessions of their process. A session begins with its first request, and ends
 when it has been idle for a while, or with its event loop.
@@ -62,17 +63,23 @@ RENEWAL_INTERVAL: Final = 5.0
 IDLE_SECONDS: Final = 20.0
 POLL_SECONDS: Final = 30.0
 LEAVE_SECONDS: Final = 1.0
-"""How long the end of a session waits for the store. Otherwise its lease ends by itself."""
+"""Seconds that a closing session waits for the store. Without an answer, its lease just expires."""
 
 DIRECT_MAX: Final = 256
 DIRECT_BYTES_MAX: Final = 64 * 1024
-"""The open direct queries of a session, and the arguments of one. Others use the log, whose batches
-do not fill the connection."""
+"""The limits for a session's open direct queries, and for the arguments of one direct query.
+
+Other queries go through the log. They are then sent one batch at a time, and cannot congest the
+connection.
+"""
 
 MARGIN_PART: Final = 0.2
 MARGIN_MAX: Final = 0.5
-"""A call must begin this part of its time, but at most this many seconds, before its deadline. The
-rest is needed to tell its caller that it has not begun."""
+"""A call must begin some time before its deadline, or it is withdrawn.
+
+This margin is the fraction `MARGIN_PART` of the call's timeout, but at most `MARGIN_MAX` seconds.
+It leaves time to tell the caller that the call has not begun.
+"""
 
 _sessions: Final[dict[tuple[int, asyncio.AbstractEventLoop, Hashable], "MailSession"]] = {}
 """The key has the id of the process, because a forked child must be a new client."""
@@ -93,7 +100,7 @@ async def close_if_idle(client: Client) -> None:
 
 
 async def poll(query: Callable[[*ValuesT], ResultT], *values: *ValuesT) -> ResultT:
-    """Wait for the result of a query of the store, through all outages."""
+    """Wait for the result of a query of the store, and keep retrying during outages."""
     while True:
         try:
             return await call_as_poll(query, values, POLL_SECONDS)
@@ -140,7 +147,8 @@ class MailSession(AsyncHelper[ActorStore]):
         self._last_use = self._clock()
         self._renewal_due = self._clock() + RENEWAL_INTERVAL
         self._main = client.process.start(self._run())
-        # Each blocking call holds the background loop only for its own duration.
+        # A blocking call keeps the background loop running only until it returns. The session
+        # outlives the call, so it must keep the loop running itself.
         if Bridge.is_running_here():
             bridge = Bridge.acquire()
             at_exit = partial(self._end_at_exit, bridge)
@@ -185,7 +193,9 @@ class MailSession(AsyncHelper[ActorStore]):
                 self._requests.withdraw(pending)
 
         timer = loop.call_at(begin_by, withdraw) if seconds < SECONDS_MAX else None
-        self._users += 1  # as `_in_use` does, which would cost a tenth of a call
+        # This repeats the code of `_in_use`, whose context manager would add a tenth to the cost of
+        # a call.
+        self._users += 1
         try:
             return await waiter
         finally:
@@ -203,14 +213,19 @@ class MailSession(AsyncHelper[ActorStore]):
             return False
         if self._requests.direct_count >= DIRECT_MAX or len(request.arguments) > DIRECT_BYTES_MAX:
             return False
-        # `LocalActors` has no stub. In an outage, the log can tell that nothing was sent.
+        # A direct query needs a connected stub, which `LocalActors` never has. During an outage,
+        # the query is queued for the log, because that path can tell the caller that nothing was
+        # sent.
         return is_stub(self._stub) and core_of(self._stub).connection.is_bound
 
     def _start_direct(self, pending: OpenRequest) -> asyncio.Task[None]:
         return self._client.process.start(self._ask_directly(pending))
 
     async def _ask_directly(self, pending: OpenRequest) -> None:
-        """Answer a query, or queue it for the log. The task is cancelled when its callers leave."""
+        """Send a direct query to the leader, and queue it for the log if that gives no answer.
+
+        This task is cancelled when no caller waits for the query any more.
+        """
         query = pending.request
         assert self._stub is not None
         assert isinstance(query, MailRequest)
@@ -222,7 +237,8 @@ class MailSession(AsyncHelper[ActorStore]):
             self._requests.fail_all(error)
             return
         except LiferaftError:
-            outcome = UseLog()  # That path repeats the query, or reports the error.
+            # The path through the log retries the query, or reports the error to the caller.
+            outcome = UseLog()
         if isinstance(outcome, UseLog):
             pending.request = replace(query, has_crashed=outcome.has_crashed)
             self._requests.use_log(pending)
@@ -230,7 +246,7 @@ class MailSession(AsyncHelper[ActorStore]):
             self._requests.resolve(replace(outcome, number=query.number))
 
     async def _connect_in_order(self, end: float) -> None:
-        """Wait for the connection, and then for the requests that have waited longer for it."""
+        """Wait for the connection. Requests that wait here continue in their order of arrival."""
         is_first = asyncio.Event()
         self._early[is_first] = None
         try:
@@ -279,7 +295,8 @@ class MailSession(AsyncHelper[ActorStore]):
             waiter.set_exception(TimeoutError())
         else:
             if len(pending.waiters) == 1:
-                # Do this now, because a batch may leave before the caller wakes.
+                # Withdraw the request now. Otherwise a batch could send it before the caller wakes,
+                # although the error says that nothing was executed.
                 self._requests.withdraw(pending)
             address = self._client.address
             text = f"the cluster at {address} did not answer in time. Nothing was executed"
@@ -291,7 +308,9 @@ class MailSession(AsyncHelper[ActorStore]):
         try:
             await run_together(self._exchange(), self._wait_until_idle())
         except asyncio.CancelledError:
-            is_loop_ending = self._on_end is not None  # `end_if_idle` resets that first.
+            # `end_if_idle` clears `_on_end` before it cancels this task. Any other cancellation
+            # means that the event loop is ending.
+            is_loop_ending = self._on_end is not None
             raise
         except Exception as error:  # noqa: BLE001 - the waiting calls raise it
             failure = error
@@ -345,13 +364,15 @@ class MailSession(AsyncHelper[ActorStore]):
             except Lost as error:
                 self._requests.lose_answers(error)
             except ClusterReplaced as error:
-                # Acknowledged calls may be missing, so at least one caller must learn of this.
+                # The new cluster may lack calls that the old cluster has acknowledged, so at least
+                # one caller must get this error. If no caller waits now, keep it for the next one.
                 self._unreported = None if self._requests.by_number else error
                 self._requests.fail_all(error)
 
     async def _receive(self, store: ActorStore, client_id: int) -> None:
         while True:
-            # Without this pause, a single caller's poll would need a socket write of its own.
+            # Poll only while a request is open. With a single caller, the poll then shares one
+            # socket write with the next `submit`.
             while not self._requests.by_number:
                 self._requests.has_added.clear()
                 await self._requests.has_added.wait()
@@ -364,9 +385,11 @@ class MailSession(AsyncHelper[ActorStore]):
                 self._requests.resolve(answer)
                 self._unconfirmed_bytes += answer_bytes(answer.answer)
             if self._unconfirmed_bytes >= BATCH_BYTES_MAX:
-                # The store limits the answers that no `submit` has confirmed.
+                # The store keeps each answer until a `submit` confirms its receipt, and limits the
+                # size of these answers. So confirm them now.
                 self._requests.needs_submit.set()
-        # Leave the error to `_submit`, which may learn that its batch was not accepted.
+        # The lease has ended. Let `_submit` raise `Lost`, because it may learn that its batch was
+        # not accepted. Those commands can then be sent again, and need not fail.
         self._requests.needs_submit.set()
         await asyncio.Future[None]()
 
@@ -384,10 +407,14 @@ class MailSession(AsyncHelper[ActorStore]):
     async def _send(
         self, store: ActorStore, client_id: int, batch: int
     ) -> tuple[list[Request], list[Response]]:
-        """Repeat the next batch until it is answered. Return what is left of it, and the result."""
+        """Send the next batch, and retry until the store answers.
+
+        Returns the requests of the last attempt, and the store's responses. A retry leaves out the
+        requests whose callers have left, and those that were put back into the outbox.
+        """
         withdrawals, new = self._requests.take_batch()
         self._unconfirmed_bytes = 0
-        # This counts from the first attempt, because the store renews nothing for a repetition.
+        # Count from the first attempt, because a repeated batch does not renew the lease.
         self._renewal_due = self._clock() + RENEWAL_INTERVAL
         may_be_accepted = False
         while True:
@@ -402,7 +429,8 @@ class MailSession(AsyncHelper[ActorStore]):
                 if isinstance(request, MailRequest):
                     request = replace(request, time_left=_time_left(pending, now))
                 sent.append(request)
-            # The stub resends the same bytes, so the deadlines in them age until it gives up.
+            # The stub retransmits the same bytes, so each `time_left` in them becomes more and more
+            # outdated. Limit this attempt, so that the next attempt sends current values.
             first = min((each.begin_by - now for each in new), default=math.inf)
             try:
                 with deadline(min(max(first, MARGIN_MAX), POLL_SECONDS)):

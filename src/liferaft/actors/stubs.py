@@ -1,7 +1,8 @@
 """`Actors`: the stubs of one class by key, the management of its actors, and `send`.
 
-A stub is an ordinary one of the RPC library. Its `_ActorConnection` passes each call to a session,
-which `loops` chooses, so a stub holds no resources, and works on any thread and loop.
+An actor's stub is an ordinary stub of the RPC library. Its `_ActorConnection` passes each call to
+the session that the module `loops` chooses. The stub itself therefore holds no resources, and works
+on any thread and event loop.
 """
 
 import asyncio
@@ -86,7 +87,11 @@ _ERRORS: Final[dict[ErrorKind, Callable[[str], LiferaftError]]] = {
 
 
 class PendingTimer(msgspec.Struct, frozen=True):
-    """A timer of an actor. `due_wall` is an estimate, and `error` that of its last attempt."""
+    """A timer that an actor has set, and that has not finished.
+
+    `due_wall` estimates when the timer runs, as a Unix time. If an attempt has failed, `error`
+    describes the last failure.
+    """
 
     method: str
     arguments: dict[str, Any]
@@ -95,11 +100,14 @@ class PendingTimer(msgspec.Struct, frozen=True):
 
 
 class ActorState(msgspec.Struct, frozen=True):
-    """The committed state of an actor, decoded without its class: a record is a dict.
+    """The saved state of an actor, as `Actors.state` returns it.
 
-    `version` is the `liferaft_version` that wrote it, and `mails` counts those that wait or run.
-    `failing` has its first failed timers, failed messages and dead letters. A history is a
-    `liferaft.types.HistoryEnd`.
+    The `attributes` are decoded without the actor's class. So a dataclass appears as a dict, and a
+    `History` as a `liferaft.types.HistoryEnd`.
+
+    `version` is the `liferaft_version` of the class that wrote the state. `mails` counts the
+    actor's calls and messages that are waiting or running. `failing` lists up to 20 of its failed
+    timers, failed messages and dead letters.
     """
 
     attributes: dict[str, Any]
@@ -110,7 +118,10 @@ class ActorState(msgspec.Struct, frozen=True):
 
 
 class DeadLetter(msgspec.Struct, frozen=True):
-    """A message or timer that has failed in each attempt, or a mail that has killed its workers."""
+    """A message or timer that has failed permanently, and is no longer retried automatically.
+
+    A call can also become a dead letter, if it keeps crashing its workers.
+    """
 
     id: int
     key: str
@@ -125,22 +136,23 @@ class DeadLetter(msgspec.Struct, frozen=True):
 class Actors(Generic[ActorT]):
     """The actors of one class: `Actors(Cart)["ann"]` is a stub for the cart with that key.
 
-    A `def` method of a stub blocks, and an `async def` method is awaited; `liferaft.acall` awaits
-    both. An actor exists from its first command, and its key has 1 to 256 characters. This object
-    connects at its first call, and can be a global variable that threads, event loops and forked
-    processes share.
+    On a stub, a `def` method blocks, and an `async def` method must be awaited. With
+    `liferaft.acall`, you can await either kind. An actor is created by its first command, and its
+    key has 1 to 256 characters. An `Actors` object connects at its first call. It can be a global
+    variable that threads, event loops and forked processes share.
 
-    A call raises `NotStarted` if it has not begun by its deadline. If it may have begun, a command
-    raises `CommandTimedOut`, and a query `DeadlineExceeded`. For the other errors, see
-    docs/reference/actors.md.
+    If the deadline of a call passes before the method has begun, the call raises `NotStarted`. If
+    the method may have begun, a command raises `CommandTimedOut`, and a query raises
+    `DeadlineExceeded`. For the other errors, see docs/reference/actors.md.
 
-    The methods of this class itself need no worker, and those with an `a` are for asyncio.
+    The methods of `Actors` itself, such as `keys` and `delete`, work even if no worker runs. Their
+    forms for asyncio have the prefix `a`, as in `akeys`.
 
     Args:
-        cls: the class, or an interface with some of its methods. With `object` and a `name`, the
-            actors can be listed and deleted, but not called.
+        cls: the class, or an interface with some of its methods. If you have neither, pass `object`
+            and a `name`. You can then list and delete the actors, but not call them.
         cluster: the addresses of the nodes, or a `liferaft.Client`. The default is the configured
-            cluster, and inside an actor that of its worker.
+            cluster. Inside an actor, the default is the cluster of the actor's worker.
         name: the name of the stored class; by default `cls.liferaft_name`, or else `cls.__name__`.
 
     Raises:
@@ -157,7 +169,7 @@ class Actors(Generic[ActorT]):
 
     @staticmethod
     def named(name: str, *, cluster: str | Client = "") -> "Actors[Any]":
-        """Use the actors of a class that this process lacks.
+        """Access actors by the name of their class, without importing the class.
 
         Args:
             name: the name of the stored class.
@@ -165,7 +177,7 @@ class Actors(Generic[ActorT]):
                 ones.
 
         Returns:
-            The actors, with the methods that the newest worker of the class has described.
+            The actors. Their stubs have the methods that the newest worker of the class registered.
 
         Raises:
             NoSuchObject: if no worker has ever run the class.
@@ -188,7 +200,10 @@ class Actors(Generic[ActorT]):
         return f"<Actors {self.name}>"
 
     def __getitem__(self, key: str) -> ActorT:
-        """Return the stub for a key of 1 to 256 characters; raises `BadInput`. It makes no call."""
+        """Return the stub for a key, without contacting the cluster.
+
+        Raises `BadInput` unless the key is a `str` of 1 to 256 characters.
+        """
         connection = _ActorConnection(self._interface, self._actor(key), self._runner)
         stub: ActorT = new_stub(_ActorCore(connection, self._runner), is_async=None)
         return stub
@@ -200,12 +215,13 @@ class Actors(Generic[ActorT]):
         return next(self.keys(key), None) == key if isinstance(key, str) else False
 
     def keys(self, prefix: str = "", *, after: str = "", with_mail: bool = False) -> Iterator[str]:
-        """List the actors of this class, page by page.
+        """List the keys of this class's actors. They are fetched in batches as you iterate.
 
         Args:
             prefix: list only the keys that begin with this.
             after: list only the keys that follow this one.
-            with_mail: also list the keys that have no actor yet, but waiting or failed mail.
+            with_mail: also list the keys that have no stored state yet, but have calls or messages
+                that are waiting or have failed.
 
         Yields:
             Each key, in order.
@@ -224,16 +240,18 @@ class Actors(Generic[ActorT]):
             after = page[-1]
 
     def sizes(self, prefix: str = "", *, after: str = "") -> Iterator[ActorSize]:
-        """List the bytes that each key counts for the quotas, page by page.
+        """List how many bytes of the cluster's quotas each actor uses.
 
-        `heapq.nlargest(10, carts.sizes())` returns the largest ones.
+        The sizes are fetched in batches as you iterate. `heapq.nlargest(10, carts.sizes())` finds
+        the ten largest actors.
 
         Args:
             prefix: list only the keys that begin with this.
             after: list only the keys that follow this one.
 
         Yields:
-            The size of each key's state, histories, timers, mail and dead letters, ordered by key.
+            The total size of each actor, ordered by key. It includes the state, the histories, the
+            timers, unfinished calls and messages, and dead letters.
         """
         while page := self._runner.run(self._sizes(prefix, after)):
             yield from page
@@ -253,7 +271,8 @@ class Actors(Generic[ActorT]):
             key: the key of the actor.
 
         Returns:
-            Its attributes, timers and failures, or None if it has neither a state nor waiting mail.
+            The actor's attributes, timers and failures. The result is None if the key has no stored
+            state, and no unfinished or failed calls or messages.
 
         Raises:
             BadInput: if the key is not a `str` of 1 to 256 characters.
@@ -277,15 +296,16 @@ class Actors(Generic[ActorT]):
         return ActorState(attributes, found.version, timers, found.mails, found.failing)
 
     def delete(self, key: str) -> Deleted:
-        """Delete an actor with its timers, mail and dead letters.
+        """Delete an actor with its timers, unfinished calls and messages, and dead letters.
 
-        A running method is not committed.
+        If a method of the actor is running, its changes are not saved.
 
         Args:
             key: the key of the actor.
 
         Returns:
-            The numbers of dropped timers and mails. It is false if there was nothing to delete.
+            The numbers of deleted timers, calls and messages. `bool(result)` is false if there was
+            nothing to delete.
 
         Raises:
             BadInput: if the key is not a `str` of 1 to 256 characters.
@@ -300,10 +320,13 @@ class Actors(Generic[ActorT]):
         return await self._runner.use(lambda store: acall(store.delete, actor))
 
     def delete_all(self) -> Deleted:
-        """Delete all actors and all mail of a retired or misspelled class, which frees its name.
+        """Delete all actors of this class, with their timers, calls, messages and dead letters.
+
+        Use this for a class that you no longer run, or whose name was misspelled. Another class can
+        then use the name.
 
         Returns:
-            The numbers of deleted actors, timers and mails.
+            The numbers of deleted actors, timers, calls and messages.
 
         Raises:
             BadInput: while a worker runs the class.
@@ -336,7 +359,7 @@ class Actors(Generic[ActorT]):
         return await self._runner.use(lambda store: acall(store.status, self.name))
 
     def dead_letters(self) -> Iterator[DeadLetter]:
-        """List the dead letters of this class.
+        """List the messages and timers of this class that failed permanently (dead letters).
 
         Yields:
             Each dead letter with its error and traceback, the oldest first.
@@ -355,7 +378,7 @@ class Actors(Generic[ActorT]):
             after = page[-1].id
 
     def retry_dead(self, letter_id: int | None = None) -> int:
-        """Give one dead letter, or all, their attempts again.
+        """Retry one dead letter, or all of them. Their failure counts restart at zero.
 
         Args:
             letter_id: the `id` of a dead letter, or None for all of this class.
@@ -391,7 +414,7 @@ class Actors(Generic[ActorT]):
         return await self._remove_dead(letter_id, is_retried=False)
 
     def close(self) -> None:
-        """Close the connection of blocking calls now, unless a call uses it.
+        """Close the connection that blocking calls use, unless a call is in progress.
 
         That is optional: an idle connection closes by itself, and a later call opens a new one.
         """
@@ -445,7 +468,10 @@ def _dead_letter(dead: DeadMail) -> DeadLetter:
 
 
 def _checked_text(subject: str, text: object) -> str:
-    """Return a key as a plain `str`. One that cannot be encoded would fail its whole batch."""
+    """Check a key, and return it as a plain `str`.
+
+    Requests are sent in batches, so a key that cannot be encoded would make other calls fail too.
+    """
     if not isinstance(text, str):
         raise BadInput(f"{subject} must be a str, not {type(text).__name__}. Nothing was sent")
     check_name(subject, text)
@@ -467,7 +493,7 @@ class _Runner(LoopRunner):
     """Runs awaited calls on their caller's loop, and blocking ones on the background loop."""
 
     def __init__(self, cluster: str | Client) -> None:
-        # The base class would belong to one loop and one process.
+        # Do not call `super().__init__`, which would tie the runner to one loop and one process.
         self._cluster = cluster
 
     @property
@@ -520,7 +546,7 @@ class _ActorCore(StubCore):
 
 
 class _Watched(msgspec.Struct, frozen=True):
-    """The last result of a watch: its query, its digest, and the revision of its state."""
+    """The last result of a watch: the query, the result's digest, and the actor's revision."""
 
     query: MailRequest
     digest: str
@@ -558,13 +584,14 @@ class _ActorConnection(Connection):
             _refuse_in_actor(f"call the command {self._subject(name)}", advice)
         assert isinstance(request.arguments, tuple)
         arguments = classes.encode_arguments(method, request.arguments)
-        # Equal watches share their evaluation, which a trace would prevent.
+        # Equal watches share one run of their query. Different traces would make them unequal.
         trace = None if is_watch else current_trace()
         mail = MailRequest(
             0, "query" if method.is_query else "call", self.actor, name, arguments, trace=trace
         )
         check_request(mail)
-        # A watch of a node asks again after a while. Here each change wakes it, so it need not.
+        # A watch of a replicated object times out after a while, and asks again. A watch of an
+        # actor needs no such timeout, because each change of the actor wakes it.
         end = self.end(math.inf if is_watch else request.time_left)
         if not method.is_query:
             answer = (await self.ask(mail, end)).answer
@@ -578,7 +605,8 @@ class _ActorConnection(Connection):
         if isinstance(answer, Raised):
             raise decode_failure(msgspec.msgpack.decode(answer.body, type=Failure), method.declared)
         if not isinstance(answer, Result):
-            # Only the worker's version of the method is a query, and it has raised `NotYet`.
+            # The method has raised `NotYet`. It is a query in the worker's version of the class,
+            # but a command in this client's version.
             raise ProtocolError(f"{self._subject(name)} has no result yet: mark it as a query")
         if request.on_reply is not None:
             request.on_reply(msgspec.Raw(answer.body))
@@ -591,7 +619,11 @@ class _ActorConnection(Connection):
             ) from error
 
     def end(self, seconds: float | None = None) -> float:
-        """Return the loop time of the deadline: the earlier of `seconds` and the ambient one."""
+        """Return the deadline of a call, on the clock of the running event loop.
+
+        The shorter of `seconds` and an enclosing `liferaft.deadline` applies. If there is neither,
+        the client's timeout applies.
+        """
         if (left := deadline.time_left()) is not None:
             seconds = left if seconds is None else min(seconds, left)
         elif seconds is None:
@@ -599,7 +631,10 @@ class _ActorConnection(Connection):
         return asyncio.get_running_loop().time() + seconds
 
     async def ask(self, mail: MailRequest, end: float, wait: Wait | None = None) -> Response:
-        """Send a mail, or a `wait` on its behalf. A `MailError` becomes an exception."""
+        """Send a mail, and return the response. A `MailError` is raised as an exception.
+
+        If `wait` is given, it is sent instead, and `mail` is used only to describe errors.
+        """
         try:
             response = await loops.ask(self.runner.client, wait or mail, end)
         except TimeoutError as error:
@@ -672,7 +707,10 @@ class _ActorConnection(Connection):
 
 
 class _Message:
-    """A checked and encoded message; raises the errors of `send` that need no cluster."""
+    """A checked and encoded message.
+
+    The constructor raises the errors of `send` that can be detected without the cluster.
+    """
 
     def __init__(
         self, method: Callable[..., object], args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -727,9 +765,13 @@ class _Message:
 def send(method: Callable[Params, object], /, *args: Params.args, **kwargs: Params.kwargs) -> None:
     """Let an actor run a method in the background: `send(carts["ann"].add, "tea", 1)`.
 
-    This returns when the message is stored, even if no worker runs. Inside an actor it does not
-    block, and the message is committed with the running command. A message that fails is repeated,
-    and then kept as a dead letter.
+    This returns when the cluster has stored the message, even if no worker runs. Inside an actor,
+    `send` does not block: the message is saved together with the actor's new state, and is not sent
+    if the running command fails.
+
+    If the message's method fails, it is retried. After 10 failures, or at once after an exception
+    that the method declares with `liferaft.raises`, the message is set aside as a *dead letter*;
+    see `Actors.dead_letters`.
 
     Inside an actor, only the first three of the following errors are possible.
 
@@ -739,8 +781,8 @@ def send(method: Callable[Params, object], /, *args: Params.args, **kwargs: Para
         **kwargs: its keyword arguments.
 
     Raises:
-        UsageError: if `method` is not a command of an actor's stub, and in an actor's query or a
-            replicated class.
+        UsageError: if `method` is not a command of an actor's stub, or if you call this in an
+            actor's query or in a replicated class.
         BadInput: if the arguments are too large.
         InvalidArgument: if an argument does not fit its annotation.
         Overloaded: if the actor's mailbox is full.
@@ -770,7 +812,7 @@ def send_once(
     *args: Params.args,
     **kwargs: Params.kwargs,
 ) -> bool:
-    """Send a message unless this actor got one with the same key in the last 24 hours.
+    """Send a message, unless the actor got the same `idempotency_key` in the last 24 hours.
 
     Unlike `liferaft.send`, this call is safe to repeat after an unknown outcome.
 
@@ -784,8 +826,8 @@ def send_once(
         True if the message was added, and False for a duplicate.
 
     Raises:
-        UsageError: if `method` is not a command of an actor's stub, and in an actor or a replicated
-            class.
+        UsageError: if `method` is not a command of an actor's stub, or if you call this in an actor
+            or in a replicated class.
         BadInput: if the key is invalid, or the arguments are too large.
         InvalidArgument: if an argument does not fit its annotation.
         Overloaded: if the actor's mailbox is full.

@@ -3,10 +3,11 @@
     client ---peek--> switchboard ---offers--> worker
                                   <--relay----
 
-The leader confirms itself by a round of heartbeats, and then gives the query and the present state
-of its actor to a worker. A query only reads, so it may run again: whenever it would have to wait or
-to move, the answer is `UseLog`, and the client submits it as mail. So nothing here has to survive a
-change of the leader.
+The leader first checks with a round of heartbeats that it is still the leader. It then gives the
+query and the current state of the actor to a worker. A query only reads, so it is safe to run
+again. Whenever a query would have to wait for a worker or move to another worker, the leader
+answers `UseLog`, and the client submits the query through the log. So nothing in this module has to
+survive a change of the leader.
 """
 
 import asyncio
@@ -57,17 +58,32 @@ from liferaft.rpc.wire.frames import Reply, Working
 
 OPEN_MAX: Final = 4096
 OPEN_BYTES_MAX: Final = 64 * MIB
-"""The limits for the unanswered queries, and for their calls and states. Others use the log."""
+"""The limits for the number of unanswered queries, and for the size of their calls and states.
+
+Further queries go through the log.
+"""
 CONGESTED_BYTES_MAX: Final = 4096
-"""A larger reply to a client that does not read goes through the log, which limits unread ones."""
+"""The largest direct reply to a client that is not reading from its connection.
+
+With a larger reply, the query runs again through the log, where the store limits the unread replies
+of each client.
+"""
 LEASE_CHECK_INTERVAL: Final = 0.25
 
 _INDEX_SHIFT: Final = 20
-"""Leaves room for a million turns between two entries. Each worker adds an entry in each second."""
+"""Turn numbers are derived from the applied log index, shifted left by this many bits.
+
+This allows a million direct queries between two log entries. That is enough, because each worker
+adds an entry every second to renew its lease.
+"""
 
 
 class _Query(Struct, eq=False):
-    """A direct query. It has a `desk` and a `turn` from the loop time `given` on."""
+    """An unanswered direct query.
+
+    `desk` and `turn` are set when the query is assigned to a worker, and `given` is the loop time
+    of that moment.
+    """
 
     call: Request
     mail: MailRequest
@@ -80,14 +96,17 @@ class _Query(Struct, eq=False):
 
 
 class _Desk(Struct, eq=False):
-    """A worker that has asked this leader for offers. `open` has its queries by their turns."""
+    """The leader's record of a worker that polls it for direct queries.
+
+    `open` has the worker's unanswered queries, by the numbers of their turns.
+    """
 
     worker_id: int
     name: str
     call_id_prefix: str
     poll: Request
     is_polling: bool = False
-    # The arguments of the poll.
+    # The arguments of the poll: the last turn that the worker has received, and the turns it holds.
     last: int = 0
     held: tuple[int, ...] = ()
     open: dict[int, _Query] = {}
@@ -112,8 +131,8 @@ class _Confirmation(Struct, eq=False):
 class Switchboard:
     """The `LeaderPart` of an `ActorStore`.
 
-    Invariant: a query gets a state that this node had after a round of heartbeats which began after
-    the query had arrived. Only the worker that has got that state can answer it.
+    Invariant: a query arrives, then a new round of heartbeats confirms this leader, and only then
+    is the actor's state read. Only the worker that has received this state can answer the query.
     """
 
     def __init__(self, host: PartHost) -> None:
@@ -129,7 +148,7 @@ class Switchboard:
             "relay": partial(self._serve, self._relay),
         }
         self.counts: dict[str, DirectCounts] = {}
-        # Both have the session and the number of a call as their key.
+        # The key of these two dicts is the client's session and the number of its call.
         self._queries: dict[tuple[bytes, int], _Query] = {}
         self._answered = OrderedDict[tuple[bytes, int], None]()
         self._size_bytes = 0
@@ -186,7 +205,8 @@ class Switchboard:
             return
         query = _Query(call, mail, len(call.frame))
         is_full = len(self._queries) >= OPEN_MAX or not self._has_room(query.size_bytes)
-        # A copy that has crossed its answer must not run the method again.
+        # The client may have resent the call while the answer was on its way. That duplicate must
+        # not run the method again.
         if is_full or key in self._answered:
             self._answer(call, UseLog())
         elif call.wait(partial(self._abandon, query)):
@@ -201,7 +221,8 @@ class Switchboard:
         if not is_confirmed:
             self._end(query, UseLog())
             return
-        # The queries of one round reach each worker in one reply.
+        # Collect the queries that one round of heartbeats confirms, so that each worker gets its
+        # share of them in one reply.
         if not self._confirmed:
             self._loop.call_soon(self._place_confirmed)
         self._confirmed.append(query)
@@ -230,8 +251,9 @@ class Switchboard:
         if not loads or not self._has_room(state_bytes):
             return None
         desk = min(loads, key=loads.__getitem__)
-        # Numbers are negative, unlike those of the log. They fall from one leader to the next,
-        # because a confirmed leader has applied an entry of its own term.
+        # Direct turns have negative numbers, to tell them from the turns in the log. A new leader
+        # uses lower numbers than its predecessors: once it is confirmed, it has applied an entry of
+        # its own term, so its applied index is higher.
         first = -(self._host.driver.applied_index << _INDEX_SHIFT)
         number = self._last_number = min(self._last_number - 1, first)
         mail, row = query.mail, source.row
@@ -259,14 +281,16 @@ class Switchboard:
             return
         while desk.failures and desk.failures[0] < self._loop.time() - FAILURE_SECONDS:
             desk.failures.popleft()
-        # The slots for commands are its concurrency, or 0 while it hangs or stops. Those for
-        # queries lack the direct queries that it had at its last commit.
+        # Compare with `slots.commands`, which is the worker's concurrency, or 0 while it hangs or
+        # stops. `slots.queries` would count direct queries twice, because the worker has already
+        # subtracted those that it held at its last commit.
         if worker.queries + len(desk.open) < worker.slots.commands:
             failures = len(worker.failures) + len(desk.failures)
             yield desk, (len(worker.turns) + len(desk.open) + failures, -desk.newest_turn)
 
     def _offers(self, call: Request, worker_id: int, last: int, held: tuple[int, ...]) -> None:
-        if len(call.frame) > CALL_BYTES_MAX:  # The desk keeps the call.
+        # The desk keeps the call in memory, so its size needs a limit.
+        if len(call.frame) > CALL_BYTES_MAX:
             raise InvalidArgument(f"a request for offers may have only {CALL_BYTES_MAX} bytes")
         worker = self._reader().placement.present(worker_id)
         desk = self._desks.get(worker_id)
@@ -275,7 +299,8 @@ class Switchboard:
             desk = self._desks[worker_id] = _Desk(worker_id, worker.name, prefix, call)
             self._check_leases()
         elif call.session == desk.poll.session and call.call.number < desk.poll.call.number:
-            self._answer(call, Offers([], ()))  # This delayed copy must not displace the poll.
+            # This is a delayed duplicate of an older poll, and must not replace the current poll.
+            self._answer(call, Offers([], ()))
             return
         is_repeated = desk.is_polling
         self._end_poll(desk)
@@ -288,7 +313,7 @@ class Switchboard:
             call.push(encode(Working(call.call.number, is_waiting=True)))
 
     def _deliver(self, desk: _Desk) -> None:
-        """Answer the poll of a worker, if it lacks a query or holds one that has ended."""
+        """Answer a worker's poll, if there are new queries for it or queries it must cancel."""
         if not desk.is_polling:
             return
         turns = []
@@ -317,7 +342,10 @@ class Switchboard:
         self._answer(call, None)
 
     def _outcome_of(self, query: _Query, report: Report) -> Response | UseLog:
-        """Return the answer that the log would give for a report, and count it."""
+        """Turn a worker's report into the client's answer, and update the statistics.
+
+        The answer is the same as for a query in the log, or `UseLog` if the query must run again.
+        """
         if isinstance(report, Late):
             text = self._reader().placement.why_not_started(query.mail.actor)
             return Response(0, MailError("not_started", text))
@@ -414,7 +442,8 @@ class Switchboard:
         del self._desks[desk.worker_id]
         if desk.is_polling:
             self._end_poll(desk)
-            self._answer(desk.poll, Offers([], ()))  # The next poll gets the redirect or `Lost`.
+            # After this empty answer, the worker polls again, and gets a redirect or `Lost`.
+            self._answer(desk.poll, Offers([], ()))
 
 
 def _key_of(call: Request) -> tuple[bytes, int]:

@@ -25,15 +25,21 @@ ResultT = TypeVar("ResultT")
 THREADS_MIN: Final = 4
 """This many calls of each method begin at once, however busy the interpreter is."""
 GIL_WAIT_MAX: Final = 0.015
-"""Seconds. Each thread that computes makes the others wait about 5 ms for the GIL."""
+"""Further threads are delayed while it takes at least this many seconds to get the GIL.
+
+Each thread that computes makes the other threads wait about 5 ms.
+"""
 QUICK_SECONDS: Final = 0.002
-"""A method counts as quick if its last run needed less CPU time."""
+"""A method counts as quick if its last run needed less CPU time than this."""
 ADMISSION_WAIT_MAX: Final = 2.0
-"""Seconds after which one more method begins anyway, because the others may never end."""
+"""Seconds after which a delayed call begins anyway, because the running calls may never end."""
 
 
 class _Method:
-    """The runs of one method. Each method has its own line, so a costly one delays no other."""
+    """The running calls of one method.
+
+    Each method has its own queue for new threads, so a costly method does not delay other methods.
+    """
 
     def __init__(self) -> None:
         self.admission = asyncio.Lock()
@@ -85,11 +91,12 @@ class Threads:
         """Return whether a thread may start without `admit`."""
         found = self._methods[method]
         if found.is_quick and self._gil_wait < GIL_WAIT_MAX:
-            return True  # The check of `admit` costs more than such a method.
+            # Measuring the wait for the GIL in `admit` would take longer than the method itself.
+            return True
         return len(found.running) < THREADS_MIN and not found.admission.locked()
 
     async def admit(self, method: Hashable) -> None:
-        """Wait until another thread would not keep this loop from running.
+        """Wait until one more thread can start without starving the background loop.
 
         Methods that compute gain nothing from more threads. With dozens of them, the loop would
         get the GIL too seldom to renew the lease, and no method would ever be committed.
@@ -103,7 +110,7 @@ class Threads:
             while len(found.running) >= THREADS_MIN and clock() < end:
                 began = time.perf_counter()
                 time.sleep(0)  # noqa: ASYNC251 - it only releases the GIL
-                # The GIL is not fair, so one short wait proves little.
+                # The GIL is not fair, so one short wait can be luck. Lower the estimate gradually.
                 self._gil_wait = max(time.perf_counter() - began, 0.8 * self._gil_wait)
                 if self._gil_wait < GIL_WAIT_MAX:
                     return
@@ -119,7 +126,10 @@ class Threads:
         self._gil_wait = max(time.perf_counter() - began, self._gil_wait)
 
     def running_method(self, is_message: bool) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Surround an attempt of a `def` method. `LocalActors` lends its database for that time."""
+        """Return a context manager that is entered for each attempt of a `def` method.
+
+        It does nothing here. In `LocalActors`, it lends the test's database to the method.
+        """
         return nullcontext()
 
     def close(self) -> None:
@@ -129,13 +139,16 @@ class Threads:
 
 @functools.singledispatch
 def threads_for(_process: Process) -> Threads:
-    """Return new threads in a process. Each subclass of `Process` registers its own kind."""
-    # This is not a method of `Process`, which is in a package below the actors.
+    """Return a new `Threads` for a process. Subclasses of `Process` register their own kinds."""
+    # This cannot be a method of `Process`, because the package `client` must not import `actors`.
     return Threads()
 
 
 class Inbox:
-    """Passes calls from any thread to an event loop, in order, with one wake-up for many."""
+    """Passes calls from any thread to an event loop, in order.
+
+    Unlike `call_soon_threadsafe`, it wakes the loop only once for a burst of calls.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -152,8 +165,8 @@ class Inbox:
                 self._loop.call_soon_threadsafe(self.flush, context=self._context)
 
     def flush(self) -> None:
-        """Make the posted calls now; only the loop may do that."""
-        # Reset this first: a call that is added during the loop then schedules another run.
+        """Run the posted calls now. Call this only on the thread of the event loop."""
+        # Reset the flag first, so that a call that is posted meanwhile schedules another `flush`.
         self._is_scheduled = False
         for _ in range(len(self._calls)):
             function, arguments = self._calls.popleft()

@@ -1,7 +1,7 @@
 """Continues a trace of OpenTelemetry through the calls and messages of actors.
 
-A mail carries the `traceparent` of W3C Trace Context. liferaft never imports OpenTelemetry first,
-so a program without it pays nothing.
+A mail carries the `traceparent` of W3C Trace Context. This module uses OpenTelemetry only if the
+program has already imported it, so other programs are not slowed down.
 """
 
 import functools
@@ -32,7 +32,8 @@ def begin_span(class_name: str, mail: TurnMail) -> "Span | None":
     from opentelemetry import context, trace  # noqa: PLC0415 - an optional package
 
     if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
-        return None  # A library has imported it, but the program records no spans.
+        # Some library has imported OpenTelemetry, but the program records no spans.
+        return None
     parent = _propagator().extract({"traceparent": mail.trace} if mail.trace else {})
     # Keys, arguments and the texts of errors are left out, because they may be secret.
     span = trace.get_tracer("liferaft").start_span(
