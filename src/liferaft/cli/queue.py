@@ -270,7 +270,10 @@ def retry(
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Give dead letters their attempts again. The exit status is 1 if none has the id."""
+    """Retry jobs that failed permanently (dead letters).
+
+    The exit status is 1 if no dead letter has the id.
+    """
     check_choice(letter, is_all=is_all)
     with Jobs(name, cluster=connection.client()) as jobs:
         count = jobs.retry_dead(letter)

@@ -338,7 +338,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             yield job
 
     async def retry_dead(self, letter_id: int | None = None) -> int:
-        """Give one dead letter, or all, their attempts again.
+        """Retry one job that failed permanently (a dead letter), or all such jobs.
 
         For all dead letters, this takes many small commands. If one of them raises, the earlier
         ones remain in effect.
