@@ -68,7 +68,7 @@ def compare(
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    With `--rounds 3`, all sections together take about 40 minutes. The clusters store their data
+    With `--rounds 3`, all sections together take about 50 minutes. The clusters store their data
     below TMPDIR, which must be on a real disk. A round in which the host of a virtual machine takes
     over 10% of the CPU time is repeated up to twice, so a run on a busy host takes up to three
     times as long. Sections without rounds, such as long-run, are not repeated, and get the mean.
@@ -76,18 +76,18 @@ def compare(
     Parameters
     ----------
     sections
-        Any of first-call, python-clients, connections, writes, reads, long-run, store-size, locks,
-        etcd-api, failover, idle, stability, upgrade, rpc, actors, actor-queries, actor-workers,
-        actor-ceiling, actor-size and large-state, or a pattern such as `'actor*'`. The default is
-        all of them.
+        Any of first-call, key-value, long-run, store-size, locks, etcd-api, failover, idle,
+        stability, upgrade, rpc, actors, actor-queries, actor-workers, actor-ceiling, actor-size
+        and large-state, or a pattern such as `'actor*'`. The default is all of them.
     rounds
-        Number of times that each system is measured.
+        Number of times that each system is measured. The sections first-call and key-value are
+        run three times with new servers, and each run has this number of rounds.
     seconds
-        Duration of one measurement. The section rpc uses a quarter of it, python-clients twice as
+        Duration of one measurement. The section rpc uses a quarter of it, key-value twice as
         much, actor-ceiling 4 times, stability 8 times, idle 60 times, and long-run 600 times.
     in_flight
         Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
-        the section's own; can be repeated.
+        the section's own; can be repeated. In key-value, it applies only to one client's writes.
     size_bytes
         Size of the values in the key-value stores.
     writes
@@ -101,7 +101,8 @@ def compare(
     nodes
         Number of nodes in the section large-state. With 1, the figure of the follower is left out.
     baseline
-        Also measure the liferaft of this git commit, except in the sections about actors.
+        Also measure the liferaft of this git commit in the sections key-value, idle, upgrade and
+        rpc. The other sections ignore this option.
     without
         Leave a system out; can be repeated.
     """
@@ -141,7 +142,7 @@ async def _measure_sections(names: Sequence[str], options: Options) -> None:
     RESULTS.mkdir(parents=True, exist_ok=True)
     for name in names:
         section, began = SECTIONS[name], time.monotonic()
-        samples = await options.recorder.collect(section.measure(options))
+        samples = await section.collect(options)
         results = Results(origin, samples, versions)
         (RESULTS / f"{name}.json").write_bytes(msgspec.json.encode(results))
         print(f"\n## {section.title} (measured in {time.monotonic() - began:.0f} s)\n")

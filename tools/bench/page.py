@@ -54,14 +54,23 @@ _STEAL_LABEL: Final = "Highest share of the CPU time that the host took: "
 _SUMMARY_INTRODUCTION: Final = f"""\
 # Benchmarks
 
-These figures help you to decide whether liferaft is fast enough. All nodes and clients share
-[one machine](#machine-and-versions) and its disk, so expect other figures on yours. A real network
-adds its round trips to each call. A node executes all commands on one core: for more throughput,
-use [several clusters](../guides/replicated/throughput-and-scaling-out.md#several-clusters).
+These figures help you to decide whether liferaft is fast enough. All servers and clients share
+[one machine](../{MEASUREMENTS}#commands-and-versions) and its disk. On a real network,
+each call also waits for its messages to travel.
 
-A figure is the median of several rounds, except for counts, sizes, idle costs and the long run. The
-last column compares liferaft with the system that it names, or with the best other one in the row.
-[Measurements](../{MEASUREMENTS}) has the spread, the exact setup, and more cases."""
+**Compare figures only within one table.** The speed of the machine varies, so figures of different
+days are not comparable. Each section says on which day it was measured. **The ratios between the
+systems also differ between machines**, so a system that is ahead here can be behind on yours.
+
+A *cluster* is a group of server processes, its *nodes*, that each keep a copy of the data. One
+node, the *leader*, receives the writes and sends them to the others, its *followers*. A node
+executes all writes on one core. If that is too slow for you, use
+[several clusters](../guides/replicated/throughput-and-scaling-out.md#several-clusters).
+
+The systems take turns for several *rounds*, and most figures are the median of these rounds. A
+column "Against the best" compares liferaft with the best other system in that row. A comparison is
+bold if liferaft is behind. [Measurements](../{MEASUREMENTS}) shows how much the
+figures vary, and has the exact setup, the versions and more cases."""
 
 _MEASUREMENTS_INTRODUCTION: Final = f"""\
 # Measurements
@@ -75,9 +84,13 @@ sections, run for example `python -m tools.bench compare 'actor*'` and then
 `python -m tools.bench page docs 'actor*'`.
 
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
-and the highest value in parentheses. A bold number is the ratio of two medians. Figures are
-comparable only within one table, and only for this setup: one machine, without network delay
-unless a row names one. [Cost of a write](write-cost.md) explains what limits the throughput."""
+and the highest value in parentheses. If a section is run three times, the result of a run is the
+median of its rounds, and a cell shows the median, the lowest and the highest of the three results.
+A bold number is the ratio of two medians.
+
+Figures are comparable only within one table, and only for this setup: one machine, without network
+delay unless a row names one. The sections are from [different days](#commands-and-versions).
+[Cost of a write](write-cost.md) explains what limits the throughput."""
 
 
 def installed_versions() -> dict[str, str]:
@@ -177,10 +190,11 @@ def _steal_statement(
     sentences = []
     if known:
         sentences.append(
-            f"The host of the machine took up to {max(known):.1%} of the CPU time (`steal` in"
-            f" /proc/stat) in the rounds below. {_MARK} marks each row with a round above"
-            f" {STEAL_MAX:.0%}."
+            "A virtual machine can lose CPU time to other work on its host (`steal` in /proc/stat)."
+            f" The host took up to {max(known):.1%} of the CPU time in the rounds below."
         )
+    if any(map(exceeds_limit, known)):
+        sentences.append(f"{_MARK} marks each row with a round above {STEAL_MAX:.0%}.")
     if unknown:
         sentences.append(
             "The CPU time that the host of the machine took was not measured for"
@@ -221,43 +235,73 @@ def _summary(results: Mapping[str, Results], steals: Mapping[str, float | None])
         yield _markdown([_summary_head(topic, results), *rows])
         for name, case in dict.fromkeys((row.section, row.case) for row in topic.rows):
             yield from _failed_calls(each for each in results[name].samples if each.case == case)
-    yield "## Machine and versions"
-    used = (results[row.section] for topic in TOPICS for row in topic.rows)
-    yield from dict.fromkeys(each.origin for each in used if each.origin)
+        origins = " ".join(results[row.section].origin for row in topic.rows)
+        if days := sorted(set(re.findall(r"` on ([\d-]+):", origins))):
+            yield f"Measured on {' and '.join(days)}."
 
 
 def _summary_head(topic: Topic, results: Mapping[str, Results]) -> list[str]:
     head = ["", WORKING_TREE.name]
-    for system in topic.others:
+    for column in topic.others:
+        system, *details = column.split()
         # The sections of a table can be from runs with different versions.
         versions = (results[row.section].versions.get(system) for row in topic.rows)
-        head.append(f"{system} {', '.join(dict.fromkeys(filter(None, versions)))}".rstrip())
-    if topic.compared:
+        version = ", ".join(dict.fromkeys(filter(None, versions)))
+        head.append(" ".join(filter(None, [system, version, *details])))
+    if _has_several_runs(topic):
+        head += [f"Speed ratio to {column}" for column in topic.compared]
+    elif topic.compared:
         head.append(f"Against {topic.compared[0] if len(topic.compared) == 1 else 'the best'}")
     return head
 
 
+def _has_several_runs(topic: Topic) -> bool:
+    return all(SECTIONS[row.section].runs > 1 for row in topic.rows)
+
+
 def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list[str]:
-    medians = {
-        system: median(cases[row.case])
-        for system, cases in results[row.section].rounds(row.figure).items()
-        if row.case in cases
-    }
-    best = max if row.figure == "rate" else min
-    ours = medians.get(WORKING_TREE.name)
-    others = [
-        best((medians[each] for each in systems if each in medians), default=None)
-        for systems in topic.others.values()
-    ]
-    label = _marked(
-        row.label, (each for each in results[row.section].samples if each.case == row.case)
-    )
+    measured = results[row.section]
+    ours = _best_median(row, measured, [WORKING_TREE.name])
+    others = [_best_median(row, measured, systems) for systems in topic.others.values()]
+    label = _marked(row.label, (each for each in measured.samples if each.case == row.case))
     cells = [label, "not measured" if ours is None else f"{ours:{_style(row.figure, ours)}}"]
     cells += ["" if each is None else f"{each:{_style(row.figure, each)}}" for each in others]
-    if topic.compared:
+    if _has_several_runs(topic):
+        cells += [_ratio_with_range(row, measured, topic.others[each]) for each in topic.compared]
+    elif topic.compared:
+        best = max if row.figure == "rate" else min
         rival = best(filter(None, others[: topic.rivals]), default=None)
         cells.append(_verdict(ours, rival, best(ours, rival)) if ours and rival else "")
     return cells
+
+
+def _best_median(row: Row, results: Results, systems: Collection[str]) -> float | None:
+    medians = [
+        median(cases[row.case])
+        for system, cases in results.values(row.figure).items()
+        if system in systems and row.case in cases
+    ]
+    best = max if row.figure == "rate" else min
+    return best(medians, default=None)
+
+
+def _speed_ratio(row: Row, results: Results, systems: Collection[str]) -> float | None:
+    """Return a ratio that is above 1 if liferaft is faster, or None if a figure is missing."""
+    ours = _best_median(row, results, [WORKING_TREE.name])
+    rival = _best_median(row, results, systems)
+    if ours is None or not rival:
+        return None
+    return ours / rival if row.figure == "rate" else rival / ours
+
+
+def _ratio_with_range(row: Row, results: Results, systems: Collection[str]) -> str:
+    ratio = _speed_ratio(row, results, systems)
+    if ratio is None:
+        return ""
+    of_runs = [_speed_ratio(row, run, systems) for run in results.runs()]
+    known = [each for each in [ratio, *of_runs] if each is not None]
+    text = f"{ratio:.2f} ({min(known):.2f} to {max(known):.2f})"
+    return f"**{text}**" if round(ratio, 2) < 1 else text
 
 
 def _verdict(ours: float, rival: float, best: float) -> str:
@@ -303,7 +347,7 @@ def _failed_calls(samples: Iterable[Sample]) -> list[str]:
 
 
 def _format_table(table: Table, results: Results) -> str:
-    systems = results.rounds(table.figure)
+    systems = results.values(table.figure)
     reference = systems.get(table.reference, {})
     cases = list(dict.fromkeys(case for own in systems.values() for case in own))
     rows = [["", *cases]]

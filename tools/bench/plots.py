@@ -13,27 +13,6 @@ if TYPE_CHECKING:
 Plot = Callable[["Axes", Results], None]
 
 
-def latency_against_throughput(axes: "Axes", results: Results) -> None:
-    """Draw a line for each system, with a point for each number of writes in flight."""
-    rates = results.rounds("rate")
-    for number, (system, cases) in enumerate(results.rounds("p50").items()):
-        points = {case: (median(rates[system][case]), median(cases[case])) for case in cases}
-        (line,) = axes.plot(*zip(*points.values(), strict=True), marker="o", label=system)
-        color = line.get_color()
-        # liferaft may share a point with another system, so its labels are on the other side.
-        offset = (5, -10) if number else (-12, 6)
-        for case, point in points.items():
-            spread, label = rates[system][case], case.split()[0]
-            axes.hlines(point[1], min(spread), max(spread), color=color, alpha=0.4)
-            axes.annotate(label, point, offset, textcoords="offset points", size=8, color=color)
-    axes.set(xlabel="writes per second", ylabel="median latency, ms", yscale="log")
-    axes.locator_params("y", subs=(1, 2, 5))
-    axes.yaxis.set_major_formatter("{x:g}")
-    axes.minorticks_off()
-    axes.set_title("Latency against throughput, by the number of writes in flight")
-    axes.legend()
-
-
 def failover_gaps(axes: "Axes", results: Results) -> None:
     """Draw a bar for the median of each system and case, and a point for each round."""
     systems = results.rounds("gap")

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
+from statistics import median
 from typing import Final, Self, TypeVar
 
 import msgspec
@@ -24,6 +25,7 @@ class Sample(msgspec.Struct, frozen=True):
     """The figures of one system in one round. A table has one row for each `case`.
 
     `steal` is the share of the CPU time that the host took meanwhile, or None if it is unknown.
+    `run` is the number of the run, in a section that is run several times.
     """
 
     case: str
@@ -31,6 +33,7 @@ class Sample(msgspec.Struct, frozen=True):
     figures: dict[str, float]
     errors: int = 0
     steal: float | None = None
+    run: int = 1
 
     @classmethod
     def of_load(cls, case: str, system: str, load: Measurement, **figures: float) -> Self:
@@ -42,7 +45,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Results(msgspec.Struct, frozen=True):
-    """The samples of one run of a section. `origin` names the command, machine and versions.
+    """The samples of a section. `origin` names the command, machine and versions.
 
     `versions` has the latter by the name of the system, for the heads of the summary's columns.
     """
@@ -58,6 +61,25 @@ class Results(msgspec.Struct, frozen=True):
             if figure in sample.figures:
                 cases = found.setdefault(sample.system, {})
                 cases.setdefault(sample.case, []).append(sample.figures[figure])
+        return found
+
+    def runs(self) -> list[Self]:
+        """Return the results of each run separately."""
+        return [
+            replace(self, samples=[each for each in self.samples if each.run == run])
+            for run in sorted({each.run for each in self.samples})
+        ]
+
+    def values(self, figure: str) -> dict[str, dict[str, list[float]]]:
+        """Return the same as `rounds`, but only the median of each run if there are several."""
+        runs = self.runs()
+        if len(runs) == 1:
+            return self.rounds(figure)
+        found: dict[str, dict[str, list[float]]] = {}
+        for run in runs:
+            for system, cases in run.rounds(figure).items():
+                for case, rounds in cases.items():
+                    found.setdefault(system, {}).setdefault(case, []).append(median(rounds))
         return found
 
 

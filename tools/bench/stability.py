@@ -51,7 +51,7 @@ async def _wait(_store: Store, seconds: float) -> None:
 
 CONDITIONS: Final = {
     "The leader pauses five times for 0.6 s": Condition(_pause_leader),
-    "All nodes run for 20 of each 100 ms": Condition(_throttle),
+    "All nodes run for only 20 ms in every 100 ms": Condition(_throttle),
     "Round trips of 150 ms between the nodes": Condition(_wait, round_trip=0.15),
 }
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from tools.bench.actors.calls import LOADS
 from tools.bench.actors.large_state import BACKUP, FIGURE, FOLLOWER, MEMORY, RESTART, SIZE, SNAPSHOT
 from tools.bench.long_run import WHOLE_RUN
-from tools.bench.replication import IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC
+from tools.bench.replication import ETCD_CPP, ETCD_PYTHON, IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC
 from tools.bench.samples import COUNT
 from tools.bench.stability import CONDITIONS, WRITES_PER_SECOND
 
@@ -27,7 +27,8 @@ class Row(NamedTuple):
 class Topic(NamedTuple):
     """A table. `others` has the further columns; each shows the best of its systems.
 
-    With `rivals`, liferaft is compared only with that many of the first columns.
+    With `rivals`, liferaft is compared only with that many of the first columns. A section with
+    several runs gets a ratio and its range for each of them; other sections get one comparison.
     """
 
     title: str
@@ -38,55 +39,60 @@ class Topic(NamedTuple):
 
     @property
     def compared(self) -> list[str]:
-        """The columns with whose best figure a last column compares liferaft."""
+        """The columns with which the table compares liferaft."""
         return list(self.others)[: self.rivals]
 
 
 TOPICS: Final = (
     Topic(
-        "What a Python program gets",
+        "Writes and reads",
         """
-        Three nodes store values of 256 bytes, and sync each write on a majority before they answer.
-        **Both systems have a Python client**: liferaft its async stubs on uvloop, and etcd
-        `grpc.aio` on asyncio's own loop. A call is *in flight* until it is answered. TLS is the
-        set-up of `liferaft init`, and mutual TLS for etcd. All figures are calls per second.
+        Three nodes store values of 256 bytes. liferaft and etcd, a key-value store written in Go,
+        answer a write only when it is on the disk of at least two nodes. A read always sees all
+        writes that were answered before it began.
+
+        liferaft's clients are async Python code. etcd is measured with two different clients:
+
+        - The **Python client** uses `grpc.aio`. It shows the speed that a Python program gets.
+        - The **C++ client** is the load generator h2load, which leaves nearly all of the CPU time
+          to etcd. It repeats one request for one key, while the Python clients use 10,000 keys.
+          It has no figures with TLS, because it cannot show the certificate that the nodes require.
+
+        PySyncObj gets no ratio, because it does less work: it does not wait for the disk, and its
+        writes come from inside the leader's process.
+
+        A call is *in flight* until it is answered, and its *latency* is the time that this takes.
+        99% of the calls are at least as fast as the *99th percentile*. Each client has one call in
+        flight, unless the row gives another number.
+
+        The whole measurement was run three times, each time with new clusters, and a figure is the
+        median of these runs. **A speed ratio above 1 means that liferaft is faster**, also in the
+        rows about latency. The parentheses give the lowest and the highest ratio of the three runs.
+        If this range includes 1, neither system is clearly faster.
         """,
         tuple(
-            Row(label + tls, "python-clients", case + tls)
+            Row(label + tls, "key-value", case + tls, figure)
             for tls in ("", ", TLS")
-            for label, case in {
-                "Writes of one client, one at a time": "Writes, 1 in flight",
-                "Writes of 64 clients": "Writes, 64 connections",
-                "Linearizable reads, 64 in flight": "Reads, 64 in flight",
-            }.items()
+            for label, case, figure in (
+                ("Writes per second, one client", "Writes, 1 in flight", "rate"),
+                ("Median latency of these writes in ms", "Writes, 1 in flight", "p50"),
+                ("Writes per second, 64 clients", "Writes, 64 connections", "rate"),
+                ("99th percentile of their latency in ms", "Writes, 64 connections", "p99"),
+                ("Writes per second, one client, 256 in flight", "Writes, 256 in flight", "rate"),
+                ("Reads per second, one client, 64 in flight", "Reads, 64 in flight", "rate"),
+            )
         ),
-        {"etcd": ("etcd",)},
-    ),
-    Topic(
-        "Against etcd with a native client",
-        """
-        The same setup, but **etcd's client is h2load, a C++ program**. It repeats one prepared
-        gRPC request for one key, and leaves etcd nearly all of the CPU time. liferaft keeps its
-        Python stubs and 10,000 keys. PySyncObj is there for orientation: it does not sync, has no
-        linearizable reads, and its load runs inside its leader.
-        """,
-        (
-            Row("Writes per second, one client", "writes", "1 in flight"),
-            Row("Median latency of these writes, ms", "writes", "1 in flight", "p50"),
-            Row("Writes per second, 64 clients", "connections", "64 connections"),
-            Row("99th percentile of their latency, ms", "connections", "64 connections", "p99"),
-            Row("Writes per second, one client with 256 in flight", "writes", "256 in flight"),
-            Row("Linearizable reads per second, 64 in flight", "reads", "64 in flight"),
-        ),
-        {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
-        rivals=1,
+        {ETCD_PYTHON: (ETCD_PYTHON,), ETCD_CPP: (ETCD_CPP,), "PySyncObj": ("PySyncObj",)},
+        rivals=2,
     ),
     Topic(
         "Failover",
         """
-        The time without writes, with the default timeouts of each system. The address of a killed
-        process refuses connections. A frozen process is silent, like a machine that has lost power.
-        liferaft's client must find the new leader, while etcd's client writes to a follower.
+        When the leader fails, no write succeeds until the other nodes have elected a new leader.
+        The table shows how long that takes with the default timeouts of each system. A killed
+        process can be noticed at once, because its address refuses connections. A frozen process
+        is silent, like a machine that has lost power, so the other nodes must wait for a timeout.
+        liferaft's client must also find the new leader, while etcd's client writes to a follower.
         """,
         (
             Row("The leader is killed, ms", "failover", "kill -9", "gap"),
@@ -97,14 +103,18 @@ TOPICS: Final = (
     ),
     Topic(
         "An idle cluster",
-        "Three new nodes with default settings get no calls, and have neither TLS nor workers.",
+        """
+        Nodes exchange messages even when no client calls them. Here, three new nodes run with
+        default settings, without TLS, and without worker processes for actors.
+        """,
         tuple(Row(case, "idle", case, "cost") for case in (IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC)),
         {"etcd": ("etcd",)},
     ),
     Topic(
         "Pauses and network delay",
         f"""
-        A client begins {WRITES_PER_SECOND} writes per second, for about 8 s under each condition.
+        A cluster should not elect a new leader only because a node or the network is slow. Here, a
+        client begins {WRITES_PER_SECOND} writes per second, for about 8 s under each condition.
         Both systems have their default settings. No node fails, so the best result is 0.
         """,
         tuple(
@@ -118,8 +128,13 @@ TOPICS: Final = (
     Topic(
         "Ten minutes of writes",
         """
-        64 clients write at half of their highest rate, while the nodes take snapshots. They do not
-        wait for replies, so a stall of the machine delays all writes that begin during it.
+        This test shows how long a write can take while the nodes regularly save their whole state
+        to disk, as a *snapshot*. 64 clients write at a fixed rate. They do not wait for replies,
+        so a pause of the machine delays all writes that begin during it.
+
+        The fixed rate is half of what this cluster reached in a few seconds just before the test,
+        with no other cluster running. It is not comparable with the rates in
+        [Writes and reads](#writes-and-reads), which were measured at another time.
         """,
         (
             Row("Writes per second", "long-run", WHOLE_RUN),
@@ -131,23 +146,30 @@ TOPICS: Final = (
     Topic(
         "The first example",
         """
-        Calls per second of a small `def` method, as in the README: `liferaft serve` in one process,
-        and a blocking stub in another. Most programs pause between their calls. That row counts
-        only the time of the calls.
+        The table shows the calls per second of a small `def` method, as in the README. One process
+        runs `liferaft serve`, and another process calls the method and waits for each result.
+        Most programs do other work between their calls, so in one row the client sleeps before
+        each call. The time of these pauses does not count for the rate.
+
+        The measurement was run three times, each time with new servers. A speed ratio above 1 means
+        that liferaft is faster. The parentheses give the lowest and the highest ratio of the runs.
         """,
         (
             Row("One thread", "first-call", "1 thread"),
             Row("One thread with pauses of 30 ms", "first-call", "1 thread with pauses of 30 ms"),
             Row("8 threads", "first-call", "8 threads"),
             Row("One thread, TLS", "first-call", "1 thread, TLS"),
+            Row("8 threads, TLS", "first-call", "8 threads, TLS"),
         ),
         {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},
     ),
     Topic(
         "Remote calls",
         """
-        Calls per second from one Python process to another, which send and return data of the given
-        size. liferaft uses asyncio, and gRPC shows the faster of its blocking and its async API.
+        The table shows the calls per second from one Python process to another. Unlike in the
+        first example, each call sends and returns structured data of the given size, and liferaft's
+        client uses asyncio. With one call at a time, both processes share one core. gRPC has a
+        blocking and an async API, and the table shows the faster one.
         """,
         (
             Row("200 bytes, one at a time", "rpc", "200 B, 1 in flight"),
@@ -159,13 +181,17 @@ TOPICS: Final = (
     Topic(
         "Actors",
         """
-        Calls per second that add to a counter, with three nodes and one Python worker. All clients
-        are in one Python process: liferaft's stubs, a minimal HTTP client for Restate, and psycopg.
-        Restate is built for more cores. PostgreSQL is there for orientation: it has no replica, and
-        runs one SQL statement instead of a method.
+        An *actor* is an object with a key. The nodes store its state, and a *worker* process runs
+        its methods. The table shows the calls per second that add to a counter, with three nodes
+        and one Python worker. All clients are in one Python process. They call Restate with a
+        minimal HTTP client, and PostgreSQL with psycopg.
 
-        **The rows with separate clients compare like with like.** The last row favours liferaft,
-        whose one client sends its calls in batches. The others have a connection for each call.
+        Restate is designed for machines with more cores. PostgreSQL gets no ratio, because it does
+        less work: it keeps only one copy of the data, and runs one SQL statement, not a method.
+
+        **The rows with separate clients are the fair comparison.** The last row favours liferaft,
+        because its single client sends many calls together. The other systems use a separate
+        connection for each call in flight.
         """,
         tuple(Row(case, "actors", case) for case in LOADS),
         {"Restate": ("Restate",), "PostgreSQL": ("PostgreSQL",)},
@@ -173,14 +199,18 @@ TOPICS: Final = (
     ),
     Topic(
         "Queries of actors",
-        "Queries per second that read a counter, with the same setup and the same loads.",
+        """
+        A *query* is a call that only reads. The table shows the queries per second that read a
+        counter. The nodes, the worker and the clients are set up as in the previous section.
+        """,
         tuple(Row(case, "actor-queries", case) for case in LOADS),
     ),
     Topic(
         "Large actors",
         """
-        Three nodes with default settings hold actors of 10 to 50 KB that compress to a half. Their
-        states are on disk, and their keys in memory.
+        Three nodes with default settings hold actors of 10 to 50 KB each. Compression halves the
+        size of this data. A node keeps the states of these actors on disk, and their keys in
+        memory.
         """,
         tuple(
             Row(case, "large-state", case, FIGURE)
@@ -190,8 +220,9 @@ TOPICS: Final = (
     Topic(
         "Locks",
         """
-        16 clients compete for one lock on three nodes, and each releases it at once. The clients
-        are in one Python process; etcd's use `grpc.aio`, and ZooKeeper's kazoo.
+        16 clients compete for one lock on three nodes, and each releases it at once. A *handover*
+        passes the lock to the next client. All clients are in one Python process. They call etcd
+        with `grpc.aio`, and ZooKeeper with the package kazoo.
         """,
         (
             Row("Handovers per second", "locks", "16 clients"),
@@ -212,9 +243,13 @@ TOPICS: Final = (
     Topic(
         "The etcd API",
         """
-        The same client, h2load, calls etcd and liferaft's
-        [etcd API](../guides/recipes/etcd-api.md), which is limited by HTTP/2 in Python. The first
-        table shows the same store with liferaft's clients.
+        With the [etcd API](../../addons/etcd/README.md), programs that were written for etcd can
+        use liferaft. It handles HTTP/2 in Python, which limits its speed. Here the C++ client
+        h2load calls both systems. Put writes a key, Range reads it, and Txn writes it if a
+        condition holds.
+
+        [Writes and reads](#writes-and-reads) shows the same store with liferaft's own clients.
+        etcd was measured separately for each of the two tables, so its figures differ between them.
         """,
         (
             Row("Put per second, one at a time", "etcd-api", "Put, 1 in flight"),

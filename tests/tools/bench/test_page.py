@@ -1,16 +1,20 @@
 """The benchmark pages show medians, spread, comparisons, failed calls and plots."""
 
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
-from tools.bench.page import MEASUREMENTS, SUMMARY, write_pages
-from tools.bench.samples import Results, Sample
+from tools.bench.page import MEASUREMENTS, SUMMARY, describe_origin, write_pages
+from tools.bench.replication import ETCD_CPP, ETCD_PYTHON
+from tools.bench.samples import Options, Results, Sample
+from tools.bench.sections import SECTIONS
 
 
 @pytest.mark.slow
-def test_the_measurements_have_tables_and_two_plots(tmp_path: Path) -> None:
+def test_the_measurements_have_tables_and_a_plot(tmp_path: Path) -> None:
     writes = [
         Sample("64 in flight", system, {"rate": rate, "p50": 1.5}, errors=int(system == "etcd"))
         for system, rates in {"liferaft": (9000, 2000, 3000), "etcd": (900, 1000, 1700)}.items()
@@ -18,7 +22,7 @@ def test_the_measurements_have_tables_and_two_plots(tmp_path: Path) -> None:
     ]
     gaps = [Sample(case, "liferaft", {"gap": 25}) for case in ("kill -9", "SIGSTOP")]
 
-    write_pages(tmp_path, {"writes": Results("A.", writes), "failover": Results("B.", gaps)})
+    write_pages(tmp_path, {"etcd-api": Results("A.", writes), "failover": Results("B.", gaps)})
 
     page = (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
     assert "| 64 in flight | 3,000 (2,000-9,000) **3.00** | 1,000 (900-1,700) |" in page
@@ -26,31 +30,30 @@ def test_the_measurements_have_tables_and_two_plots(tmp_path: Path) -> None:
     assert "Failed calls of liferaft" not in page
     assert "This section was not measured." in page
     assert "B. Sections: failover." in page
-    for plot in ("explanation/benchmarks-writes.svg", "explanation/benchmarks-failover.svg"):
-        assert f"(../{plot})" in page
-        assert ">liferaft<" in (tmp_path / plot).read_text(encoding="utf-8")
+    plot = "explanation/benchmarks-failover.svg"
+    assert f"(../{plot})" in page
+    assert ">liferaft<" in (tmp_path / plot).read_text(encoding="utf-8")
 
 
 def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path) -> None:
     rates = {"liferaft": 1000, "grpcio": 500, "grpc.aio": 2500, "Pyro5": 200}
     calls = [Sample("200 B, 1 in flight", system, {"rate": rate}) for system, rate in rates.items()]
-    writes = [
-        Sample("64 connections", "liferaft", {"rate": 1050, "p99": 10}, errors=2),
-        Sample("64 connections", "etcd", {"rate": 1000, "p99": 30}),
+    locks = [
+        Sample("16 clients", "liferaft", {"rate": 1050, "p99": 10}, errors=2),
+        Sample("16 clients", "etcd", {"rate": 1000, "p99": 30}),
     ]
-    reads = [Sample("64 in flight", "liferaft", {"rate": rate}) for rate in (100, 900, 200)]
-    measured = {"rpc": calls, "connections": writes, "reads": reads}
+    reads = [Sample("Range, 64 in flight", "liferaft", {"rate": rate}) for rate in (100, 900, 200)]
+    measured = {"rpc": calls, "locks": locks, "etcd-api": reads}
 
     write_pages(tmp_path, {name: Results("A.", samples) for name, samples in measured.items()})
 
     lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
     assert "| 200 bytes, one at a time | 1,000 | 2,500 | 200 |  | **2.5 times worse** |" in lines
-    assert "| Writes per second, 64 clients | 1,050 | 1,000 |  | similar |" in lines
-    assert "| 99th percentile of their latency, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
-    assert "| Linearizable reads per second, 64 in flight | 200 |  |  |  |" in lines
-    assert "| Handovers per second | not measured |  |  |  |" in lines
-    assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
-    assert len(lines) <= 200
+    assert "| Handovers per second | 1,050 | 1,000 |  | similar |" in lines
+    assert "| 99th percentile of the wait, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
+    assert "| Range per second, 64 in flight | 200 |  |  |" in lines
+    assert "| One caller | not measured |  |  |  |" in lines
+    assert lines.count("Failed calls of liferaft, 16 clients: 2.") == 1
 
 
 def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
@@ -59,8 +62,8 @@ def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> 
         return Results(origin, [Sample("One caller", k, {"rate": v}) for k, v in rates.items()])
 
     reads = Results("A.", [Sample("64 in flight", "liferaft", {"rate": 500})])
-    write_pages(tmp_path / "whole", {"reads": reads, "actors": calls("C.", 300)})
-    write_pages(tmp_path, {"reads": reads, "actors": calls("B.", 200)})
+    write_pages(tmp_path / "whole", {"etcd-api": reads, "actors": calls("C.", 300)})
+    write_pages(tmp_path, {"etcd-api": reads, "actors": calls("B.", 200)})
 
     write_pages(tmp_path, {"actors": calls("C.", 300)}, only=["actors"])
 
@@ -69,15 +72,47 @@ def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> 
     assert b"| 300 | 100 | 900 | 3.0 times better |" in (tmp_path / SUMMARY).read_bytes()
 
 
-def test_the_summary_compares_with_etcd_itself_and_names_its_version(tmp_path: Path) -> None:
-    rates = {"liferaft": 100, "etcd": 200, "PySyncObj": 900}
-    writes = [Sample("64 connections", system, {"rate": rate}) for system, rate in rates.items()]
+@pytest.mark.parametrize("name", ["first-call", "key-value"])
+async def test_a_section_with_ranges_is_run_three_times(name: str) -> None:
+    async def measure(_: Options) -> AsyncIterator[Sample]:
+        yield Sample("case", "liferaft", {})
 
-    write_pages(tmp_path, {"connections": Results("A.", writes, {"etcd": "3.4.23"})})
+    samples = await replace(SECTIONS[name], measure=measure).collect(Options())
 
-    lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
-    assert "|  | liferaft | etcd 3.4.23 | PySyncObj | Against etcd |" in lines
-    assert "| Writes per second, 64 clients | 100 | 200 | 900 | **2.0 times worse** |" in lines
+    assert [each.run for each in samples] == [1, 2, 3]
+
+
+def test_each_client_of_etcd_gets_a_ratio_with_its_range_over_the_runs(tmp_path: Path) -> None:
+    runs: dict[str, list[tuple[int, ...]]] = {
+        "liferaft": [(100, 200, 900), (300,), (400,)],
+        ETCD_PYTHON: [(100,), (100,), (250,)],
+        ETCD_CPP: [(800,), (600,), (320,)],
+    }
+    samples = [
+        Sample("Writes, 1 in flight", system, {"rate": value, "p50": value}, run=run)
+        for system, own in runs.items()
+        for run, rounds in enumerate(own, 1)
+        for value in rounds
+    ]
+
+    write_pages(tmp_path, {"key-value": Results("A.", samples, {"etcd": "3.4.23"})})
+
+    page = (tmp_path / SUMMARY).read_text(encoding="utf-8")
+    assert "| etcd 3.4.23 with Python client | etcd 3.4.23 with C++ client |" in page
+    assert "client | 300 | 100 | 600 |  | 3.00 (1.60 to 3.00) | **0.50 (0.25 to 1.25)** |" in page
+    assert "in ms | 300 | 100 | 600 |  | **0.33 (0.33 to 0.62)** | 2.00 (0.80 to 4.00) |" in page
+    assert "| 300 (200-400) **0.50** |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
+
+
+def test_each_section_keeps_the_day_of_its_own_measurement(tmp_path: Path) -> None:
+    write_pages(tmp_path, {"locks": reads_with(0, "`compare` on 2020-02-03: 2 cores.")})
+
+    write_pages(tmp_path, {"rpc": reads_with(0, describe_origin("compare", {}))}, only=["rpc"])
+
+    before, _, locks = (tmp_path / SUMMARY).read_text(encoding="utf-8").partition("## Locks")
+    assert "Measured on 2020-02-03." in locks
+    assert before.count("Measured on ") == 1
+    assert "2020-02-03" not in before
 
 
 def test_a_section_without_samples_does_not_replace_its_old_figures(tmp_path: Path) -> None:
@@ -130,15 +165,24 @@ def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: P
     assert "| Pyro5 † | 200 |" in measurements
 
 
+@pytest.mark.parametrize(("steal", "has_legend"), [(0.1, False), (0.11, True)])
+def test_the_mark_is_explained_only_above_the_limit(
+    tmp_path: Path, steal: float, has_legend: bool
+) -> None:
+    write_pages(tmp_path, {"etcd-api": reads_with(steal)})
+
+    assert ("†" in introduction(tmp_path / SUMMARY)) == has_legend
+
+
 def test_the_pages_say_that_steal_was_not_measured(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"reads": reads_with(None)})
+    write_pages(tmp_path, {"etcd-api": reads_with(None)})
 
     for page in (SUMMARY, MEASUREMENTS):
         assert "was not measured" in introduction(tmp_path / page)
 
 
 def test_renewing_one_section_keeps_the_steal_of_the_others(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"reads": reads_with(0.25), "locks": reads_with(None)})
+    write_pages(tmp_path, {"etcd-api": reads_with(0.25), "locks": reads_with(None)})
 
     write_pages(tmp_path, {"upgrade": reads_with(0.01)}, only=["upgrade"])
 

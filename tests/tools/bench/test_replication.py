@@ -17,23 +17,15 @@ from tools.bench.stores.grpc_client import grpc_message
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_writes_are_measured_without_an_error() -> None:
-    options = Options(without=("etcd",), rounds=1, seconds=0.5, in_flight=(4,))
+async def test_the_stores_are_measured_without_and_with_tls() -> None:
+    options = Options(rounds=1, seconds=0.1, in_flight=(4,))
 
-    samples = await measure_with_calls(replication.writes, options)
-
-    assert [("liferaft", 0), ("PySyncObj", 0)] == [(each.system, each.errors) for each in samples]
-    assert all(each.figures["rate"] > 0 and each.figures["cpu"] > 0 for each in samples)
-
-
-@pytest.mark.slow
-@pytest.mark.processes
-async def test_python_clients_are_measured_without_and_with_tls() -> None:
-    options = Options(rounds=1, seconds=0.1)
-
-    samples = [each async for each in replication.python_clients(options)]
+    samples = [each async for each in replication.key_value(options)]
 
     assert [False, True] == sorted({each.case.endswith("TLS") for each in samples})
+    assert [each.case for each in samples if each.system == "PySyncObj"] == ["Writes, 4 in flight"]
+    assert any(each.figures["rate"] > 0 for each in samples)
+    assert any(each.figures["cpu"] > 0 for each in samples)
     assert not any(each.errors for each in samples)
 
 

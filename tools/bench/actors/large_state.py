@@ -37,11 +37,11 @@ from tools.processes import (
 FIGURE: Final = "value"
 
 SIZE: Final = "Size of all actors, MB"
-MEMORY: Final = "Highest memory of a node with its children, MiB"
-SNAPSHOT: Final = "Written by a snapshot after 100 changes, MB"
-RESTART: Final = "CPU time of a restart, to that of an empty node"
-FOLLOWER: Final = "Sent to a follower that missed 4,000 writes, MB"
-BACKUP: Final = "Time of a backup, to that of reading, hashing and compressing as many bytes"
+MEMORY: Final = "Highest memory of a node and its child processes, MiB"
+SNAPSHOT: Final = "Data that a snapshot writes after 100 changes, MB"
+RESTART: Final = "CPU time to restart a full node (empty node = 1)"
+FOLLOWER: Final = "Data sent to a follower that missed 4,000 writes, MB"
+BACKUP: Final = "Time of a backup (only reading, hashing and compressing as much data = 1)"
 
 _MEMORY_INTERVAL: Final = 0.1
 _IDLE_BYTES_MAX: Final = 250_000

@@ -97,6 +97,10 @@ class Store(ABC):
     async def write_once(self, node: int) -> None:
         """Return when a write has succeeded. `node` is running, but the leader may be dead."""
 
+    def supports(self, _load: Load, /) -> bool:
+        """Return whether the system can run a load."""
+        return True
+
     async def __aenter__(self) -> Self:
         temporary = tempfile.TemporaryDirectory(prefix="liferaft-bench-")
         self._directory = Path(self._stack.enter_context(temporary))

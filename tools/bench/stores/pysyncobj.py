@@ -44,6 +44,10 @@ class PySyncObj(Store):
         return None if leader is None else self._addresses.index(leader)
 
     @override
+    def supports(self, load: Load, /) -> bool:
+        return not load.is_read and load.connections == 1
+
+    @override
     async def run(self, load: Load, leader: int) -> Calls:
         return await Worker(self._processes[leader]).run(_run_load, load)
 
