@@ -198,7 +198,8 @@ class _Source(Struct):
 class Histories:
     """The histories of one loaded actor.
 
-    `dump` changes the histories in place. If it fails, the actor must be loaded again.
+    `dump` changes the histories in place. After any error, the actor must be loaded again,
+    even if `dump` itself has succeeded.
 
     Invariant: if the store applies the `pages` and `drops` of each `dump`, it has exactly the pages
     to which the `heads` of that dump refer. It also keeps the pages of attributes that the class

@@ -359,7 +359,7 @@ class Actors(Generic[ActorT]):
         return await self._runner.use(lambda store: acall(store.status, self.name))
 
     def dead_letters(self) -> Iterator[DeadLetter]:
-        """List the messages and timers of this class that failed permanently (dead letters).
+        """List this class's messages, timers and calls that failed permanently (dead letters).
 
         Yields:
             Each dead letter with its error and traceback, the oldest first.

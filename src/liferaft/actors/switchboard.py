@@ -281,9 +281,9 @@ class Switchboard:
             return
         while desk.failures and desk.failures[0] < self._loop.time() - FAILURE_SECONDS:
             desk.failures.popleft()
-        # Compare with `slots.commands`, which is the worker's concurrency, or 0 while it hangs or
-        # stops. `slots.queries` would count direct queries twice, because the worker has already
-        # subtracted those that it held at its last commit.
+        # Compare with `slots.commands`, which is at least the worker's concurrency, or 0 while it
+        # hangs or stops. `slots.queries` would count direct queries twice, because the worker has
+        # already subtracted those that it held at its last commit.
         if worker.queries + len(desk.open) < worker.slots.commands:
             failures = len(worker.failures) + len(desk.failures)
             yield desk, (len(worker.turns) + len(desk.open) + failures, -desk.newest_turn)

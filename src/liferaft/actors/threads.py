@@ -32,7 +32,8 @@ Each thread that computes makes the other threads wait about 5 ms.
 QUICK_SECONDS: Final = 0.002
 """A method counts as quick if its last run needed less CPU time than this."""
 ADMISSION_WAIT_MAX: Final = 2.0
-"""Seconds after which a delayed call begins anyway, because the running calls may never end."""
+"""Each time that this many seconds pass, one more delayed call of a method begins anyway, because
+the running calls may never end."""
 
 
 class _Method:

@@ -56,5 +56,8 @@ def new_holder_id() -> int:
 
 
 def public_name(holder_id: int) -> str:
-    """Return a name for a client that is unique across clusters, and hides its secret id."""
+    """Return a name for a client or worker that hides its secret id.
+
+    The name is unique across clusters.
+    """
     return hashlib.blake2b(holder_id.to_bytes(8), digest_size=8).hexdigest()
