@@ -36,7 +36,7 @@ for module, name in (os, "fdatasync"), (os, "posix_fallocate"), (time, "CLOCK_BO
 
 def imitate(platform):
     # Only liferaft sees the other name. The standard library would load that system's extensions.
-    sys.modules["sys"] = types.SimpleNamespace(platform=platform)
+    sys.modules["sys"] = types.SimpleNamespace(**dict(vars(sys), platform=platform))
     import liferaft.system.operating_system
     sys.modules["sys"] = sys
 """

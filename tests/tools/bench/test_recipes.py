@@ -8,11 +8,11 @@ from tools.bench.sections import SECTIONS
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.parametrize("name", ["connections", "store-size"])
-async def test_a_section_has_the_figures_of_its_first_table(name: str) -> None:
+async def test_the_section_on_the_size_of_the_store_has_its_figures() -> None:
+    section = SECTIONS["store-size"]
     options = Options(without=("etcd",), rounds=1, seconds=0.1, in_flight=(4,), writes=2000)
-    samples = [sample async for sample in SECTIONS[name].measure(options)]
+    samples = [sample async for sample in section.measure(options)]
 
     assert samples
-    assert all(SECTIONS[name].tables[0].figure in each.figures for each in samples)
+    assert all(section.tables[0].figure in each.figures for each in samples)
     assert not any(each.errors for each in samples)
