@@ -95,6 +95,11 @@ def test_a_node_that_is_far_behind_fetches_a_snapshot(tmp_path: Path) -> None:
             todo.add(f"item-{number}")
         liferaft.close(todo)
         cluster.start(away)
+        # A read does not show that the node has caught up. Until the leader has connected to the
+        # restarted node, the client gets its answer from another node.
+        log = cluster.processes[away].stderr
+        assert log is not None
+        assert any("fetched the snapshot" in line for line in log)
         deadline = time.monotonic() + DEADLINE
         look = ("call", cluster.addresses[away], "items", "--reads", "stale")
         while "item-79" not in (items := run(*look)).stdout:
