@@ -17,6 +17,7 @@ from liferaft.cli import main
 from liferaft.recipes import Store
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import Provisioned
+from tests.docs.pages import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -226,4 +227,4 @@ def test_a_node_notifies_systemd_and_a_second_machine_adds_itself(
             cluster.start("n2")
             store.put("size", "large")  # Both nodes are needed for this.
 
-    assert "n2 became a voter" in cluster.log("n1")
+        assert wait_until(lambda: "n2 became a voter" in cluster.log("n1"))

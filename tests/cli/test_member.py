@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
+import liferaft
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.testing.processes import free_addresses
 from tests.cli.harness import DEADLINE, Cluster, leader_of, run
+from tests.docs.pages import wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -21,6 +23,8 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with ExitStack() as stack:
         cluster = Cluster(tmp_path, stack)
         cluster.wait_for({"n1", "n2", "n3"})
+        # Two nodes can elect a leader before it has connected to the third.
+        assert wait_until(lambda: liferaft.status(cluster.contacts).health == "healthy")
         yield cluster
 
 

@@ -100,6 +100,7 @@ def test_a_revoked_client_loses_every_port_also_after_a_restore(
     cluster.start("n3")
     cluster.assert_locked_out("web", *NODES)
 
+    cluster.wait_healthy()  # The certificate of an unreachable node may be revoked.
     assert ExitStatus.USAGE == cluster.run("admin", "revoke", "wbe")
     assert "Check the spelling" in capsys.readouterr().err
     for node in NODES:
