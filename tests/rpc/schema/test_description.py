@@ -203,6 +203,17 @@ def test_a_generated_interface_has_the_same_decorators_docstrings_and_exceptions
     assert ("Broken", "It does not work.") == (codec.name, codec.cls.__doc__)
 
 
+def test_the_generated_docstring_of_a_dataclass_is_left_out() -> None:
+    @dataclasses.dataclass
+    class Counter:
+        count: int = 0
+
+        def get(self) -> int:
+            return self.count
+
+    assert "" == carried(Counter).doc
+
+
 def test_generated_classes_have_the_same_encoding_as_the_originals() -> None:
     method = Interface.of(interface_class(carried(Everything))).methods["plain"]
     tree = msgspec.msgpack.encode(Tree(1, Tree(2), ["a"]))
