@@ -238,6 +238,7 @@ async def test_kubernetes_loses_no_write_and_no_event_when_leaders_fail(
         for each in writers:
             await cancel_and_wait(each)
         assert [] == failures, "a rolling restart has failed a request"
+        earlier_count = len(acknowledged)
         acknowledged.clear()
 
         await kubectl("apply -f -", config_map("first"))
@@ -254,7 +255,11 @@ async def test_kubernetes_loses_no_write_and_no_event_when_leaders_fail(
             watched = []
             while (name := await line_with(watch, "/(.*)")) != "zz-last":
                 watched += [name] * name.startswith("map-")
-        listed = re.findall(r"map-\d+", await kubectl("get configmaps --chunk-size=25 -o name"))
+        # kubectl asks for only five pages per second, and the example compacts a revision after
+        # 10 s, which ends the listing. So use few pages, however many maps were written.
+        page_size = (earlier_count + len(watched)) // 3
+        names = await kubectl(f"get configmaps --chunk-size={page_size} -o name")
+        listed = re.findall(r"map-\d+", names)
 
     # A write that failed, or the cancelled one, may have been executed at any later time.
     assert acknowledged == [name for name in watched if name in set(acknowledged)]
