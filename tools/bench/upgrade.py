@@ -39,6 +39,14 @@ class Shop:
         return {edition}
 """
 
+_MIGRATION: Final = """
+    liferaft_version = 2
+
+    def liferaft_upgrade(self, version: int) -> None:
+        for order in self.orders.values():
+            order.cents *= 100
+"""
+
 
 class Shop(Protocol):
     """The hosted object, as the client sees it."""
@@ -50,13 +58,15 @@ class Shop(Protocol):
 async def upgrade(options: Options) -> AsyncIterator[Sample]:
     """Measure the longest time between two writes during a rolling restart."""
     for count in RECORD_COUNTS:
-        for build in options.interleaved(options.builds):
-            with tempfile.TemporaryDirectory(prefix="liferaft-upgrade-") as directory:
-                pause = await _longest_pause(build, Path(directory), count)
-            yield Sample(f"{count:,} records", build.name, {"pause": pause})
+        for change, addition in (("", ""), (", with a migration", _MIGRATION)):
+            for build in options.interleaved(options.builds):
+                with tempfile.TemporaryDirectory(prefix="liferaft-upgrade-") as directory:
+                    pause = await _longest_pause(build, Path(directory), count, addition)
+                yield Sample(f"{count:,} records{change}", build.name, {"pause": pause})
 
 
-async def _longest_pause(build: Build, directory: Path, count: int) -> float:
+async def _longest_pause(build: Build, directory: Path, count: int, addition: str) -> float:
+    """Return the pause of an upgrade that also appends `addition` to the body of the class."""
     addresses = [f"unix:{directory}/{node}.sock" for node in NODES]
     peers = ",".join(map("=".join, zip(NODES, addresses, strict=True)))
     running: dict[str, ChildProcess] = {}
@@ -87,7 +97,7 @@ async def _longest_pause(build: Build, directory: Path, count: int) -> float:
         stack.push_async_callback(liferaft.aclose, shop)
         for _ in range(count // _BATCH_RECORDS):
             await shop.add(_BATCH_RECORDS)
-        (directory / "shop.py").write_text(_SHOP.format(edition=2))
+        (directory / "shop.py").write_text(_SHOP.format(edition=2) + addition)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(write_until_edition(shop, 2))
             for node in NODES:

@@ -15,6 +15,7 @@ from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.world import DATA, MakeMachine, World
 from tools.sim.checks.blobs import BlobChecker
 from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases
+from tools.sim.tally import BrokenTally
 
 
 class OwnWorld(World):
@@ -48,6 +49,17 @@ class OwnWorld(World):
                 self.nodes, self.disks, DATA, self.violate, self._hit, self.damage
             )
             self.observers.append(self.blobs)
+
+    @override
+    async def start(self, node_id: NodeId) -> bool:
+        try:
+            return await super().start(node_id)
+        except ConfigurationError as error:
+            if self.releases is None or self.releases.running[node_id].cls is not BrokenTally:
+                raise
+            self.counts["a node refuses a failing migration"] += 1
+            self.fault_log.begin(node_id, "down", f"it did not start: {error}")
+            return False
 
     @override
     def _hosted(self, node_id: NodeId) -> tuple[Mapping[str, object], MakeMachine]:

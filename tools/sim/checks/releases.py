@@ -1,5 +1,6 @@
 """Which edition of `Tally` and which environment each machine has, and the checks of their use."""
 
+import asyncio
 import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
@@ -38,6 +39,7 @@ class Releases:
         self.machines: Final[dict[NodeId, ReplicatedMachine]] = {}
         self.receipts: Final[dict[str, int]] = {}
         """The acknowledged results of `Tally.add`."""
+        self.has_receipt: Final = asyncio.Event()
         self._violate = violate
         # The newest environment that existed when each entry was executed for the first time.
         self._newest_at: dict[int, int] = {}

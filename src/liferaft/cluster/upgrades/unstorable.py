@@ -1,0 +1,70 @@
+"""Refuses to start changed code while the old code cannot store its state.
+
+Changed code executes no old entries, so it can only continue from a snapshot that the old code has
+taken. If a command has made the state impossible to store, there is no such snapshot, and a rolling
+restart would leave the cluster without a node that can execute commands. So a node records the
+failed snapshot in its data directory, and the deployment stops at its first node.
+"""
+
+import logging
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from liferaft.cluster.upgrades.active_code import ActiveCode, HostedCode
+from liferaft.errors import ConfigurationError, DiskFailed
+from liferaft.storage.directory import UNSTORABLE_FILE, read_line, write_line
+from liferaft.storage.disk import Disk
+
+_log: Final = logging.getLogger("liferaft.cluster")
+
+
+class _Record(msgspec.Struct, frozen=True):
+    """The active `code` could not store the state after the entry `index`.
+
+    A snapshot at this index or a later one makes the record obsolete.
+    """
+
+    index: int
+    reason: str
+    code: ActiveCode
+
+
+async def record_unstorable(
+    disk: Disk, directory: str, code: HostedCode, index: int, error: ConfigurationError
+) -> None:
+    """Record that the state after the entry `index` cannot be stored."""
+    line = msgspec.json.encode(_Record(index, str(error), code.active)) + b"\n"
+    try:
+        await disk.run(partial(write_line, disk, directory, UNSTORABLE_FILE, line))
+    except OSError as failure:
+        # Without the record, a deployment can interrupt the service, but loses no data.
+        _log.warning("%s/%s could not be written: %s", directory, UNSTORABLE_FILE, failure)
+
+
+async def check_code_has_snapshot(
+    disk: Disk, directory: str, code: HostedCode, snapshot_index: int
+) -> None:
+    """Raise `ConfigurationError` if the code has changed since a snapshot failed.
+
+    `snapshot_index` belongs to the node's newest snapshot. Raises `DiskFailed` too.
+    """
+    path = f"{directory}/{UNSTORABLE_FILE}"
+    try:
+        line = await disk.run(partial(read_line, disk, path)) if disk.exists(path) else None
+    except OSError as error:
+        raise DiskFailed(f"{path} could not be read: {error}") from error
+    if line is None:
+        return
+    record = msgspec.json.decode(line, type=_Record)
+    if record.index > snapshot_index and code.difference(record.code):
+        raise ConfigurationError(
+            "the code or its environment has changed, but it cannot take over the state, because"
+            f" the old code could not store it: {record.reason}. The node did not start, and its"
+            " data is unchanged. Restart no other node. To lose nothing, start this one with the"
+            " old code, and call a command that replaces the value. If there is no such command,"
+            " change only the annotation, and start all nodes once with --accept-changed-code. That"
+            " executes the recent commands again, so any other edit can change their results. See"
+            " docs/guides/operations/stuck-commands.md"
+        )
