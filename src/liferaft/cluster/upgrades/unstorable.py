@@ -15,7 +15,7 @@ import msgspec
 from liferaft.cluster.upgrades.active_code import ActiveCode, HostedCode
 from liferaft.errors import ConfigurationError, DiskFailed
 from liferaft.storage.directory import UNSTORABLE_FILE, read_line, write_line
-from liferaft.storage.disk import Disk
+from liferaft.storage.disk import Disk, sync_directory
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -43,6 +43,20 @@ async def record_unstorable(
         _log.warning("%s/%s could not be written: %s", directory, UNSTORABLE_FILE, failure)
 
 
+async def forget_unstorable(disk: Disk, directory: str) -> None:
+    """Delete the record, because the operator accepts the changed code; raises `DiskFailed`.
+
+    The node may be restarted before it has copied the new state, and must not refuse then.
+    """
+    path = f"{directory}/{UNSTORABLE_FILE}"
+    try:
+        if disk.exists(path):
+            await disk.run(partial(disk.remove, path))
+            await disk.run(partial(sync_directory, disk, directory))
+    except OSError as error:
+        raise DiskFailed(f"{path} could not be deleted: {error}") from error
+
+
 async def check_code_has_snapshot(
     disk: Disk, directory: str, code: HostedCode, snapshot_index: int
 ) -> None:
@@ -64,7 +78,8 @@ async def check_code_has_snapshot(
             f" the old code could not store it: {record.reason}. The node did not start, and its"
             " data is unchanged. Restart no other node. To lose nothing, start this one with the"
             " old code, and call a command that replaces the value. If there is no such command,"
-            " change only the annotation, and start all nodes once with --accept-changed-code. That"
-            " executes the recent commands again, so any other edit can change their results. See"
+            " correct the class so that all earlier commands keep their results, for example by"
+            " widening an annotation. Then stop all nodes, and start all of them once with"
+            " --accept-changed-code, which executes the recent commands again. See"
             " docs/guides/operations/stuck-commands.md"
         )
