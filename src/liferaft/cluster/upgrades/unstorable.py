@@ -43,43 +43,35 @@ async def record_unstorable(
         _log.warning("%s/%s could not be written: %s", directory, UNSTORABLE_FILE, failure)
 
 
-async def forget_unstorable(disk: Disk, directory: str) -> None:
-    """Delete the record, because the operator accepts the changed code; raises `DiskFailed`.
-
-    The node may be restarted before it has copied the new state, and must not refuse then.
-    """
-    path = f"{directory}/{UNSTORABLE_FILE}"
-    try:
-        if disk.exists(path):
-            await disk.run(partial(disk.remove, path))
-            await disk.run(partial(sync_directory, disk, directory))
-    except OSError as error:
-        raise DiskFailed(f"{path} could not be deleted: {error}") from error
-
-
 async def check_code_has_snapshot(
-    disk: Disk, directory: str, code: HostedCode, snapshot_index: int
+    disk: Disk, directory: str, code: HostedCode, snapshot_index: int, *, is_accepted: bool
 ) -> None:
     """Raise `ConfigurationError` if the code has changed since a snapshot failed.
 
-    `snapshot_index` belongs to the node's newest snapshot. Raises `DiskFailed` too.
+    `snapshot_index` belongs to the node's newest snapshot. With `is_accepted`, the operator allows
+    the changed code. Raises `DiskFailed` too.
     """
     path = f"{directory}/{UNSTORABLE_FILE}"
     try:
         line = await disk.run(partial(read_line, disk, path)) if disk.exists(path) else None
+        record = None if line is None else msgspec.json.decode(line, type=_Record)
+        if record is None or record.index <= snapshot_index or not code.difference(record.code):
+            return
+        if is_accepted:
+            # The node may be restarted before it has copied the new state, and must not refuse
+            # then.
+            await disk.run(partial(disk.remove, path))
+            await disk.run(partial(sync_directory, disk, directory))
+            return
     except OSError as error:
-        raise DiskFailed(f"{path} could not be read: {error}") from error
-    if line is None:
-        return
-    record = msgspec.json.decode(line, type=_Record)
-    if record.index > snapshot_index and code.difference(record.code):
-        raise ConfigurationError(
-            "the code or its environment has changed, but it cannot take over the state, because"
-            f" the old code could not store it: {record.reason}. The node did not start, and its"
-            " data is unchanged. Restart no other node. To lose nothing, start this one with the"
-            " old code, and call a command that replaces the value. If there is no such command,"
-            " correct the class so that all earlier commands keep their results, for example by"
-            " widening an annotation. Then stop all nodes, and start all of them once with"
-            " --accept-changed-code, which executes the recent commands again. See"
-            " docs/guides/operations/stuck-commands.md"
-        )
+        raise DiskFailed(f"{path} could not be read or deleted: {error}") from error
+    raise ConfigurationError(
+        "the code or its environment has changed, but it cannot take over the state, because"
+        f" the old code could not store it: {record.reason}. The node did not start, and its"
+        " data is unchanged. Restart no other node. To lose nothing, start this one with the"
+        " old code, and call a command that replaces the value. If there is no such command,"
+        " correct the class so that all earlier commands keep their results, for example by"
+        " widening an annotation. Then stop all nodes, and start all of them once with"
+        " --accept-changed-code, which executes the recent commands again. See"
+        " docs/guides/operations/stuck-commands.md"
+    )
