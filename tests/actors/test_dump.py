@@ -2,7 +2,7 @@
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 import pytest
@@ -26,13 +26,15 @@ CONTROLS = "\x1b[2J\x9b\u202e"
 
 
 class Room:
+    liferaft_stored_as: ClassVar = {"title": "topic", "lines": "posts"}
+
     def __init__(self) -> None:
-        self.topic = ""
-        self.posts: liferaft.History[str] = liferaft.History()
+        self.title = ""
+        self.lines: liferaft.History[str] = liferaft.History()
 
     def post(self, text: str, count: int) -> None:
-        self.topic = text
-        self.posts.extend(f"{number} {text}" for number in range(count))
+        self.title = text
+        self.lines.extend(f"{number} {text}" for number in range(count))
         liferaft.after(3600, self.post, "later", 0)
 
 

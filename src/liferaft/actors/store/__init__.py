@@ -25,6 +25,7 @@ changes only its own data and the totals in the ledger, and calls only parts bel
     clients       the clients, with their unread answers and their waits for a change
     alarms        the times at which timers and retries are due
     ledger        the totals of all parts: the quotas, the figures of each class, and the last id
+    known_code    the stored names and versions of a class; refuses new code that would lose values
     recent        how the last calls of a class have ended
 
 Clients and workers must renew their `leases`, or the store removes them. A command blocks its node

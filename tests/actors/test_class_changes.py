@@ -1,0 +1,183 @@
+"""In any history of releases, a developer who follows the guide gets the right values.
+
+Each attribute holds one *quantity*, which keeps its number through renamings and conversions. A
+model counts what each actor has added to each quantity.
+"""
+
+import dataclasses
+import inspect
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from decimal import Decimal
+from functools import partial
+from random import Random
+from typing import Any, ClassVar, NamedTuple
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import liferaft
+from liferaft import History, acall
+from liferaft.testing import SimulatedCluster
+from tests.actors.harness import simulated
+
+INITIAL = 7
+"""The initial amount is not 0, so that a value which is converted twice is wrong."""
+
+NAMES = ("points", "score", "credit", "level", "stock", "bonus", "rank", "debt", "tax")
+CHANGES = ("add", "remove", "rename", "convert", "replace", "go back")
+
+
+@dataclasses.dataclass
+class Money:
+    amount: int
+
+
+class Form(NamedTuple):
+    """A way to store an amount."""
+
+    hint: Any
+    write: Callable[[int], Any]
+    read: Callable[[Any], int]
+
+
+FORMS = (
+    Form(int, int, int),
+    Form(int, lambda amount: amount * 100, lambda cents: cents // 100),
+    Form(Decimal, Decimal, int),
+    Form(Money, Money, lambda money: money.amount),
+    Form(History[int], lambda amount: History([1] * amount), sum),
+)
+
+
+class Attribute(NamedTuple):
+    name: str
+    stored_name: str
+    form: Form
+
+
+class Member:
+    _LIFERAFT_PAGE_BYTES = 24
+    ATTRIBUTES: ClassVar[dict[int, Attribute]]
+
+    def add(self, amount: int) -> dict[int, int]:
+        """Add to each quantity of this release, and return the previous amounts."""
+        found = {}
+        for quantity, (name, _, form) in self.ATTRIBUTES.items():
+            found[quantity] = form.read(getattr(self, name))
+            setattr(self, name, form.write(found[quantity] + amount))
+        return found
+
+
+def conversion(old: Attribute, new: Attribute) -> Callable[..., object]:
+    """Return a function whose only parameter has the stored name of `old`."""
+
+    def convert(**values: object) -> object:
+        return new.form.write(old.form.read(values[old.stored_name]))
+
+    parameter = inspect.Parameter(old.stored_name, inspect.Parameter.KEYWORD_ONLY)
+    vars(convert)["__signature__"] = inspect.Signature([parameter])
+    convert.__annotations__ = {old.stored_name: old.form.hint, "return": new.form.hint}
+    return convert
+
+
+class Developer:
+    """Writes each release as the guide says."""
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._attributes: dict[int, Attribute] = {}
+        self._stored_names: list[str] = []
+        self._migrations: dict[int, dict[str, object]] = {}
+        self._releases: list[Any] = []
+        self._add()
+
+    def release(self, change: str) -> type:
+        quantity = self._random.choice(sorted(self._attributes))
+        old = self._attributes[quantity]
+        version = len(self._migrations) + 1
+        if change == "go back" and self._releases[1:]:
+            if self._releases[-2].liferaft_version == version:
+                self._attributes = dict(self._releases[-2].ATTRIBUTES)
+                return self._publish(self._releases[-2])
+        elif change == "add":
+            self._add()
+        elif change == "remove" and len(self._attributes) > 1:
+            del self._attributes[quantity]
+        elif change == "rename":
+            self._attributes[quantity] = old._replace(name=self._free_name())
+        elif change == "convert":
+            new = self._attributes[quantity] = old._replace(form=self._random.choice(FORMS))
+            self._migrations[version + 1] = {new.stored_name: conversion(old, new)}
+        elif change == "replace":
+            new = self._attributes[quantity] = self._new_attribute()
+            step = {new.stored_name: conversion(old, new), old.stored_name: None}
+            self._migrations[version + 1] = dict(step)
+        return self._publish(self._write_class())
+
+    def _publish(self, cls: type) -> type:
+        self._releases.append(cls)
+        return cls
+
+    def _add(self) -> None:
+        quantity = len(self._stored_names)
+        self._attributes[quantity] = self._new_attribute()
+
+    def _free_name(self) -> str:
+        """Return a name that no attribute has now. An earlier one may have had it."""
+        taken = {each.name for each in self._attributes.values()}
+        return self._random.choice([each for each in NAMES if each not in taken])
+
+    def _new_attribute(self) -> Attribute:
+        name = stored_name = self._free_name()
+        while stored_name in self._stored_names:
+            stored_name += "_2"
+        self._stored_names.append(stored_name)
+        return Attribute(name, stored_name, self._random.choice(FORMS))
+
+    def _write_class(self) -> type:
+        attributes = self._attributes.values()
+        present = {each.stored_name for each in attributes}
+        namespace = {
+            "ATTRIBUTES": dict(self._attributes),
+            "liferaft_stored_as": {name: old for name, old, _ in attributes if name != old},
+            "liferaft_removed": [each for each in self._stored_names if each not in present],
+            "liferaft_version": len(self._migrations) + 1,
+            "liferaft_migrations": dict(self._migrations),
+        }
+        fields = [
+            (name, form.hint, dataclasses.field(default_factory=partial(form.write, INITIAL)))
+            for name, _, form in attributes
+        ]
+        return dataclasses.make_dataclass("Member", fields, bases=(Member,), namespace=namespace)
+
+
+@pytest.mark.slow
+@settings(max_examples=20, deadline=None)
+@given(st.lists(st.sampled_from(CHANGES), min_size=3, max_size=6), st.integers(min_value=0))
+def test_following_the_guide_gives_the_right_values(changes: list[str], seed: int) -> None:
+    developer = Developer(Random(seed))
+    members = liferaft.Actors(Member)
+    added: defaultdict[str, Counter[int]] = defaultdict(Counter)
+
+    async def add(key: str, amount: int) -> None:
+        found = await acall(members[key].add, amount)
+        assert {each: INITIAL + added[key][each] for each in found} == found
+        added[key].update(dict.fromkeys(found, amount))
+
+    @simulated
+    async def run(cluster: SimulatedCluster) -> None:
+        async with AsyncExitStack() as running:
+            for number, change in enumerate(["add", *changes]):
+                worker = liferaft.Worker([developer.release(change)], cluster=cluster.client())
+                async with running.pop_all():  # The previous worker runs until this block ends.
+                    await running.enter_async_context(worker)
+                    await add("busy", 3)
+                    await add("busy", 20)
+                await add(f"idle since {number}", 30 + number)
+            for key in list(added) * 2:
+                await add(key, 1)
+
+    run()

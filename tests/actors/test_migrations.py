@@ -1,0 +1,190 @@
+"""A migration converts stored values, and a wrong one stops the worker at its start."""
+
+import dataclasses
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, ClassVar
+
+import pytest
+
+import liferaft
+from liferaft import acall
+from liferaft.actors.classes import ActorClass
+from liferaft.testing import LocalActors, SimulatedCluster
+from tests.actors.harness import probes, simulated
+
+
+class Till:
+    def values(self) -> dict[str, str]:
+        return {name: str(value) for name, value in vars(self).items()}
+
+
+def release(initial: dict[str, object], **declarations: object) -> type:
+    """Return a dataclass with these attributes. The `declarations` get the prefix `liferaft_`."""
+    fields = [(name, type(each), dataclasses.field(default=each)) for name, each in initial.items()]
+    namespace = {f"liferaft_{name}": each for name, each in declarations.items()}
+    return dataclasses.make_dataclass("Till", fields, bases=(Till,), namespace=namespace)
+
+
+def second(function: object) -> type:
+    steps = {2: {"cents": function}}
+    return release({"cents": 7}, version=2, migrations=steps, removed=["price", "rate"])
+
+
+def values_after(*releases: type) -> dict[str, str]:
+    """Run a command on one actor with each release, and return the last attributes."""
+    found: dict[str, str] = {}
+
+    @simulated
+    async def run(cluster: SimulatedCluster) -> None:
+        nonlocal found
+        for cls in releases:
+            async with liferaft.Worker([cls], cluster=cluster.client()):
+                found = await acall(liferaft.Actors(Till, name=cls.__name__)["a"].values)
+
+    run()
+    return found
+
+
+def in_cents(price: Decimal, rate: int = 100) -> int:
+    return int(price * rate)
+
+
+def total(price: Decimal, rate: int) -> int:
+    return int(price * rate)
+
+
+def unconverted(price: Decimal) -> int:
+    return price  # type: ignore[return-value]  # the mistake under test
+
+
+PRICED = release({"price": Decimal("1.5")})
+
+
+@pytest.mark.parametrize(
+    ("stored", "cents"),
+    [({"price": Decimal("1.5"), "rate": 10}, "15"), ({"price": Decimal("1.5")}, "150"), ({}, "7")],
+)
+def test_a_migration_gets_what_the_actor_stores(stored: dict[str, object], cents: str) -> None:
+    assert {"cents": cents} == values_after(release(stored), second(in_cents))
+
+
+@pytest.mark.parametrize(
+    ("function", "reason"), [(total, "stores no `rate`"), (unconverted, "result of unconverted")]
+)
+def test_a_migration_that_does_not_fit_keeps_the_state(function: object, reason: str) -> None:
+    with pytest.raises(liferaft.InvalidState, match=f"{reason}.*Nothing was executed"):
+        values_after(PRICED, second(function))
+
+
+def test_an_actor_passes_only_the_steps_after_its_version() -> None:
+    def double(a: int) -> int:
+        return 2 * a
+
+    steps = {2: {"a": double}, 3: {"a": double}}
+    middle = release({"a": 5}, version=2, migrations={2: steps[2]})
+
+    assert {"a": "10"} == values_after(middle, release({"a": 0}, version=3, migrations=steps))
+
+
+def test_each_function_of_a_step_reads_the_previous_version() -> None:
+    def from_a(a: int) -> int:
+        return a
+
+    def from_b(b: int) -> int:
+        return b
+
+    swapped = release({"a": 0, "b": 0}, version=2, migrations={2: {"a": from_b, "b": from_a}})
+
+    assert {"a": "2", "b": "1"} == values_after(release({"a": 1, "b": 2}), swapped)
+
+
+@pytest.mark.parametrize(
+    "effect",
+    [lambda: liferaft.after(1, print), lambda: liferaft.send(probes["a"].note, "text")],
+    ids=["timer", "message"],
+)
+def test_a_migration_cannot_set_timers_or_send_messages(effect: Callable[[], None]) -> None:
+    def with_effect(price: Decimal) -> int:
+        effect()
+        return int(price)
+
+    with pytest.raises(liferaft.RemoteError, match="cannot set timers or send messages"):
+        values_after(PRICED, second(with_effect))
+
+
+class WithHooks(Till):
+    def __init__(self) -> None:
+        self.total = 3
+
+    def liferaft_snapshot(self) -> int:
+        return self.total
+
+    def liferaft_restore(self, state: int) -> None:
+        self.total = state
+
+
+def test_a_migration_converts_a_snapshot() -> None:
+    def double(snapshot: int) -> int:
+        return 2 * snapshot
+
+    members = {"liferaft_version": 2, "liferaft_migrations": {2: {"snapshot()": double}}}
+
+    assert {"total": "6"} == values_after(WithHooks, type("WithHooks", (WithHooks,), members))
+
+
+def test_a_migration_cannot_delete_a_snapshot() -> None:
+    class Emptied(WithHooks):
+        liferaft_version = 2
+        liferaft_migrations: ClassVar = {2: {"snapshot()": None}}
+
+    with pytest.raises(liferaft.ConfigurationError, match="must be a plain function"):
+        ActorClass(Emptied())
+
+
+def test_a_new_actor_is_not_migrated() -> None:
+    def converted() -> int:
+        return 0
+
+    with LocalActors(second(converted)):
+        assert {"cents": "7"} == liferaft.Actors(Till)["a"].values()
+
+
+async def awaited(a: int) -> int:
+    return a
+
+
+def variable(*a: int) -> int:
+    return sum(a)
+
+
+def unresolved(a: "Missing") -> int:  # type: ignore[name-defined]  # noqa: F821 - under test
+    return int(a)
+
+
+@pytest.mark.parametrize(
+    ("version", "steps", "advice"),
+    [
+        (2, {}, "lacks the step to version 2"),
+        (3, {3: {}}, "If you have deleted it, restore it"),
+        (1, {2: {}}, "Write `liferaft_version = 2`"),
+        (2, {2: {"typo": None}}, "[2]['typo'] names no stored value"),
+        (2, {2: {"renamed": None}}, "Use one of the stored names: a."),
+        (2, {2: {"a": unconverted}}, "the parameter `price` of"),
+        (2, {2: {"a": lambda a: a}}, "parameters and result are annotated"),
+        (2, {2: {"a": awaited}}, "must be a plain function"),
+        (2, {2: {"a": variable}}, "must be a plain function"),
+        (2, {2: {"a": 0}}, "must be a plain function"),
+        (2, {2: {"a": unresolved}}, "invalid annotation"),
+        (2, {2: total}, "must map each version"),
+        (2, {"2": {}}, "must map each version"),
+        (2, {1: {}, 2: {}}, "must map each version"),
+        (2, [total], "must map each version"),
+    ],
+)
+def test_a_wrong_migration_is_refused_at_the_start(version: int, steps: Any, advice: str) -> None:
+    cls = release({"renamed": 0}, stored_as={"renamed": "a"}, version=version, migrations=steps)
+
+    with pytest.raises(liferaft.ConfigurationError, match=re.escape(advice)):
+        liferaft.Worker([cls])
