@@ -57,6 +57,11 @@ def test_a_declaration_that_would_be_state_is_refused() -> None:
             ActorClass(cls())
 
 
+def test_a_misspelt_declaration_is_refused() -> None:
+    with pytest.raises(liferaft.ConfigurationError, match="Did you mean `liferaft_migrations`"):
+        code_with(liferaft_migration={2: {}})
+
+
 def test_the_migration_of_a_replicated_class_is_refused() -> None:
     with pytest.raises(liferaft.ConfigurationError, match="a conversion in `liferaft_migrations`"):
         code_with(liferaft_version=2, liferaft_migrations={2: {}}, liferaft_upgrade=Till.touch)

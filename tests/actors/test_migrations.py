@@ -170,7 +170,7 @@ def unresolved(a: "Missing") -> int:  # type: ignore[name-defined]  # noqa: F821
         (3, {3: {}}, "If you have deleted it, restore it"),
         (1, {2: {}}, "Write `liferaft_version = 2`"),
         (2, {2: {"typo": None}}, "[2]['typo'] names no stored value"),
-        (2, {2: {"renamed": None}}, "Use one of the stored names: a."),
+        (2, {2: {"renamed": None}}, "Write `a` instead of `renamed`"),
         (2, {2: {"a": unconverted}}, "the parameter `price` of"),
         (2, {2: {"a": lambda a: a}}, "parameters and result are annotated"),
         (2, {2: {"a": awaited}}, "must be a plain function"),
