@@ -89,34 +89,6 @@ def test_only_earlier_code_may_have_a_lower_version(used: Bench) -> None:
     assert "Write `liferaft_version = 2`" in refusal(used, "abc")
 
 
-def migrate(bench: Bench, *, written: str, read: str, version: int = 2) -> None:
-    """Add a worker with the attributes `a`, `b` and `c`, and with a migration."""
-    stored = {name: name for name in "abc"}
-    code = ActorCode(version, "migrating")
-    registration = WorkerClass(code, OUTLINE, b"-", stored, (), tuple(written), tuple(read))
-    bench.store.add_worker("w", {"A": registration})
-
-
-def test_a_migration_that_reads_a_name_that_was_never_stored_is_refused(used: Bench) -> None:
-    with pytest.raises(ConfigurationError, match="reads `c`, which no actor stores"):
-        migrate(used, written="ca", read="c")
-    migrate(used, written="ca", read="a")
-
-
-def test_an_addition_to_a_deployed_migration_is_refused(used: Bench) -> None:
-    migrate(used, written="a", read="a")
-    migrate(used, written="a", read="a")
-
-    with pytest.raises(ConfigurationError, match=r"`b` was added .* `liferaft_version = 3`"):
-        migrate(used, written="ab", read="ab")
-    migrate(used, written="b", read="b", version=3)
-
-
-def test_a_migration_may_only_name_declared_attributes(bench: Bench) -> None:
-    with pytest.raises(BadInput, match="does not declare"):
-        migrate(bench, written="z", read="")
-
-
 @pytest.mark.parametrize(("old", "new"), [("a", "snapshot()"), ("snapshot()", "a")])
 def test_adding_or_removing_the_snapshot_hooks_is_refused(bench: Bench, old: str, new: str) -> None:
     deploy(bench, [old])

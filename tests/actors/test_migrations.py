@@ -188,3 +188,14 @@ def test_a_wrong_migration_is_refused_at_the_start(version: int, steps: Any, adv
 
     with pytest.raises(liferaft.ConfigurationError, match=re.escape(advice)):
         liferaft.Worker([cls])
+
+
+def test_a_migration_that_reads_the_new_name_and_deletes_the_old_one_is_refused() -> None:
+    def in_cents(cents: int) -> int:
+        return 100 * cents
+
+    steps = {2: {"cents": in_cents, "price": None}}
+    cls = release({"cents": 0}, removed=["price"], version=2, migrations=steps)
+
+    with pytest.raises(liferaft.ConfigurationError, match="name the function's parameter `price`"):
+        liferaft.Worker([cls])
