@@ -126,7 +126,7 @@ class Threads:
         # Starting a new thread also waits for the GIL.
         self._gil_wait = max(time.perf_counter() - began, self._gil_wait)
 
-    def running_method(self, is_message: bool) -> AbstractContextManager[None]:  # noqa: ARG002
+    def running_method(self, is_message: bool) -> AbstractContextManager[object]:  # noqa: ARG002
         """Return a context manager that is entered for each attempt of a `def` method.
 
         It does nothing here. In `LocalActors`, it lends the test's database to the method.

@@ -19,7 +19,7 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised
 from liferaft.rpc.wire.exceptions import ExceptionCodec
 from liferaft.rpc.wire.frames import NOTHING, Failure
-from liferaft.rpc.wire.remote_errors import _CLASSES
+from liferaft.rpc.wire.remote_errors import BUILT_IN_CLASSES
 
 
 def transfer(error: BaseException, *classes: type[Exception]) -> Any:
@@ -29,7 +29,7 @@ def transfer(error: BaseException, *classes: type[Exception]) -> Any:
     return decode_failure(failure, declared)
 
 
-@pytest.mark.parametrize("name", _CLASSES)
+@pytest.mark.parametrize("name", BUILT_IN_CLASSES)
 def test_each_class_can_be_caught_printed_and_copied(name: str) -> None:
     cls = getattr(builtins, name)
     error = transfer(type("Own", (cls,), {})("no tea"))
