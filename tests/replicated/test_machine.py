@@ -403,7 +403,7 @@ def test_a_class_whose_state_cannot_be_encoded_is_refused_at_once() -> None:
         def use(self) -> None: ...
 
     with pytest.raises(
-        ConfigurationError, match=r"Locked\.lock cannot be stored.* give the class snapshot\(\)"
+        ConfigurationError, match=r"Locked\.lock cannot be stored.* remove the lock"
     ):
         ReplicatedMachine({"Locked": Locked()})
 

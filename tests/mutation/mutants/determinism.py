@@ -31,7 +31,7 @@ MUTANTS = (
     ),
     guard(
         "ignore_the_stored_records",
-        "ReplicatedObject.__init__",
+        "_check_stored_types",
         "check_deterministic(cls, stored)",
         "check_deterministic(cls)",
         DEFAULT,

@@ -37,7 +37,7 @@ from liferaft.errors import (
     SessionExpired,
 )
 from liferaft.node.loader import find_named, load_objects
-from liferaft.replicated.versions.determinism import check_deterministic
+from liferaft.replicated.hosted_object import host_objects
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.runtime.stub import borrowing_stub
@@ -260,12 +260,12 @@ def user_workload(target: str, workload: str, invariants: Sequence[str]) -> Work
     """Return the workload of a user's class. Each argument has the form `module:name`.
 
     Raises `ConfigurationError` if a named class or function does not exist or has the wrong type,
-    and `InterfaceError` for a class that a node would refuse as not deterministic.
+    and `InterfaceError` for a class that a node would refuse.
     """
     found = find_named(target)
     if not isinstance(found, type):
         raise ConfigurationError(f"{target} is not a class")
-    check_deterministic(found)
+    host_objects(load_objects([target]))
     if not workload:
         raise ConfigurationError(f"{target} needs a workload: use --workload module:name")
     step = find_named(workload)
