@@ -153,6 +153,123 @@ def test_an_own_exception_keeps_its_class_text_and_public_attributes() -> None:
         assert not hasattr(each, "__notes__")
 
 
+@pytest.mark.parametrize(
+    ("sent", "args"),
+    [
+        (KeyError("z"), ("z",)),
+        (ValueError(1, (2, 3)), (1, (2, 3))),
+        (ValueError(), ()),
+        (ValueError(range), ("<class 'range'>",)),
+        (KeyError("z" * 20_000), (repr("z" * 20_000),)),
+        (UnicodeEncodeError("ascii", "secret", 0, 1, "no"), None),
+    ],
+)
+def test_a_built_in_class_keeps_its_args_or_else_its_text(sent: Exception, args: object) -> None:
+    error = transfer(sent)
+    unpickled = pickle.loads(pickle.dumps(error))  # noqa: S301 - our own data
+
+    for each in error, copy.copy(error), unpickled:
+        assert ((str(sent),) if args is None else args) == each.args
+        assert f"{type(sent).__name__}: {sent}" == str(each)
+
+
+def test_a_built_in_class_passes_on_its_args_and_nothing_else() -> None:
+    sent = KeyError(7)
+    vars(sent)["headers"] = "secret"
+    error = transfer(transfer(sent))
+
+    assert b"secret" not in encode(frame_of(sent))
+    assert (7,) == error.args
+    assert 500 == problem_of(error, Interface.of(Shop).methods["buy"]).status
+
+
+@pytest.mark.parametrize("args", ["text", ("x" * 20_000,)], ids=["text", "large"])
+def test_forged_args_of_a_built_in_class_are_dropped(args: object) -> None:
+    attributes = {"args": CODEC._encoded(args)}
+
+    assert ("no\x1b",) == forged("", built_in="KeyError", attributes=attributes).args
+
+
+def test_the_repr_shows_the_args() -> None:
+    assert "SoldOut('no tea')" == repr(transfer(SoldOut("tea")))
+
+
+class Rejected(Exception):
+    _status = 500
+
+    def __init__(self) -> None:
+        self._status = 404
+        self._reasons = ["late"]
+
+    def __len__(self) -> int:
+        return len(self._reasons)
+
+    @property
+    def status(self) -> int:
+        return self._status
+
+    def _hint(self) -> str:
+        return "ask again"
+
+
+def test_a_default_does_not_stand_in_for_a_private_attribute() -> None:
+    error = transfer(Rejected())
+
+    with pytest.raises(AttributeError, match=r"_status is private.*@liferaft\.raises"):
+        _ = error.status
+    error._status = 410
+    assert 410 == error.status
+    assert "ask again" == error._hint()
+
+
+def test_the_truth_test_needs_no_private_attribute() -> None:
+    error = transfer(Rejected())
+
+    assert error
+    assert "Rejected" in "".join(traceback.format_exception(error))
+
+
+class Sealing(type):
+    def __init__(cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> None:
+        if any(isinstance(base, Sealing) for base in bases):
+            raise TypeError("no subclasses")
+
+
+class Sealed(Error, metaclass=Sealing):
+    pass
+
+
+def test_a_class_that_refuses_subclasses_arrives_as_its_base() -> None:
+    assert isinstance(transfer(Sealed()), Error)
+
+
+def test_a_reply_has_at_most_32_names_of_each_kind() -> None:
+    cls: type = Error
+    for number in range(40):
+        cls = type(f"Level{number}", (cls,), {})
+    error = cls()
+    vars(error).update({f"attribute_{number}": object() for number in range(40)})
+    details = msgspec.msgpack.decode(frame_of(error).details)
+
+    assert 32 == len(details["classes"])
+    assert 32 == len(details["left_out"])
+
+
+def test_a_client_reads_at_most_32_names_of_each_kind() -> None:
+    noted = forged(attributes={"days": 1}, left_out=["x"] * 40)
+
+    assert isinstance(forged(classes=[":Unknown"] * 31 + [":SoldOut"]), SoldOut)
+    assert RemoteError is type(forged(classes=[":Unknown"] * 32 + [":SoldOut"]))
+    assert 32 == noted.__notes__[-1].replace("exception", "").count("x")
+
+
+@pytest.mark.parametrize(("module", "is_kept"), [("liferaft.shop", False), ("liferafts", True)])
+def test_the_interfaces_of_liferaft_keep_no_class(module: str, is_kept: bool) -> None:
+    interface = Interface.of(type("Plain", (Deaf,), {"__module__": module}))
+
+    assert is_kept == (interface.methods["hear"].undeclared is not None)
+
+
 def test_private_attributes_stay_in_the_server() -> None:
     assert b"secret" not in encode(frame_of(SoldOut("tea")))
 
