@@ -2,7 +2,7 @@
 
 Such a value names its own type. An annotated one does not: a set is a plain list in its bytes, and
 a `Decimal` a string. So states and mails record the `Form` of each value. A reader with an
-annotation can convert a value from `Any`. A reader without one refuses a value that needs it.
+annotation can convert a value from `Any`. It refuses a value of any other form than its own.
 """
 
 from collections import Counter, deque
@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from liferaft.rpc.wire.converters import Form
 from liferaft.rpc.wire.records import is_record_or_enum
 from liferaft.rpc.wire.values import ValueCodec
 
@@ -21,6 +22,11 @@ UNTYPED_VALUE: Final = ValueCodec(Any, is_stored=True)
 
 _DEPTH_MAX: Final = 5
 """An advised annotation describes this many levels of a value, which may contain itself."""
+
+
+def forms_differ(written: Form | None, read: Form | None) -> bool:
+    """Return whether a value could change its type if it were decoded as it is."""
+    return written is not read and None not in (written, read)
 
 
 def as_written(data: msgspec.Raw) -> Any:
