@@ -208,8 +208,10 @@ class Rejected(Exception):
     def status(self) -> int:
         return self._status
 
+    _HINT = "ask again"
+
     def _hint(self) -> str:
-        return "ask again"
+        return self._HINT
 
 
 def test_a_default_does_not_stand_in_for_a_private_attribute() -> None:
