@@ -160,6 +160,21 @@ def test_a_model_refuses_a_decimal_with_many_digits(hint: Any) -> None:
         codec.decode(encode({"count": count}))
 
 
+@pytest.mark.parametrize("text", ["0E-4052", "0E+999999999", "1E+406", "1E-406", "1" + "0" * 999])
+def test_a_model_accepts_a_zero_and_digits_that_are_written_out(text: str) -> None:
+    codec = ValueCodec(pydantic.create_model("Account", balance=(int | Decimal, ...)))
+
+    assert Decimal(text) == codec.decode(encode({"balance": text})).balance
+
+
+@pytest.mark.parametrize("text", ["1E+407", "1E-407", "1e3999"])
+def test_a_model_refuses_a_short_decimal_with_a_large_exponent(text: str) -> None:
+    codec = ValueCodec(pydantic.create_model("Account", balance=(int | Decimal, ...)))
+
+    with pytest.raises(Mismatch, match="an exponent of at most ±40"):
+        codec.decode(encode({"balance": text}))
+
+
 def test_the_limit_applies_to_a_record_that_is_first_used_outside_of_the_model() -> None:
     class Bill(pydantic.BaseModel):
         amount: Amount
