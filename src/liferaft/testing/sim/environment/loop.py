@@ -510,7 +510,8 @@ def run_simulated(main: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
     loop = VirtualLoop()
     try:
         result = loop.runner.run(main)
-        for context in loop.unhandled:
+        if loop.unhandled:
+            context = loop.unhandled[0]
             error = context.get("exception")
             raise LiferaftError(f"unhandled: {context['message']}: {error!r}") from error
     finally:
