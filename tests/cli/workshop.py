@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import liferaft
+from liferaft.recipes import Store
 
 EDITION = "first"
 
@@ -46,6 +47,11 @@ class Bench:
     def run_program(self) -> None:
         script = "echo $$ >> run_program.began; until [ -e run_program.end ]; do sleep 0.1; done"
         subprocess.run(["/bin/sh", "-c", script], check=True)
+
+    def store_from_another_directory(self) -> None:
+        os.chdir("/")
+        with Store() as store:
+            store.put(liferaft.key(), "stored")
 
     async def block_loop(self) -> None:
         self.hold()

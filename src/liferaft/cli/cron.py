@@ -97,7 +97,7 @@ def cron(
         times = schedule.next_runs(next_runs)
         report(json, times, "\n".join(f"{each:%a %Y-%m-%d %H:%M:%S %Z}" for each in times))
         return ExitStatus.OK
-    runner = Runner(command)
+    runner = Runner(command, connection)
 
     async def fire(firing: Firing) -> None:
         # A run has no lease: its time is never given to another worker, however long it takes.

@@ -16,6 +16,7 @@ from typing import Final
 from typing_extensions import override
 
 from liferaft.cli import guard
+from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import one_line
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import ConfigurationError, LiferaftError
@@ -44,12 +45,18 @@ class CommandFailed(LiferaftError):
 class Runner:
     """Runs a command any number of times, one after the other, and passes signals on to it.
 
+    The command gets the options of `connection` as variables, so that it uses the same cluster.
     `lease` is the duration in seconds of the grants under which the command runs. With
     `may_leave`, the processes of a command that has succeeded may continue.
     """
 
     def __init__(
-        self, command: Sequence[str], lease: float | None = None, *, may_leave: bool = False
+        self,
+        command: Sequence[str],
+        connection: ConnectionOptions,
+        lease: float | None = None,
+        *,
+        may_leave: bool = False,
     ) -> None:
         refuse_on_windows(
             "this command",
@@ -59,6 +66,7 @@ class Runner:
         if not command:
             raise ConfigurationError("the command to run is missing: write it after --")
         self._command = command
+        self._environment = os.environ | connection.variables()
         self._grace = GRACE_WITHOUT_LEASE if lease is None else GRACE_PART * lease
         self._may_leave = may_leave
         self._pipe: int | None = None
@@ -141,7 +149,7 @@ class Runner:
         self._pipe = writer
         self._send("until 0")  # If the grant is already lost, the guard starts nothing.
         self._send_deadline(grant)
-        environment = os.environ | {FENCING_VARIABLE: str(token)} | dict(variables or {})
+        environment = self._environment | {FENCING_VARIABLE: str(token)} | dict(variables or {})
         # With -P, a file in the current directory cannot replace a module that the guard imports.
         command = [sys.executable, "-P", "-m", guard.__name__, str(reader), str(self._grace)]
         command.append("may-leave" if self._may_leave else "stop-all")

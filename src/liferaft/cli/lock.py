@@ -54,7 +54,7 @@ def lock(
     """
     if shared and size is not None:
         raise ConfigurationError("--shared and --size exclude each other: remove one")
-    runner = Runner(command, ttl, may_leave=True)
+    runner = Runner(command, connection, ttl, may_leave=True)
 
     async def work() -> int:
         async with AsyncSession(connection.client(), ttl=ttl) as session:
@@ -93,7 +93,7 @@ def elect(
     ttl
         Seconds after which another machine takes over if this one fails.
     """
-    runner = Runner(command, ttl)
+    runner = Runner(command, connection, ttl)
 
     async def work() -> int:
         async with AsyncSession(connection.client(), ttl=ttl) as session:

@@ -146,7 +146,7 @@ def work(
     time_limit
         Seconds after which the command is killed, and the attempt has failed.
     """
-    runner = Runner(command, visibility)
+    runner = Runner(command, connection, visibility)
 
     async def handle(task: Task[msgspec.Raw]) -> None:
         variables = {"LIFERAFT_JOB": str(task.id)}
