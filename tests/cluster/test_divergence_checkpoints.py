@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from liferaft.cluster.divergence import ENTRIES, Checkpoints
+from liferaft.cluster.divergence import ENTRIES, SESSIONS_PART, Checkpoints
 from liferaft.cluster.upgrades.active_code import ActiveCode
-from liferaft.replicated.machine import SESSIONS_PART, TIMERS_PART, ReplicatedMachine
+from liferaft.replicated.machine import TIMERS_PART, ReplicatedMachine
 from tests.replicated.commands import ALICE, Log
 
 

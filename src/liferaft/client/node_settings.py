@@ -90,7 +90,8 @@ class NodeSettings:
 
     compare_interval: float = 60.0
     """Interval in seconds at which the nodes compare their states; a node that differs copies
-    the state of the others. 0 disables the comparison. Must be equal on all nodes."""
+    the state of the others. A large state is compared less often, unless the interval is below 60.
+    0 disables the comparison. Must be equal on all nodes."""
 
     wait_max: float = 0.3
     """Maximum queueing delay of a command in seconds. If a command would be queued for longer, the

@@ -44,7 +44,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `wait_max`: seconds that a command may wait in the queue; commands that would wait longer
       wait in their stubs instead.
     - `compare_interval`: seconds of log time between two comparisons of the replicas, 0 for none.
-      It must be the same on all nodes.
+      It must be the same on all nodes. A large state is compared less often.
     - `tls`: keys and certificates for connections between nodes and with clients.
     - `insecure`: whether the node may listen on non-loopback addresses without TLS.
     - `tokens`: the file with the tokens that the node accepts (`liferaft.Tokens.from_file`).

@@ -1,0 +1,65 @@
+"""Mistakes in the rules by which nodes avoid digests of an idle or large state."""
+
+from tests.mutation.mutant import Edit, Mutant
+
+RESTARTED = "test_a_restarted_node_is_compared_with_the_reused_digests_of_the_others"
+
+
+def guard(name: str, function: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(f"comparison_{name}", Edit(function, old, new), test=test)
+
+
+MUTANTS = (
+    guard(
+        "pause_from_the_own_last_digest",
+        "_end_of_pause",
+        "(log_time // period + 1) * period",
+        "log_time + period",
+        "test_a_node_that_starts_from_a_snapshot_skips_the_same_checkpoints_of_a_large_state",
+    ),
+    guard(
+        "give_no_digest_of_an_unchanged_state",
+        "Comparison._checkpoint_reached",
+        "self._taking is not None or is_paused",
+        "self._taking is not None or is_paused or reused",
+        RESTARTED,
+    ),
+    guard(
+        "reuse_the_digest_of_the_sessions", "_repeated", "part != SESSIONS_PART", "True", RESTARTED
+    ),
+    guard(
+        "reuse_a_digest_after_a_command",
+        "Checkpoints.passed",
+        "self.needs_digest = True",
+        "pass",
+        "test_a_change_outside_of_commands_is_found_after_the_next_command",
+    ),
+    guard(
+        "reuse_a_digest_after_a_timer",
+        "ReplicatedMachine._run_due_timer",
+        "self.checkpoints.needs_digest = True",
+        "pass",
+        "test_a_difference_is_found_after_a_timer_has_run",
+    ),
+    guard(
+        "reuse_a_digest_after_a_snapshot_or_a_migration",
+        "ReplicatedMachine._activate",
+        "self.checkpoints.needs_digest = True",
+        "pass",
+        "test_a_node_that_has_installed_a_snapshot_takes_a_new_digest",
+    ),
+    guard(
+        "reuse_a_digest_after_a_difference",
+        "Comparison._compare",
+        "self._machine.checkpoints.needs_digest = True",
+        "pass",
+        "test_a_difference_ends_the_reuse_of_digests",
+    ),
+    guard(
+        "reuse_a_digest_after_a_failure",
+        "Comparison._examine",
+        "self._examination = None",
+        "pass",
+        "test_a_failed_digest_is_tried_again",
+    ),
+)
