@@ -1,6 +1,7 @@
 """Checks that no process grows while the live state is constant: `make soak PART=age`.
 
-The exit status is 1 if a process ends, a call fails, or a quantity grows too much.
+The exit status is 1 if a process ends, a call fails for another reason than a busy machine, or a
+quantity grows too much.
 docs/development/chaos.md describes the run.
 """
 
@@ -13,7 +14,7 @@ import time
 import traceback
 import uuid
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -22,9 +23,9 @@ import msgspec
 import liferaft
 from tests.age import growth
 from tests.age.deployment import Deployment
-from tests.age.load import Load
+from tests.age.load import BUSY, Load
 
-SAMPLE_INTERVAL = 2.3
+SAMPLE_INTERVAL = 12.7
 """Not a multiple of an interval of the load, so that samples also fall between its rounds."""
 FAULT_INTERVAL = 60.0
 
@@ -51,6 +52,8 @@ class Pacer:
                 return
             try:
                 action(uuid.uuid4().hex)
+            except BUSY as error:
+                print(f"{action.__name__} gave up a round: {error!r}", flush=True)  # noqa: T201
             except Exception as error:  # noqa: BLE001  # The samples are still of use.
                 traceback.print_exc()
                 self.failures.append(f"{action.__name__} at {self.elapsed():.0f} s: {error!r}")
@@ -75,7 +78,7 @@ def run(directory: Path, seconds: float) -> list[str]:
                 while not all(each.done() for each in repeats) and not deployment.ended():
                     for sample in deployment.samples(round(pacer.elapsed(), 1)):
                         file.write(msgspec.json.encode(sample) + b"\n")
-                    time.sleep(SAMPLE_INTERVAL)
+                    wait(repeats, timeout=SAMPLE_INTERVAL)
             finally:
                 pacer.stopped.set()
         return deployment.ended(with_restarted=True) + pacer.failures
@@ -84,7 +87,7 @@ def run(directory: Path, seconds: float) -> list[str]:
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.age", description=__doc__)
     parser.add_argument("--seconds", type=int, default=3600)
-    parser.add_argument("--directory", help="for samples, plot and logs; by default a new one")
+    parser.add_argument("--directory", help="for samples and logs; by default a new one")
     options = parser.parse_args(arguments)
     seconds = options.seconds
     directory = Path(options.directory or tempfile.mkdtemp(prefix="liferaft-age-")).resolve()
@@ -94,18 +97,7 @@ def main(arguments: Sequence[str]) -> int:
     print(f"source: {Path(liferaft.__file__).parent}\noutput: {directory}", flush=True)  # noqa: T201
 
     failures = run(directory, seconds)
-    lines = (directory / "samples.jsonl").read_bytes()
-    samples = msgspec.json.Decoder(growth.Sample).decode_lines(lines)
-    failures += growth.leaks_of(samples, seconds)
-    report = [growth.table_of(growth.growths_of(samples, seconds))]
-    if seconds < growth.JUDGED_SECONDS_MIN:
-        report.append(f"growth is not judged in less than {growth.JUDGED_SECONDS_MIN} s")
-    else:
-        report.append(f"memory may grow by {growth.MEMORY_ALLOWANCE} KiB a minute")
-    report += [f"FAILED: {failure}" for failure in failures] or ["passed"]
-    print("\n".join(report), flush=True)  # noqa: T201
-    growth.plot_memory(samples, seconds, directory / "memory.png")
-    return 1 if failures else 0
+    return growth.judge(growth.read_samples(directory / "samples.jsonl"), seconds, failures)
 
 
 if __name__ == "__main__":

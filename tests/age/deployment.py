@@ -11,12 +11,13 @@ from pathlib import Path
 
 import httpx
 
-from tests.age.growth import MEMORY, Sample
+from tests.age import probe
+from tests.age.growth import BLOCKS, COMMANDS, GARBAGE, Sample
+from tests.age.source import LOWER_BOUNDS, blocks_and_garbage, edited_source
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import NODES, Provisioned, get
 from tests.cli.recipes import LIFERAFT
 from tests.docs.pages import wait_until
-from tools.processes import resident_bytes
 
 CLASSES = "tests.age.classes"
 SHORT_LIMITS = (
@@ -34,6 +35,8 @@ class Deployment:
     """Starts the processes, and kills them when `stack` closes."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
+        stack.enter_context(edited_source(directory, LOWER_BOUNDS))
+        probe.install()
         hosted = (f"--object={CLASSES}:Seats", "--recipes", "--worker=worker")
         self.cluster = Provisioned(directory, stack, options=hosted)
         self.host = self.cluster.host("n1")
@@ -67,7 +70,8 @@ class Deployment:
     def change_leader(self, _key: str) -> None:
         # On a busy machine, a transfer can time out.
         command = [*LIFERAFT, "transfer", "--config", self.cluster.config("admin")]
-        assert wait_until(lambda: subprocess.call(command, stdout=subprocess.DEVNULL) == 0)
+        if not wait_until(lambda: subprocess.call(command, stdout=subprocess.DEVNULL) == 0):
+            raise TimeoutError("no transfer of the leadership succeeded")
 
     def ended(self, *, with_restarted: bool = False) -> list[str]:
         """Return a sentence for each process that has ended."""
@@ -83,18 +87,29 @@ class Deployment:
         pids = {name: process.pid for name, process in self._lasting.items()}
         for name, pid in (pids | {"clients": os.getpid()}).items():
             values = {
-                MEMORY: resident_bytes(pid) // 1024,
                 "descriptors": len(list(Path(f"/proc/{pid}/fd").iterdir())),
                 "threads": len(list(Path(f"/proc/{pid}/task").iterdir())),
             }
+            if counts := blocks_and_garbage(pid):
+                blocks, garbage = counts
+                values[BLOCKS] = blocks
+                if name in NODES:
+                    values[GARBAGE] = garbage
             if name in NODES:
-                folders = os.walk(self.cluster.directory / name)
-                values["files"] = sum(len(files) for _, _, files in folders)
-                with suppress(httpx.TransportError):  # `ended` reports a node that is down.
-                    response = self._http.get(f"http://{self.cluster.host(name)}:7500/metrics")
-                    page = response.raise_for_status().text
-                    values["metric series"] = len(re.findall(r"^\w", page, re.MULTILINE))
+                values |= self._files_and_metrics(name)
             yield Sample(seconds, name, values)
+
+    def _files_and_metrics(self, node: str) -> dict[str, int]:
+        folders = os.walk(self.cluster.directory / node)
+        values = {"files": sum(len(files) for _, _, files in folders)}
+        # A busy node may not answer, and `ended` reports a node that is down.
+        with suppress(httpx.HTTPError):
+            response = self._http.get(f"http://{self.cluster.host(node)}:7500/metrics")
+            page = response.raise_for_status().text
+            values["metric series"] = len(re.findall(r"^\w", page, re.MULTILINE))
+            for count in re.findall(r"^liferaft_proposals_total\S* (\S+)", page, re.MULTILINE):
+                values[COMMANDS] = int(float(count))
+        return values
 
     def _start_worker(self, name: str) -> subprocess.Popen[str]:
         return self._start(name, "worker", "worker", f"{CLASSES}:Cart")

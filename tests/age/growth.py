@@ -1,14 +1,22 @@
-"""The growth of each quantity in the second half of an age run, and whether it is allowed."""
+"""The growth of each quantity in the second half of an age run, and whether it is allowed.
 
+`python -m tests.age.growth DIRECTORY/samples.jsonl` judges a run that has ended early.
+"""
+
+import sys
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
-MEMORY = "memory KiB"
-MEMORY_ALLOWANCE = 1000
-"""KiB a minute for each process. It covers the tables that fill for hours."""
+BLOCKS = "live blocks"
+GARBAGE = "garbage"
+"""Unreachable objects. They count for nodes only, which rarely make a full collection."""
+COMMANDS = "commands"
+"""The commands that a node has committed as the leader. They measure the load."""
+BLOCKS_PER_COMMAND_MAX = 0.5
+"""A leak of one object for each command, such as 100 bytes, is twice this limit."""
 COUNT_ALLOWANCE = 2
 """A pool of threads or connections may grow by this number in the second half."""
 JUDGED_SECONDS_MIN = 1200
@@ -36,10 +44,11 @@ class Growth(msgspec.Struct, frozen=True):
     def per_minute(self) -> float:
         return (self.lows[-1] - self.lows[0]) / (2 * self.window_seconds / 60)
 
-    @property
-    def is_leak(self) -> bool:
-        if self.quantity == MEMORY:
-            return self.per_minute > MEMORY_ALLOWANCE
+    def is_leak(self, commands_per_minute: float) -> bool:
+        if self.quantity == COMMANDS:
+            return False
+        if self.quantity in (BLOCKS, GARBAGE):
+            return self.per_minute > BLOCKS_PER_COMMAND_MAX * commands_per_minute
         first, middle, last = self.lows
         return first < middle < last and last - first > COUNT_ALLOWANCE
 
@@ -60,17 +69,22 @@ def growths_of(samples: Sequence[Sample], seconds: float) -> list[Growth]:
     ]
 
 
+def commands_per_minute_of(growths: Sequence[Growth]) -> float:
+    return sum(each.per_minute for each in growths if each.quantity == COMMANDS)
+
+
 def leaks_of(samples: Sequence[Sample], seconds: float) -> list[str]:
-    """Return a sentence for each quantity that grows too much; none for a short run."""
-    if seconds < JUDGED_SECONDS_MIN:
-        return []
+    """Return a sentence for each quantity that grows too much, or for what was not measured."""
     growths = growths_of(samples, seconds)
-    if not growths:
-        return ["the second half has too few samples"]
-    return [
+    commands_per_minute = commands_per_minute_of(growths)
+    if commands_per_minute == 0:
+        return ["the samples of the second half show no commands"]
+    counted = {each.process for each in growths if each.quantity == BLOCKS}
+    uncounted = sorted({each.process for each in samples} - counted)
+    return [f"{process} has too few samples of its {BLOCKS}" for process in uncounted] + [
         f"{each.process} grows: {each.quantity} {each.per_minute:+.1f} a minute"
         for each in growths
-        if each.is_leak
+        if each.is_leak(commands_per_minute)
     ]
 
 
@@ -79,20 +93,28 @@ def table_of(growths: Sequence[Growth]) -> str:
     for each in growths:
         lows = "".join(f"{low:9}" for low in each.lows)
         lines.append(f"{each.process:10}{each.quantity:14}{lows}{each.per_minute:+13.1f}")
+    commands = commands_per_minute_of(growths)
+    limit = BLOCKS_PER_COMMAND_MAX * commands
+    lines.append(f"at {commands:.0f} commands a minute, the limit is {limit:.0f} blocks a minute")
     return "\n".join(lines)
 
 
-def plot_memory(samples: Sequence[Sample], seconds: float, path: Path) -> None:
-    from matplotlib.figure import Figure  # `make test` does not install it.
+def read_samples(path: Path) -> list[Sample]:
+    return msgspec.json.Decoder(Sample).decode_lines(path.read_bytes())
 
-    figure = Figure(figsize=(8, 4.5), layout="tight")
-    axes = figure.subplots()
-    for process in dict.fromkeys(each.process for each in samples):
-        own = [each for each in samples if each.process == process]
-        minutes = [each.seconds / 60 for each in own]
-        axes.plot(minutes, [each.values[MEMORY] / 1024 for each in own], label=process)
-    axes.axvspan(seconds / 120, seconds / 60, color="whitesmoke", label="second half")
-    axes.set(xlabel="minutes", ylabel="resident memory, MiB", xlim=(0, seconds / 60))
-    axes.set_title("Memory with a constant live state")
-    axes.legend(loc="upper left", bbox_to_anchor=(1, 1))
-    figure.savefig(path)
+
+def judge(samples: Sequence[Sample], seconds: float, failures: Sequence[str] = ()) -> int:
+    """Print the growths, the leaks and the other failures, and return the exit status."""
+    report = [table_of(growths_of(samples, seconds))]
+    if seconds < JUDGED_SECONDS_MIN:
+        report.append(f"growth is not judged in less than {JUDGED_SECONDS_MIN} s")
+    else:
+        failures = [*failures, *leaks_of(samples, seconds)]
+    report += [f"FAILED: {failure}" for failure in failures] or ["passed"]
+    print("\n".join(report), flush=True)  # noqa: T201
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    recorded = read_samples(Path(sys.argv[1]))
+    sys.exit(judge(recorded, recorded[-1].seconds))

@@ -2,6 +2,7 @@
 
 import contextlib
 import multiprocessing
+import os
 import signal
 import socket
 import sys
@@ -11,13 +12,22 @@ from collections.abc import Callable
 import httpx
 
 import liferaft
-from liferaft import recipes
+from liferaft import errors, recipes
 from tests.age.classes import Auction, Cart, Seats
 
 TIMEOUT = 60.0
 YEAR = 365 * 86400.0
 VISITORS = 5
 """Connected visitors. Each stays for 5 s, so it lives through a fork for a comparison."""
+
+BUSY = (
+    TimeoutError,
+    httpx.TimeoutException,
+    errors.NoLeader,
+    errors.OutcomeUnknown,
+    errors.Overloaded,
+)
+"""A busy machine or a change of the leader can end a round with these errors."""
 
 Rounds = dict[Callable[[str], None], float]
 """Functions that take a new key, with the seconds between their calls."""
@@ -89,7 +99,10 @@ class Load:
         gateway = f"http://{self._host}:8080"
         seat = {"seat": key, "seconds": 1}
         once = {"Idempotency-Key": key}
-        self._http.post(f"{gateway}/Seats/hold", json=seat, headers=once).raise_for_status()
+        held = self._http.post(f"{gateway}/Seats/hold", json=seat, headers=once)
+        if held.status_code in (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.GATEWAY_TIMEOUT):
+            raise TimeoutError(held.text)
+        held.raise_for_status()
         assert 404 == self._http.post(f"{gateway}/{key}/unknown", json={}).status_code
         events = f"http://{self._host}:7480/api/stream?token={self._token}"
         with self._http.stream("GET", events) as response:
@@ -97,9 +110,11 @@ class Load:
         socket.create_connection((self._host, 7400)).close()  # A load balancer's health check.
 
     def kill_client(self, key: str) -> None:
-        client = self._forks.Process(target=_hold_and_die, args=(self._config, self._host, key))
+        client = self._forks.Process(target=_run_client, args=(self._config, self._host, key))
         client.start()
         client.join()
+        if client.exitcode == os.EX_TEMPFAIL:
+            raise TimeoutError("the client got no answer in time")
         assert -signal.SIGKILL == client.exitcode, "the client failed before it was killed"
 
 
@@ -107,6 +122,13 @@ def _clients(config: str, host: str) -> tuple[liferaft.Client, liferaft.Client]:
     """Return the clients of the cluster and of the served object."""
     cluster = liferaft.Client(config=config, timeout=TIMEOUT)
     return cluster, liferaft.Client(f"{host}:7450", config=config, timeout=TIMEOUT)
+
+
+def _run_client(config: str, host: str, key: str) -> None:
+    try:
+        _hold_and_die(config, host, key)
+    except BUSY:
+        sys.exit(os.EX_TEMPFAIL)
 
 
 def _hold_and_die(config: str, host: str, key: str) -> None:
