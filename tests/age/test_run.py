@@ -4,11 +4,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import msgspec
 import pytest
 
+from liferaft.errors import NoLeader
 from tests.age.__main__ import Pacer
-from tests.age.growth import Sample
+from tests.age.growth import read_samples
 
 
 @pytest.mark.slow
@@ -22,12 +22,12 @@ def test_a_short_run_measures_each_process_and_no_call_fails(tmp_path: Path) -> 
         finally:
             process.terminate()  # SIGKILL would leave its processes running.
 
-    samples = msgspec.json.Decoder(Sample).decode_lines((tmp_path / "samples.jsonl").read_bytes())
-    processes = {each.process for each in samples}
+    samples = read_samples(tmp_path / "samples.jsonl")
+    processes = {each.process for each in samples if each.values.get("live blocks")}
     quantities = {name for each in samples for name, value in each.values.items() if value}
     assert {"n1", "n2", "n3", "worker1", "served", "gateway", "dashboard", "clients"} == processes
-    assert {"memory KiB", "descriptors", "threads", "files", "metric series"} == quantities
-    assert (tmp_path / "memory.png").exists()
+    counts = {"descriptors", "threads", "files", "metric series"}
+    assert {"live blocks", "garbage", "commands", *counts} == quantities
 
 
 def test_a_failed_round_is_reported() -> None:
@@ -37,3 +37,15 @@ def test_a_failed_round_is_reported() -> None:
     pacer = Pacer()
     pacer.repeat(fail, interval=1e-9, seconds=1e-9)
     assert 1 == len(pacer.failures)
+
+
+def test_a_round_without_a_leader_is_printed_but_is_no_failure(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def call(key: str) -> None:
+        raise NoLeader(key)
+
+    pacer = Pacer()
+    pacer.repeat(call, interval=1e-9, seconds=1e-9)
+    assert [] == pacer.failures
+    assert "call gave up a round: NoLeader" in capsys.readouterr().out
