@@ -85,20 +85,24 @@ class Shop:
         raise NotImplementedError
 
 
+LISTEN = "--listen=127.0.0.1:0"
+
+
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        (["--config=own.toml"], "own:1"),
-        (["--address=own:1", "--reload"], "own:1"),
-        ([], "of-the-module:1"),
+        ([LISTEN, "--config=own.toml"], "own:1"),
+        ([LISTEN, "--address=own:1", "--reload"], "own:1"),
+        ([LISTEN, "--insecure"], "of-the-module:1"),
+        (["--address=127.0.0.1:0"], "of-the-module:1"),
     ],
 )
 def test_a_served_module_uses_the_cluster_of_the_command(options: list[str], expected: str) -> None:
     Path("own.toml").write_text('address = "own:1"')
     Path("shop.py").write_text(APPLICATION)
-    command = (*LIFERAFT, "serve", "shop:Shop", "--listen=127.0.0.1:0", "--json", *options)
+    command = (*LIFERAFT, "serve", "shop:Shop", "--json", *options)
 
     with running(*command) as server:
         shop = liferaft.connect(Shop, json.loads(line_of(server))["address"])

@@ -184,3 +184,23 @@ def test_a_node_that_starts_from_a_snapshot_skips_the_same_checkpoints_of_a_larg
 
         assert before < min(compared(cluster))
         assert 1 == len(set(compared(cluster)))
+
+
+def test_a_restarted_leader_of_an_idle_cluster_has_its_last_commands_compared(
+    digests: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(divergence, "BYTES_PER_SECOND", 300)  # The pause takes 32 s.
+    settings = Settings(compare_interval=INTERVAL)
+    with SimulatedCluster(Diary, settings=settings, checks_class=False) as cluster:
+        cluster.world.may_differ = True
+        keep_busy(cluster, 4)
+        leader = cluster.run(cluster.wait_leader)
+        restarted, wrong = (each for each in cluster.nodes if each != leader)
+        cluster.replica(wrong).number = 70
+        keep_busy(cluster, 1)
+        restart_from_snapshot(cluster, restarted)
+        cluster.sleep(1.0)
+        cluster.run(cluster.world.nodes[leader].driver.transfer(restarted))
+        cluster.sleep(45.0)
+
+        assert [5, 5, 5] == numbers(cluster)

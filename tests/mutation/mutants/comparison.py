@@ -56,6 +56,20 @@ MUTANTS = (
         "test_a_difference_ends_the_reuse_of_digests",
     ),
     guard(
+        "forget_uncompared_commands_in_a_snapshot",
+        "ReplicatedMachine.install",
+        "self.checkpoints.has_changes = True",
+        "pass",
+        "test_a_restarted_leader_of_an_idle_cluster_has_its_last_commands_compared",
+    ),
+    guard(
+        "end_the_checkpoints_while_the_others_pause",
+        "Comparison._compare",
+        "log_time < self._paused_until",
+        "False",
+        "test_a_restarted_leader_of_an_idle_cluster_has_its_last_commands_compared",
+    ),
+    guard(
         "reuse_a_digest_after_a_failure",
         "Comparison._examine",
         "self._examination = None",
