@@ -97,6 +97,7 @@ LISTEN = "--listen=127.0.0.1:0"
         ([LISTEN, "--address=own:1", "--reload"], "own:1"),
         ([LISTEN, "--insecure"], "of-the-module:1"),
         (["--address=127.0.0.1:0"], "of-the-module:1"),
+        (["--address=127.0.0.1:0", "--config=own.toml"], "own:1"),
     ],
 )
 def test_a_served_module_uses_the_cluster_of_the_command(options: list[str], expected: str) -> None:
