@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.rpc.wire.converters import Form
-from liferaft.rpc.wire.records import is_record_or_enum
-from liferaft.rpc.wire.values import ValueCodec
+from liferaft.serialization.converters import Form
+from liferaft.serialization.records import is_record_or_enum
+from liferaft.serialization.values import ValueCodec
 
 UNTYPED_ATTRIBUTE: Final = ValueCodec(tuple[Any, dict[int, int]], has_limits=False, is_stored=True)
 """The codec that `state_of` gives to an attribute without an annotation."""

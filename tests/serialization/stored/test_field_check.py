@@ -14,7 +14,7 @@ import typing_extensions
 import liferaft
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.state.field_check import FieldCheck
+from liferaft.serialization.stored.field_check import FieldCheck
 from tests.replicated.commands import ALICE, Log, failure_of, result_of
 
 KINDS: dict[str, Any] = {

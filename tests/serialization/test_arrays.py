@@ -16,9 +16,9 @@ from liferaft.errors import InvalidArgument
 from liferaft.http.gateway import Gateway
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
-from liferaft.rpc.wire.arrays import ALIGNMENT
 from liferaft.rpc.wire.codec import encode
-from tests.rpc.wire.large_array import ARRAY_BYTES
+from liferaft.serialization.arrays import ALIGNMENT
+from tests.serialization.large_array import ARRAY_BYTES
 from tools.memory_network import MemoryNetwork
 
 GROWTH_MAX_BYTES = 48 * 1024 * 1024

@@ -14,8 +14,8 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.attribute_types import check_restorable
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import encode
-from liferaft.rpc.wire.converters import UnsupportedType
-from liferaft.rpc.wire.values import ValueCodec
+from liferaft.serialization.converters import UnsupportedType
+from liferaft.serialization.values import ValueCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
 from tests.rpc.modules import module_of, run_cell

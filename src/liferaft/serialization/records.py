@@ -21,8 +21,8 @@ import msgspec
 import typing_extensions
 from msgspec import UNSET
 
-from liferaft.rpc.wire.custom import CustomCodec
-from liferaft.rpc.wire.generics import bindings_by_class, hints_of, substitute, with_none
+from liferaft.serialization.custom import CustomCodec
+from liferaft.serialization.generics import bindings_by_class, hints_of, substitute, with_none
 
 _UNSET_FIELDS: Final = "_unset"
 _EXTRA_FIELDS: Final = "model_extra"

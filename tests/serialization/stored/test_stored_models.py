@@ -17,10 +17,10 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 import liferaft
 from liferaft.replicated.state.encoding import _decode
-from liferaft.replicated.state.field_check import FieldCheck, field_defaults
 from liferaft.rpc.wire.codec import encode
-from liferaft.rpc.wire.converters import UnsupportedType
-from liferaft.rpc.wire.values import JsonCodec, PublicTypes, ValueCodec
+from liferaft.serialization.converters import UnsupportedType
+from liferaft.serialization.stored.field_check import FieldCheck, field_defaults
+from liferaft.serialization.values import JsonCodec, PublicTypes, ValueCodec
 
 PAST = dt.date(2020, 1, 1)
 

@@ -34,9 +34,9 @@ import typing_extensions
 from msgspec import UNSET
 from msgspec.msgpack import Ext
 
-from liferaft.rpc.wire import arrays, containers
-from liferaft.rpc.wire.array_types import array_type_of
-from liferaft.rpc.wire.constraints import (
+from liferaft.serialization import arrays, containers
+from liferaft.serialization.array_types import array_type_of
+from liferaft.serialization.constraints import (
     Limits,
     checkable,
     limits_in,
@@ -44,9 +44,9 @@ from liferaft.rpc.wire.constraints import (
     merged,
     restricts,
 )
-from liferaft.rpc.wire.custom import CODECS, CustomCodec, codec_of
-from liferaft.rpc.wire.generics import class_name, is_alias, without_aliases
-from liferaft.rpc.wire.records import (
+from liferaft.serialization.custom import CODECS, CustomCodec, codec_of
+from liferaft.serialization.generics import class_name, is_alias, without_aliases
+from liferaft.serialization.records import (
     Layout,
     attributes_of,
     is_model,
@@ -56,7 +56,7 @@ from liferaft.rpc.wire.records import (
     layout_of,
     model_field_codec,
 )
-from liferaft.rpc.wire.standard_types import STANDARD_CODECS
+from liferaft.serialization.standard_types import STANDARD_CODECS
 
 STUB_SLOT: Final = "_liferaft"
 """The slot in which a stub keeps its core. This layer recognises a stub by it."""

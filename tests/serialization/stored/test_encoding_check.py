@@ -15,8 +15,8 @@ import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError
-from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
-from liferaft.rpc.wire.custom import CODECS, CustomCodec
+from liferaft.serialization.custom import CODECS, CustomCodec
+from liferaft.serialization.stored.encoding_check import EncodingCheck, restore_ints
 
 
 class Colour(enum.Enum):
