@@ -10,8 +10,8 @@ from contextlib import closing
 import pytest
 
 import liferaft
-from liferaft.actors import loops, session
-from liferaft.actors.session import MailSession
+from liferaft.actors.client import loops, session
+from liferaft.actors.client.session import MailSession
 from liferaft.actors.store import ActorStore as RealStore
 from liferaft.testing import LocalClusterFactory
 from tests.running import without_wait_notices
@@ -140,8 +140,8 @@ def test_no_message_overtakes_those_that_waited_for_the_connection(
 
 
 SCRIPT = """
-import asyncio, sys, liferaft, liferaft.actors.session
-liferaft.actors.session.LEAVE_SECONDS = 60
+import asyncio, sys, liferaft, liferaft.actors.client.session
+liferaft.actors.client.session.LEAVE_SECONDS = 60
 class Diary:
     def note(self) -> None: ...
 diaries = liferaft.Actors(Diary, cluster=liferaft.Client(sys.argv[1], timeout=60))
@@ -158,7 +158,7 @@ def test_a_script_removes_its_client_when_it_exits(client: liferaft.Client) -> N
 BLOCK = """
 import threading
 from liferaft.rpc.runtime.bridge import BackgroundLoop
-liferaft.actors.session.LEAVE_SECONDS = 0.1
+liferaft.actors.client.session.LEAVE_SECONDS = 0.1
 async def block():
     is_blocked.set()
     threading.Event().wait()

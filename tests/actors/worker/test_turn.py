@@ -341,7 +341,7 @@ async def test_a_client_confirms_large_replies_before_it_reaches_its_limit(
 ) -> None:
     large = scripted(lambda _: "x" * 10_000)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.session.BATCH_BYTES_MAX", 10_000)
+        patch.setattr("liferaft.actors.client.session.BATCH_BYTES_MAX", 10_000)
         patch.setattr("liferaft.actors.store.clients.UNREAD_BYTES_MAX", 30_000)
         cluster.worker([Probe])
         calls: list[Any] = []

@@ -9,8 +9,8 @@ import pytest
 
 import liferaft
 from liferaft import InvalidState, LimitReached, NotYet, acall, asend
+from liferaft.actors.client.session import POLL_SECONDS
 from liferaft.actors.mail import Failed, NoState, StoreRoom
-from liferaft.actors.session import POLL_SECONDS
 from liferaft.actors.store import ActorStore, ledger, overview, placement
 from liferaft.actors.worker.room import Room
 from liferaft.replicated.blob import LOADED, Blob, BlobMissing

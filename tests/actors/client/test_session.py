@@ -217,7 +217,7 @@ async def test_the_first_call_after_a_restore_raises(cluster: SimulatedCluster) 
     cluster.worker([Probe])
     await notes()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.session.MailSession._send", replaced)
+        patch.setattr("liferaft.actors.client.session.MailSession._send", replaced)
         await asyncio.sleep(6)  # The session renews its lease.
 
     with pytest.raises(liferaft.ClusterReplaced):

@@ -29,8 +29,8 @@ from liferaft.actors.classes import (
     timer_identity,
 )
 from liferaft.actors.dump import readable
+from liferaft.actors.state.untyped import as_written, needed_annotation
 from liferaft.actors.store.rows import Row
-from liferaft.actors.untyped import as_written, needed_annotation
 from liferaft.rpc.schema.description import MODULE
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.testing import LocalActors

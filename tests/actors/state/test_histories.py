@@ -16,9 +16,9 @@ from msgspec import Struct, defstruct
 import liferaft
 from liferaft import History, InvalidState, LimitReached, acall
 from liferaft.actors.classes import ActorClass, history_heads
-from liferaft.actors.histories import UnfitPage
-from liferaft.actors.history_end import HistoryEnd, summary_of
+from liferaft.actors.client.history_end import HistoryEnd, summary_of
 from liferaft.actors.mail import Done, HistoryId, MailEffects, Page, PageDrop, Result
+from liferaft.actors.state.histories import UnfitPage
 from liferaft.actors.store import ActorStore, report_check
 from liferaft.actors.store import pages as store_pages
 from liferaft.actors.threads import threads_for

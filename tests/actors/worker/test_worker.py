@@ -31,7 +31,7 @@ async def test_a_call_does_not_wait_for_the_slow_one_behind_it(cluster: Simulate
 def test_a_query_does_not_wait_for_a_command(
     direct_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("liferaft.actors.session.DIRECT_MAX", direct_max)
+    monkeypatch.setattr("liferaft.actors.client.session.DIRECT_MAX", direct_max)
 
     @simulated
     async def run(cluster: SimulatedCluster) -> None:
