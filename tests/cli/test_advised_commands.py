@@ -11,8 +11,8 @@ import pytest
 from cyclopts import CycloptsError, MissingArgumentError
 
 from liferaft.cli import main
+from tests.cli.commands.test_sim import BROKEN
 from tests.cli.recipes import Up
-from tests.cli.test_sim import BROKEN
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,7 @@
-"""The gateway's timeouts and schemas for actors. tests/cli/test_actors.py tests the rest."""
+"""The gateway's timeouts and schemas for actors.
+
+tests/cli/commands/test_actors.py tests the rest.
+"""
 
 import enum
 from typing import Literal

@@ -1,4 +1,4 @@
-"""The end of a certificate. tests/cli/test_certs.py has the commands."""
+"""The end of a certificate. tests/cli/commands/test_certs.py has the commands."""
 
 import time
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`python -m tools.sim`. tests/cli/test_sim.py tests the output of both programs."""
+"""`python -m tools.sim`. tests/cli/commands/test_sim.py tests the output of both programs."""
 
 import json
 import re

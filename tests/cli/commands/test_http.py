@@ -46,7 +46,7 @@ def test_a_gateway_on_the_network_warns_that_it_lends_its_access(
 
 def test_a_gateway_allows_the_host_on_which_it_listens(monkeypatch: pytest.MonkeyPatch) -> None:
     gateway = Mock(side_effect=liferaft.UsageError("stop before listening"))
-    monkeypatch.setattr("liferaft.cli.http.Gateway", gateway)
+    monkeypatch.setattr("liferaft.cli.commands.http.Gateway", gateway)
 
     main.run(["http", "127.0.0.1:1", "--listen=db1:8080", "--allow-host=shop.example"])
 

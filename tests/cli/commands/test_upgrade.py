@@ -14,7 +14,7 @@ from tests.docs.pages import wait_until
 from tests.replicated.tills import Second, Till
 from tests.running import output_of, running
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 pytestmark = pytest.mark.processes
 

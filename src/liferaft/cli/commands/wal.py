@@ -7,9 +7,9 @@ from pathlib import Path
 
 from cyclopts import App
 
+from liferaft.cli.commands.wal_entries import describe_entry, describe_members
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
-from liferaft.cli.wal_entries import describe_entry, describe_members
 from liferaft.errors import ConfigurationError, DamagedSnapshot, DataDirectoryError, LiferaftError
 from liferaft.raft.types import HardState
 from liferaft.storage.directory import (

@@ -7,7 +7,7 @@ import pytest
 from msgspec import Raw
 from msgspec.msgpack import Ext, encode
 
-from liferaft.cli.wal_entries import describe_entry
+from liferaft.cli.commands.wal_entries import describe_entry
 from liferaft.cluster.divergence import Verdict
 from liferaft.cluster.upgrades.active_code import ActiveCode, ClassCode, ClassId
 from liferaft.raft.types import Configuration, Entry, EntryKind

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from liferaft.cli import queue
+from liferaft.cli.commands import queue
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.errors import BadInput
 from liferaft.recipes import Fence, Jobs, Session, StaleToken, Store

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from liferaft.cli.upgrade_check import _run_old_code
+from liferaft.cli.commands.upgrade_check import _run_old_code
 
 
 def test_the_old_code_has_the_hash_seed_of_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:

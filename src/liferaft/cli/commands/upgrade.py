@@ -5,10 +5,10 @@ from functools import partial
 from pathlib import Path
 
 from liferaft.admin.admin import Admin
+from liferaft.cli.commands.upgrade_check import check_upgrade
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, report
-from liferaft.cli.upgrade_check import check_upgrade
 from liferaft.errors import ConfigurationError
 from liferaft.node.loader import load_objects
 

@@ -25,7 +25,7 @@ from liferaft.storage.inspection import inspect, read_entries
 from tests.replicated.commands import ALICE, BOB, Log, encode_call
 from tests.storage.logs import make_entries, open_log
 
-GOLDEN = Path(__file__).parents[1] / "storage" / "golden" / "version-1"
+GOLDEN = Path(__file__).parents[2] / "storage" / "golden" / "version-1"
 Run = Callable[..., tuple[int, str, str]]
 
 
@@ -185,7 +185,7 @@ def test_inspect_says_that_a_running_node_has_deleted_a_segment(
         min(data.glob("*.log")).unlink()
         return read_entries(*arguments)
 
-    monkeypatch.setattr("liferaft.cli.wal.read_entries", read_after_compaction)
+    monkeypatch.setattr("liferaft.cli.commands.wal.read_entries", read_after_compaction)
     status, _, err = run("inspect", data, "--entries", "1:6")
 
     assert ExitStatus.NEGATIVE == status

@@ -5,7 +5,7 @@ import itertools
 import msgspec
 import pytest
 
-from liferaft.cli.demo.scenario import FAULT_TIMES, DemoOptions, Fault, Leadership, Summary
+from liferaft.cli.commands.demo.scenario import FAULT_TIMES, DemoOptions, Fault, Leadership, Summary
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.transport.leaky import Leak
 

@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 
 import liferaft
-from liferaft.cli import upgrade_check
+from liferaft.cli.commands import upgrade_check
 from liferaft.cli.main import run
 from liferaft.errors import DamagedSnapshot
 from liferaft.replicated.blob import Blob, load_blob, store_blob

@@ -11,7 +11,7 @@ import pytest
 import liferaft
 from liferaft.admin.health import summarize
 from liferaft.cli import main
-from liferaft.cli.status import describe
+from liferaft.cli.commands.status import describe
 from liferaft.cluster.status.report import VersionStatus
 from liferaft.errors import ConfigurationError
 from liferaft.testing.processes import free_addresses

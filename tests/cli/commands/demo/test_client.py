@@ -5,7 +5,7 @@ import random
 import msgspec
 import pytest
 
-from liferaft.cli.demo.clients import (
+from liferaft.cli.commands.demo.clients import (
     Added,
     AddStarted,
     Completed,

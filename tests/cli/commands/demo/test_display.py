@@ -5,8 +5,8 @@ import io
 import pytest
 from rich.console import Console
 
-from liferaft.cli.demo.clients import CallCounts
-from liferaft.cli.demo.display import Display, PlainDisplay, RichDisplay, State
+from liferaft.cli.commands.demo.clients import CallCounts
+from liferaft.cli.commands.demo.display import Display, PlainDisplay, RichDisplay, State
 from liferaft.cluster.status.report import NodeStatus
 
 STATUS = NodeStatus(

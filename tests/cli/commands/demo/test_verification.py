@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from liferaft.cli.demo.verification import (
+from liferaft.cli.commands.demo.verification import (
     PROBLEMS_MAX,
     ClientResults,
     NodeView,

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from liferaft.api import aserve
-from liferaft.cli.demo.clients import (
+from liferaft.cli.commands.demo.clients import (
     Added,
     AddStarted,
     CallCounts,
@@ -15,7 +15,7 @@ from liferaft.cli.demo.clients import (
     Listed,
     Record,
 )
-from liferaft.cli.demo.verification import ClientResults
+from liferaft.cli.commands.demo.verification import ClientResults
 from liferaft.recipes.todo import TodoList
 from liferaft.rpc.transport.leaky import Leak
 

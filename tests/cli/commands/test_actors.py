@@ -18,7 +18,7 @@ from liferaft.actors.mail import Failed
 from liferaft.actors.status import ActorsStatus, FailedCall, RunningMethod
 from liferaft.actors.store import ActorStore
 from liferaft.cli import main
-from liferaft.cli.actors import status_text
+from liferaft.cli.commands.actors import status_text
 from liferaft.http import Gateway
 from liferaft.recipes.quota import Quota
 from tests.actors.store_bench import Bench, Hand
