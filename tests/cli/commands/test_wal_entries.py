@@ -13,7 +13,7 @@ from liferaft.cluster.upgrades.active_code import ActiveCode, ClassCode, ClassId
 from liferaft.raft.types import Configuration, Entry, EntryKind
 from liferaft.replicated.command import CommandKind, pack
 from liferaft.rpc.wire.frames import Call
-from liferaft.serialization.converters import TYPE_EXTENSION, ZONED_TIME_EXTENSION
+from liferaft.serialization.messagepack import TYPE_EXTENSION, ZONED_TIME_EXTENSION
 from tests.replicated.commands import ALICE, Log
 
 CODE = encode(ActiveCode(1, {"Cart": ClassCode(ClassId(1, ""), "shop:Cart", b"")}))

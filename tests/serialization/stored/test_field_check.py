@@ -14,6 +14,7 @@ import typing_extensions
 import liferaft
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.serialization.modes import Mode
 from liferaft.serialization.stored.field_check import FieldCheck
 from tests.replicated.commands import ALICE, Log, failure_of, result_of
 
@@ -175,4 +176,4 @@ def test_a_command_must_not_omit_a_field_with_a_random_default(kind: str) -> Non
 def test_arguments_with_constant_defaults_are_not_checked() -> None:
     job = job_class("struct", {"tags": list[str]}, tags=list)
 
-    assert not FieldCheck(job, is_snapshot=False).is_needed
+    assert not FieldCheck(job, Mode.CALL).is_needed

@@ -14,7 +14,8 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.attribute_types import check_restorable
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import encode
-from liferaft.serialization.converters import UnsupportedType
+from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import ValueCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
@@ -141,7 +142,7 @@ def test_a_timer_of_a_replicated_class_keeps_its_meaning() -> None:
 def test_the_enums_of_a_model_keep_their_meaning_in_mail() -> None:
     old, new = release(), changed()
     writer, reader = (
-        ValueCodec(tuple.__class_getitem__((each.Invoice, each.Raw)), is_stored=True)
+        ValueCodec(tuple.__class_getitem__((each.Invoice, each.Raw)), mode=Mode.STORED_CALL)
         for each in (old, new)
     )
     paid = old.Status.PAID
@@ -158,7 +159,7 @@ def test_a_container_that_pydantic_would_store_by_value_is_refused(item: str) ->
     field: Any = pydantic.Secret[getattr(release(), item)]  # type: ignore[misc] # a dynamic type
 
     with pytest.raises(UnsupportedType, match="cannot be stored by name"):
-        ValueCodec(pydantic.create_model("Queue", items=field), is_stored=True)
+        ValueCodec(pydantic.create_model("Queue", items=field), mode=Mode.STORED_CALL)
 
 
 def test_a_class_with_such_a_container_is_refused_at_once() -> None:
@@ -185,8 +186,8 @@ def flag(members: dict[str, int]) -> Any:
 
 
 def loaded_as(cls: Any, value: Any) -> Any:
-    data = encode(ValueCodec(type(value), is_stored=True).pack(value))
-    return ValueCodec(cls, is_stored=True).decode(data)
+    data = encode(ValueCodec(type(value), mode=Mode.STORED_CALL).pack(value))
+    return ValueCodec(cls, mode=Mode.STORED_CALL).decode(data)
 
 
 @pytest.mark.parametrize(
@@ -217,21 +218,21 @@ def test_a_flag_that_could_not_be_read_is_not_written(members: dict[str, int]) -
     cls = flag(members)
 
     with pytest.raises(ValueError, match="cannot be stored"):
-        ValueCodec(cls, is_stored=True).pack(cls(2))
+        ValueCodec(cls, mode=Mode.STORED_CALL).pack(cls(2))
 
 
 def test_a_value_without_a_name_is_refused() -> None:
     code = release()
-    flags = ValueCodec(code.Right, is_stored=True)
+    flags = ValueCodec(code.Right, mode=Mode.STORED_CALL)
     for bits in (0, 5):
         # Python 3.11.2 makes a new object each time for a flag with unnamed bits.
         decoded = flags.decode(encode(flags.pack(code.Right(bits))))
         assert (code.Right, bits) == (type(decoded), decoded.value)
     with pytest.raises(ValueError, match="now uses the unnamed bits 4"):
-        ValueCodec(changed().Right, is_stored=True).decode(encode(flags.pack(code.Right(5))))
+        ValueCodec(changed().Right, mode=Mode.STORED_CALL).decode(encode(flags.pack(code.Right(5))))
     for value in arguments(code):
         with pytest.raises(ValueError, match="`Any` cannot restore"):
-            ValueCodec(list[Any], is_stored=True).pack([value])
+            ValueCodec(list[Any], mode=Mode.STORED_CALL).pack([value])
 
 
 @simulated

@@ -18,7 +18,8 @@ from pydantic import AfterValidator, BeforeValidator, Field
 import liferaft
 from liferaft.replicated.state.encoding import _decode
 from liferaft.rpc.wire.codec import encode
-from liferaft.serialization.converters import UnsupportedType
+from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.modes import Mode
 from liferaft.serialization.stored.field_check import FieldCheck, field_defaults
 from liferaft.serialization.values import JsonCodec, PublicTypes, ValueCodec
 
@@ -57,8 +58,10 @@ def model(field: Any, **config: Any) -> Any:
 
 
 def loaded_as(cls: Any, value: Any, *, is_mail: bool = False) -> Any:
-    data = encode(ValueCodec(type(value), has_limits=is_mail, is_stored=True).pack(value))
-    return ValueCodec(cls, has_limits=is_mail, is_stored=True).decode(data)
+    data = encode(
+        ValueCodec(type(value), mode=Mode.STORED_CALL if is_mail else Mode.STATE).pack(value)
+    )
+    return ValueCodec(cls, mode=Mode.STORED_CALL if is_mail else Mode.STATE).decode(data)
 
 
 @in_states_and_mail
@@ -128,7 +131,7 @@ def test_a_client_with_only_the_public_types_means_the_same_member(cls: Any) -> 
 
 def test_a_literal_refuses_choices_of_one_name() -> None:
     with pytest.raises(UnsupportedType, match="would be stored as 'A'"):
-        ValueCodec(model(Literal[Level.A, "A"]), is_stored=True)
+        ValueCodec(model(Literal[Level.A, "A"]), mode=Mode.STORED_CALL)
 
 
 @pytest.mark.parametrize("choice", [Kind.CAT, "all"])
@@ -214,7 +217,7 @@ def test_a_validator_may_not_give_each_node_another_default() -> None:
 
 def new_field_on_a_replica(hint: Any, default: Any) -> Any:
     cls = model((hint, default), validate_default=True)
-    codec = ValueCodec(GenericAlias(tuple, (cls, dict[int, int])), has_limits=False, is_stored=True)
+    codec = ValueCodec(GenericAlias(tuple, (cls, dict[int, int])), mode=Mode.STATE)
     loaded: Any = _decode(codec, encode(({}, {})), "Shop.order", ())
     return loaded.x
 
@@ -239,8 +242,8 @@ def test_a_replica_converts_a_default_to_its_type() -> None:
 
 def test_a_field_with_the_validated_default_of_an_enum_may_be_dropped() -> None:
     cls = model((Side, Side.A), use_enum_values=True, validate_default=True)
-    pack = ValueCodec(cls, has_limits=False, is_stored=True).pack
-    check = FieldCheck(pydantic.create_model("Model"), is_snapshot=True).check
+    pack = ValueCodec(cls, mode=Mode.STATE).pack
+    check = FieldCheck(pydantic.create_model("Model"), Mode.STATE).check
 
     check(encode(pack(cls())), field_defaults(cls))
     with pytest.raises(msgspec.ValidationError, match="has data"):

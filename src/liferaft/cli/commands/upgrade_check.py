@@ -19,7 +19,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -41,8 +41,8 @@ from liferaft.replicated.snapshot import check_sections, read_machine_head
 from liferaft.replicated.versions.gate import change_in
 from liferaft.rpc.schema.compatibility import adapters_for
 from liferaft.rpc.schema.description import Description
-from liferaft.serialization.converters import Compiler
-from liferaft.serialization.records import Layout
+from liferaft.serialization.modes import Mode
+from liferaft.serialization.values import records_in
 from liferaft.storage.blobs.store import BLOBS_DIRECTORY
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.inspection import inspect, inspect_running, read_entries
@@ -235,14 +235,9 @@ def _new_fields(hint: object, old_records: Mapping[str, set[str]]) -> list[str]:
 def _record_fields(hints: Iterable[object]) -> dict[str, set[str]]:
     """Return the field names of all record classes in these types, by class name."""
     found: dict[str, set[str]] = {}
-
-    def note(struct: Any, layout: Layout) -> Any:
-        found.setdefault(struct.__name__, set()).update(field.name for field in layout.fields)
-        return struct
-
-    compiler = Compiler(is_exact=True, adapt=note)
     for hint in hints:
-        compiler.compile(hint)
+        for record in records_in(hint, Mode.CALL):
+            found.setdefault(record.name, set()).update(each.name for each in record.layout.fields)
     return found
 
 

@@ -20,7 +20,7 @@ from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Configuration, Entry, EntryKind
 from liferaft.replicated.command import CommandKind, Envelope, command_name, unpack
 from liferaft.rpc.wire.frames import Call
-from liferaft.serialization.converters import TYPE_EXTENSION, ZONED_TIME_EXTENSION
+from liferaft.serialization.messagepack import TYPE_EXTENSION, ZONED_TIME_EXTENSION
 
 _ARGUMENT_LENGTH_MAX: Final = 120
 """Enough for the key, the method and short arguments of an actor's call."""
