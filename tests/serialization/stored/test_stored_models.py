@@ -7,7 +7,6 @@ import pathlib
 import time
 import uuid
 from collections import deque
-from types import GenericAlias
 from typing import Annotated, Any, Literal, Self
 
 import msgspec
@@ -21,6 +20,8 @@ from liferaft.rpc.wire.codec import encode
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.stored.field_check import FieldCheck, field_defaults
+from liferaft.serialization.stored.rules import REPLICATED
+from liferaft.serialization.stored.state_codec import StateCodec
 from liferaft.serialization.values import JsonCodec, PublicTypes, ValueCodec
 
 PAST = dt.date(2020, 1, 1)
@@ -58,10 +59,9 @@ def model(field: Any, **config: Any) -> Any:
 
 
 def loaded_as(cls: Any, value: Any, *, is_mail: bool = False) -> Any:
-    data = encode(
-        ValueCodec(type(value), mode=Mode.STORED_CALL if is_mail else Mode.STATE).pack(value)
-    )
-    return ValueCodec(cls, mode=Mode.STORED_CALL if is_mail else Mode.STATE).decode(data)
+    mode = Mode.STORED_CALL if is_mail else Mode.STATE
+    data = encode(ValueCodec(type(value), mode=mode).pack(value))
+    return ValueCodec(cls, mode=mode).decode(data)
 
 
 @in_states_and_mail
@@ -217,7 +217,7 @@ def test_a_validator_may_not_give_each_node_another_default() -> None:
 
 def new_field_on_a_replica(hint: Any, default: Any) -> Any:
     cls = model((hint, default), validate_default=True)
-    codec = ValueCodec(GenericAlias(tuple, (cls, dict[int, int])), mode=Mode.STATE)
+    codec = StateCodec(cls, REPLICATED)
     loaded: Any = _decode(codec, encode(({}, {})), "Shop.order", ())
     return loaded.x
 
