@@ -1,8 +1,24 @@
-"""The encoded forms of `Counter`, `OrderedDict`, `deque` and `defaultdict`.
+"""The encoded forms of the standard containers: `Counter`, `OrderedDict`, `deque`, `defaultdict`.
 
 Each is encoded as a plain list or dict, unless it has a *setting*: a `maxlen` or a factory. Then a
 deque is `{"items": list, "maxlen": n}`, and a defaultdict is `[dict, name of the factory]`. The two
 forms of a container have different MessagePack types, so a decoder can tell them apart.
+
+Checklist for a new container:
+
+1. Add it to `_CLASSES`, or to `DICT_KINDS` if it derives from `dict`. Extend the functions below,
+   and the wire type in `StandardContainerConverter`.
+2. Stored state. These places have lists of classes of their own:
+   - `_check_for` and `_Restorer` in `stored/encoding_check.py` must visit its items.
+   - `_CONSTANT_FACTORIES` in `stored/field_check.py` allows it as a default factory.
+   - `_measure` in `replicated/state/splitting.py` must count its items. `_is_divisible`, `_maker`
+     and `join` there let a snapshot store a large one in pieces.
+   - `_is_mutable` in `replicated/state/attribute_types.py` refuses it in a class body.
+   - `_COLLECTIONS` in `replicated/state/blob_type.py` and in
+     `replicated/versions/shared_variables.py` lists the classes whose items they search.
+   - `_columns_of` in `actors/state/untyped.py` advises an annotation for it.
+3. Descriptions. `_ITEMS` and `_DICTS` in `rpc/schema/generation.py` find it by its name. If it has
+   a setting, `rpc/schema/compatibility.py` must convert its items between two versions.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque

@@ -640,7 +640,7 @@ def test_a_first_default_ends_with_its_field_or_with_the_pages() -> None:
     assert 0 == releases.add(("rank", int, 0))[5].rank
 
     releases.add(("rank", int, 0), size=1, drop=9)
-    assert {} == history_heads(releases.state)["lines"].first_defaults
+    assert {} == history_heads(releases.state)["lines"].original_defaults
 
 
 def test_a_page_with_too_few_items_is_unfit() -> None:

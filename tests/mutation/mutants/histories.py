@@ -97,12 +97,12 @@ MUTANTS = (
     ),
     Mutant(
         "history_rule_6_forget_the_first_defaults",
-        Edit("Histories._dump_one", "old.first_defaults", "{}"),
+        Edit("Histories._dump_one", "old.original_defaults", "{}"),
         test="test_a_page_without_a_field_needs_its_first_default",
     ),
     Mutant(
         "history_rule_6_keep_the_defaults_of_removed_fields",
-        Edit("HistoryType.first_defaults", "self._by_path", "{**old, **self._by_path}"),
+        Edit("HistoryType.original_defaults", "self._by_path", "{**old, **self._by_path}"),
         test="test_a_first_default_ends_with_its_field_or_with_the_pages",
     ),
 )
