@@ -117,6 +117,12 @@ def as_collection(hint: Any) -> Any:
     return hint
 
 
+def is_fixed_tuple(hint: Any) -> bool:
+    """Return whether an annotation is a tuple with a type for each position."""
+    is_tuple = typing.get_origin(hint) is tuple and hasattr(hint, "__args__")
+    return is_tuple and Ellipsis not in typing.get_args(hint)
+
+
 def with_none(hint: Any) -> Any:
     """Return an annotation that also allows None; `hint` itself if it already does."""
     origin = typing.get_origin(hint)

@@ -41,7 +41,6 @@ from liferaft.replicated.snapshot import check_sections, read_machine_head
 from liferaft.replicated.versions.gate import change_in
 from liferaft.rpc.schema.compatibility import adapters_for
 from liferaft.rpc.schema.description import Description
-from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import records_in
 from liferaft.storage.blobs.store import BLOBS_DIRECTORY
 from liferaft.storage.disk import SystemDisk
@@ -236,7 +235,7 @@ def _record_fields(hints: Iterable[object]) -> dict[str, set[str]]:
     """Return the field names of all record classes in these types, by class name."""
     found: dict[str, set[str]] = {}
     for hint in hints:
-        for record in records_in(hint, Mode.CALL):
+        for record in records_in(hint):
             found.setdefault(record.name, set()).update(each.name for each in record.layout.fields)
     return found
 
