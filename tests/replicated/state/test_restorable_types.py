@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, NewType, TypeVar
 
 import msgspec
+import numpy.typing as npt
 import pytest
 
 from liferaft.errors import ConfigurationError
@@ -40,12 +41,14 @@ class Unsure(msgspec.Struct):
         (dict[str, Any], "Any does not define"),
         (list[Loose], "Any does not define"),
         (threading.Thread, "does not know Thread"),
-        (dict[str, Unsure], "does not know Thread"),
+        (dict[str, Unsure], "Unsure.lock: liferaft does not know Thread"),
         (collections.deque[Any], "Any does not define"),
         (collections.defaultdict[str, int], "reading a defaultdict can add a key"),
         (memoryview, "use bytes"),
         (list[msgspec.Raw], "use bytes"),
-        (Tree | Loose, "more than one"),
+        (Tree | Loose, "Any does not define"),
+        (list[int] | list[str], "several are named `list`"),
+        (npt.NDArray[Any], "does not know ndarray"),
     ],
 )
 def test_a_type_that_loses_information_is_refused_with_the_reason(

@@ -1,0 +1,59 @@
+"""Refuses the types that a call may have, but a state may not.
+
+The check reads the converters, and not the annotation, because the converters decide what is
+stored. It runs before the first value is stored.
+"""
+
+from collections import defaultdict
+from typing import Final
+
+import msgspec
+
+from liferaft.serialization.advice import DEFAULTDICT_ADVICE, ITEMS_ADVICE
+from liferaft.serialization.converters.arrays import ArrayConverter
+from liferaft.serialization.converters.base import Converter, reachable
+from liferaft.serialization.converters.collections import StandardContainerConverter
+from liferaft.serialization.converters.custom import CustomConverter
+from liferaft.serialization.converters.scalars import ScalarConverter
+from liferaft.serialization.converters.unions import UnionConverter
+from liferaft.serialization.converters.untyped import AnyConverter
+from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.records.pydantic_models import is_model
+from liferaft.serialization.stored.rules import StateRules
+
+_VIEWS_OF_BYTES: Final = (msgspec.Raw, msgspec.msgpack.Ext, memoryview)
+
+
+def check_type(root: Converter, rules: StateRules) -> None:
+    """Raise `UnsupportedType` if a state must not have the type of this converter."""
+    containers = [
+        each for each in reachable([root]) if isinstance(each, StandardContainerConverter)
+    ]
+    if not rules.allows_defaultdict and any(each.cls is defaultdict for each in containers):
+        raise UnsupportedType(DEFAULTDICT_ADVICE)
+    found = [root, *containers]
+    for converter in found:
+        # A codec may return any value, and a model may have fields that only pydantic knows.
+        if isinstance(converter, CustomConverter) or is_model(converter.hint):
+            continue
+        _check_one(converter, rules)
+        found += [child for child in converter.children if child not in found]
+
+
+def _check_one(converter: Converter, rules: StateRules) -> None:
+    if isinstance(converter, AnyConverter) and not rules.allows_any:
+        raise UnsupportedType(
+            f"a missing type or Any does not define what to restore: {ITEMS_ADVICE}"
+        )
+    if isinstance(converter, ScalarConverter) and converter.cls in _VIEWS_OF_BYTES:
+        raise UnsupportedType("use bytes instead")
+    if isinstance(converter, ArrayConverter):
+        # A decoded array is a read-only view of the stored bytes.
+        raise UnsupportedType("an array needs a codec", unknown_class=converter.erased_type)
+    if isinstance(converter, UnionConverter) and converter.repeated_name is not None:
+        # A further member could take the number of another, and with it the stored values.
+        raise UnsupportedType(
+            "a stored union tells its members apart by their names, and several are named"
+            f" `{converter.repeated_name}`: use one attribute for each, or put the union inside, as"
+            " in `list[int | str]`"
+        )
