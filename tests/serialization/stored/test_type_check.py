@@ -35,7 +35,7 @@ class Broken(pydantic.BaseModel):
     details: Any = None
 
 
-EVENTS = [Lent("saw"), Returned("saw")]
+EVENTS: list[Lent | Returned] = [Lent("saw"), Returned("saw")]
 
 
 def reloaded(value: object, written_as: Any, read_as: Any, rules: StateRules) -> Any:
