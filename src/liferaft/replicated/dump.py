@@ -150,8 +150,9 @@ def _timer(timer: StoredTimer) -> dict[str, Any]:
 def _decoded(pieces: list[Piece], blobs: Manifest) -> Any:
     try:
         value, *others = (_plain(msgspec.msgpack.decode(each.body), blobs) for each in pieces)
-    except (msgspec.DecodeError, TypeError):
-        # Only the class can decode a dict whose keys are records. Keep it as MessagePack.
+    except (msgspec.DecodeError, TypeError, UnicodeDecodeError):
+        # Only the class can decode a dict whose keys are records. Keep it as MessagePack. From
+        # version 0.23 on, msgspec raises the same error for a string that is not UTF-8.
         return {"msgpack": [base64.b64encode(each.body).decode() for each in pieces]}
     for piece, more in zip(pieces[1:], others, strict=True):
         assert piece.depth is not None, "only the first piece of a name has no depth"

@@ -173,13 +173,24 @@ def test_the_declared_length_of_a_record_takes_no_memory(tmp_path: Path) -> None
 
 @pytest.mark.parametrize(
     "pieces",
-    [[b"\x91" * 100_000 + b"\0"], [b"\xdd\xff\xff\xff\xff"], [b"\x90", b"\0"], [b"\xa1\xff"]],
-    ids=["nested", "declared count", "pieces of different types", "no UTF-8"],
+    [[b"\x91" * 100_000 + b"\0"], [b"\xdd\xff\xff\xff\xff"], [b"\x90", b"\0"]],
+    ids=["nested", "declared count", "pieces of different types"],
 )
 def test_dump_reports_a_malformed_value_as_damage(tmp_path: Path, pieces: list[bytes]) -> None:
     file = forge(tmp_path / "b", state_with(*pieces))
 
     assert ExitStatus.DAMAGED == main.run(["snapshot", "dump", file])
+
+
+def test_dump_shows_the_bytes_of_an_invalid_string(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = forge(tmp_path / "b", state_with(b"\xa1\xff"))
+
+    assert ExitStatus.OK == main.run(["snapshot", "dump", file])
+    assert {"data": {"msgpack": ["of8="]}} == json.loads(capsys.readouterr().out)["objects"][
+        "Holder"
+    ]
 
 
 def test_dump_shows_a_job_as_json(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
