@@ -6,19 +6,22 @@ forms of a container have different MessagePack types, so a decoder can tell the
 
 Checklist for a new container:
 
-1. Add it to `_CLASSES`, or to `DICT_KINDS` if it derives from `dict`. Extend the functions below,
-   and the wire type in `StandardContainerConverter`.
-2. Stored state. These places have lists of classes of their own:
+1. Add it to `_CLASSES`, and extend the functions below. A subclass of `dict` belongs in
+   `DICT_KINDS` instead, with which the annotation `dict` also accepts it.
+2. Give it an `erased_type` and a wire type in `StandardContainerConverter`.
+3. Stored state. The following places name the containers again. They treat only a subclass of
+   `dict` as a mapping, and would visit just the keys of another mapping, such as a `ChainMap`.
    - `_check_for` and `_Restorer` in `stored/encoding_check.py` must visit its items.
    - `_CONSTANT_FACTORIES` in `stored/field_check.py` allows it as a default factory.
-   - `_measure` in `replicated/state/splitting.py` must count its items. `_is_divisible`, `_maker`
-     and `join` there let a snapshot store a large one in pieces.
+   - `_measure` in `replicated/state/splitting.py` must count its items. The other functions
+     there let a snapshot store a large one in pieces, if `_is_divisible` allows it.
    - `_is_mutable` in `replicated/state/attribute_types.py` refuses it in a class body.
    - `_COLLECTIONS` in `replicated/state/blob_type.py` and in
      `replicated/versions/shared_variables.py` lists the classes whose items they search.
    - `_columns_of` in `actors/state/untyped.py` advises an annotation for it.
-3. Descriptions. `_ITEMS` and `_DICTS` in `rpc/schema/generation.py` find it by its name. If it has
+4. Descriptions. `_ITEMS` and `_DICTS` in `rpc/schema/generation.py` find it by its name. If it has
    a setting, `rpc/schema/compatibility.py` must convert its items between two versions.
+5. Search for `deque` and `OrderedDict` in `src`. The remaining places only display values.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque

@@ -1,7 +1,7 @@
 """`History`: a sequence that only grows at its end.
 
 Its newest items, the *tail*, are in memory. In an actor, the older ones are in pages
-(`actors.histories`). Everywhere else, the tail has all items.
+(`actors.state.histories`). Everywhere else, the tail has all items.
 """
 
 import operator
