@@ -3,11 +3,12 @@
 import enum
 from dataclasses import dataclass, make_dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 import pydantic
 import pytest
+import typing_extensions
 
 import liferaft
 from liferaft.serialization.errors import UnsupportedType
@@ -82,6 +83,29 @@ def test_a_model_checks_its_own_limits_after_its_validators() -> None:
             return [abs(each) for each in stars]
 
     assert [5] == JsonCodec(Rating).decode('{"stars": [-5]}').stars
+
+
+def test_a_model_checks_the_limits_of_a_typed_dict_after_its_conversions() -> None:
+    class Place(typing_extensions.TypedDict):
+        country: Annotated[str, pydantic.Field(max_length=2)]
+
+    class Parcel(pydantic.BaseModel, str_strip_whitespace=True):
+        to: Place
+
+    codec = JsonCodec(tuple[Place, Parcel])
+
+    assert "DE" == codec.decode('[{"country": "DE"}, {"to": {"country": " DE "}}]')[1].to["country"]
+    with pytest.raises(msgspec.ValidationError, match="length <= 2"):
+        codec.decode('[{"country": " DE "}, {"to": {"country": "DE"}}]')
+
+
+@in_both_orders
+def test_two_models_may_differ_in_whether_they_hold_the_values_of_enums(step: int) -> None:
+    plain = pydantic.create_model("Plain", shirt=(Shirt, ...))
+    codec = ValueCodec(row(*(Shelf, plain)[::step]), mode=Mode.STATE)
+    value = tuple(cls.model_validate({"shirt": {"size": "s"}}) for cls in (Shelf, plain)[::step])
+
+    assert value == codec.decode(encode(codec.pack(value)))
 
 
 @in_both_orders

@@ -16,7 +16,7 @@ COMPILER = (
     ),
     Mutant(
         "skip_the_limits_of_a_record_in_a_model",
-        Edit("Compiler.compile_field", "not is_model(owner)", "model is None"),
+        Edit("Compiler.compile_field", "is_validated_in_a_model(owner)", "True"),
         test=(
             "test_the_receiver_checks_the_limit_of_a_record_inside_and_outside_of_a_model",
             ROUND_TRIP,
@@ -24,8 +24,11 @@ COMPILER = (
     ),
     Mutant(
         "check_the_limits_of_a_model_before_its_validators",
-        Edit("Compiler.compile_field", "not is_model(owner)", "True"),
-        test="test_a_model_checks_its_own_limits_after_its_validators",
+        Edit("Compiler.compile_field", "is_validated_in_a_model(owner)", "False"),
+        test=(
+            "test_a_model_checks_its_own_limits_after_its_validators",
+            "test_a_model_checks_the_limits_of_a_typed_dict_after_its_conversions",
+        ),
     ),
     Mutant(
         "check_a_limit_before_its_validator",
@@ -125,7 +128,7 @@ STORED_STATE = (
     ),
     Mutant(
         "store_numbered_tags",
-        Edit("type_check:_check_one", "converter.repeated_name is not None", "False"),
+        Edit("type_check:_check_names", "not isinstance(member, ScalarConverter)", "False"),
         test="test_two_classes_of_one_name_are_refused",
     ),
     Mutant(

@@ -3,13 +3,14 @@
 from collections import deque
 from dataclasses import dataclass, make_dataclass
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NewType
 
 import pydantic
 import pytest
 
 import liferaft
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
@@ -35,6 +36,7 @@ class Broken(pydantic.BaseModel):
     details: Any = None
 
 
+UserId = NewType("UserId", str)
 EVENTS: list[Lent | Returned] = [Lent("saw"), Returned("saw")]
 
 
@@ -52,6 +54,7 @@ def reloaded(value: object, written_as: Any, read_as: Any, rules: StateRules) ->
         (dict[Lent | Returned, int], dict.fromkeys(EVENTS, 1)),
         (deque[Lent | Broken | None], deque([Broken(tool="saw"), None, Lent()])),
         (list[str | Path], ["a", Path("a")]),
+        (list[UserId | str], ["a"]),
         (list[list[float] | tuple[int]], [[1, 0.5], (1,)]),
     ],
 )
@@ -91,6 +94,22 @@ def test_the_fields_of_each_member_are_checked() -> None:
 
     with pytest.raises(UnsupportedType, match="Any does not define"):
         StateCodec(Lent | loose, REPLICATED)
+
+
+def test_the_advice_for_a_removed_union_is_to_keep_it() -> None:
+    with pytest.raises(ValueError, match="keep that union"):
+        reloaded(EVENTS, list[Lent | Returned], list[Lent], REPLICATED)
+
+
+def test_the_items_of_a_container_in_a_model_are_checked() -> None:
+    with pytest.raises(UnsupportedType, match="Any does not define"):
+        StateCodec(pydantic.create_model("Log", lines=(deque[Any], ...)), REPLICATED)
+
+
+def test_a_codec_needs_no_annotation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(CODECS, Lent, CustomCodec(Lent, lambda each: each.tool, Lent))
+
+    assert Lent("saw") == reloaded(Lent("saw"), Lent, Lent, REPLICATED)
 
 
 class Shed:

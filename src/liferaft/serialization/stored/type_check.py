@@ -31,7 +31,7 @@ def check_type(root: Converter, rules: StateRules) -> None:
     ]
     if not rules.allows_defaultdict and any(each.cls is defaultdict for each in containers):
         raise UnsupportedType(DEFAULTDICT_ADVICE)
-    found = [root, *containers]
+    found = [root, *containers]  # The items of a container are also checked inside a model.
     for converter in found:
         # A codec may return any value, and a model may have fields that only pydantic knows.
         if isinstance(converter, CustomConverter) or is_model(converter.hint):
@@ -50,10 +50,17 @@ def _check_one(converter: Converter, rules: StateRules) -> None:
     if isinstance(converter, ArrayConverter):
         # A decoded array is a read-only view of the stored bytes.
         raise UnsupportedType("an array needs a codec", unknown_class=converter.erased_type)
-    if isinstance(converter, UnionConverter) and converter.repeated_name is not None:
-        # A further member could take the number of another, and with it the stored values.
-        raise UnsupportedType(
-            "a stored union tells its members apart by their names, and several are named"
-            f" `{converter.repeated_name}`: use one attribute for each, or put the union inside, as"
-            " in `list[int | str]`"
-        )
+    if isinstance(converter, UnionConverter):
+        _check_names(converter)
+
+
+def _check_names(union: UnionConverter) -> None:
+    """Refuse numbered tags: a further member could take the number of another, and its values."""
+    for member in union.namesakes:
+        # Scalars of one name, such as two `NewType`s of `str`, decode to the same values.
+        if not isinstance(member, ScalarConverter):
+            raise UnsupportedType(
+                "a stored union tells its members apart by their names, and several are named"
+                f" `{member.name}`: use one attribute for each, or put the union inside, as in"
+                " `list[int | str]`"
+            )
