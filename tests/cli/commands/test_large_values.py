@@ -15,6 +15,7 @@ import liferaft
 from liferaft.cli.commands import upgrade_check
 from liferaft.cli.main import run
 from liferaft.errors import DamagedSnapshot
+from liferaft.node.local_cluster import free_addresses
 from liferaft.replicated.blob import Blob, load_blob, store_blob
 from liferaft.storage.blobs.store import open_blobs
 from liferaft.storage.blobs.values import id_of
@@ -22,7 +23,6 @@ from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots import backup_file
 from liferaft.storage.snapshots.file import read_state, write_snapshot
 from liferaft.storage.snapshots.store import valid_snapshots
-from liferaft.testing.processes import free_addresses
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

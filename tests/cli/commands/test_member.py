@@ -11,7 +11,7 @@ import pytest
 import liferaft
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.testing.processes import free_addresses
+from liferaft.node.local_cluster import free_addresses
 from tests.cli.harness import DEADLINE, Cluster, leader_of, run
 from tests.docs.pages import wait_until
 

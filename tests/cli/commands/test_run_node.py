@@ -14,8 +14,8 @@ import pytest
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
+from liferaft.node.local_cluster import free_addresses
 from liferaft.node.runner import check_directory
-from liferaft.testing.processes import free_addresses
 from tests.running import output_of, running, without_wait_notices
 
 pytestmark = pytest.mark.processes

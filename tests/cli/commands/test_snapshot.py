@@ -11,10 +11,10 @@ import pytest
 
 import liferaft
 from liferaft.cli.exits import ExitStatus
+from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes import Compacted, LockLost, Store
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.todo import Todo
-from liferaft.testing.processes import free_addresses
 from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of, run, running_node
 
 pytestmark = pytest.mark.processes

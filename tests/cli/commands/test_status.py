@@ -14,7 +14,7 @@ from liferaft.cli import main
 from liferaft.cli.commands.status import describe
 from liferaft.cluster.status.report import VersionStatus
 from liferaft.errors import ConfigurationError
-from liferaft.testing.processes import free_addresses
+from liferaft.node.local_cluster import free_addresses
 from liferaft.testing.simulated import SimulatedCluster
 from tests.admin.reports import cluster_status, leader
 from tests.docs.pages import wait_until

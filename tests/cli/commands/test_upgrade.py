@@ -9,7 +9,7 @@ import pytest
 
 import liferaft
 from liferaft.cli.main import run
-from liferaft.testing.processes import free_addresses
+from liferaft.node.local_cluster import free_addresses
 from tests.docs.pages import wait_until
 from tests.replicated.tills import Second, Till
 from tests.running import output_of, running

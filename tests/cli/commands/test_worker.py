@@ -16,8 +16,8 @@ import pytest
 import liferaft
 from liferaft.actors.client.stubs import ActorState
 from liferaft.actors.store import ActorStore
+from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes import Store
-from liferaft.testing.processes import free_addresses
 from tests.cli import workshop
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of

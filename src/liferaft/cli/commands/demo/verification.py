@@ -19,9 +19,9 @@ import msgspec
 
 from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import LiferaftError
+from liferaft.node.local_cluster import POLL_INTERVAL, LocalCluster
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import Item
-from liferaft.testing.processes import POLL_INTERVAL, LocalCluster
 
 PROBLEMS_MAX = 20
 """Maximum number of reported problems."""
