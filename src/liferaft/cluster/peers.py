@@ -103,6 +103,7 @@ class PeerConnections:
         self._connections: dict[NodeId, ClientConnection] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_started = False
+        # `Peers.start` sets this hook later: it posts to the driver, which needs the connections.
         self.on_refused: Callable[[NodeId], None] = lambda _: None
         """Called each time that the address of a node refuses the connection."""
         self.reach(addresses)

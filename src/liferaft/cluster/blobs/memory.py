@@ -66,6 +66,8 @@ class BlobMemory:
         self.is_used: Final = asyncio.Event()
         """Set when the node gets its first blob. The scrub, the repair and the extra snapshots wait
         for this event, so that they cost nothing on a node without blobs."""
+        # The three hooks are set later. The recovery needs this object before the driver exists,
+        # and the parts that set them need the driver.
         self.request: Callable[[BlobId], None] = lambda _: None
         """Asks the `BlobKeeper` to read a blob in the background. The keeper then calls
         `loaded`."""

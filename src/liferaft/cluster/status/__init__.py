@@ -4,7 +4,7 @@ Programs read the `kind` and the `facts` of a problem or an event. Its sentences
 are made from these by the tables in `problems` and `events`.
 
 `ClusterNode.status` builds a `report.NodeStatus`. Parts that only a real process has, such as
-`recorder` and `links`, add their fields through `ClusterNode.status_parts`. `admin.health` judges
+`recorder` and `links`, add their fields through `ClusterNode.status_hooks`. `admin.health` judges
 a cluster from the statuses of its nodes.
 
 - `report`: `NodeStatus` and its parts, and the interface through which clients ask for it

@@ -121,6 +121,8 @@ class SnapshotStore:
         self._read_at: dict[str, float] = {}
         # The highest entry that a damaged snapshot covered.
         self._damaged = EMPTY
+        # The two hooks are set later. The recovery needs the store before the driver exists, and
+        # the parts that set them need the driver.
         self.on_damaged: Callable[[], object] = lambda: None
         self.on_expired: Callable[[], object] = lambda: None
 

@@ -225,9 +225,8 @@ class UserWorkload:
 
     def check_now(self, world: World) -> None:
         """Check every invariant on every running replica."""
-        for node_id, node in world.nodes.items():
-            if node.is_running:
-                self._check(node_id, world.instances[node_id][self._target.__name__])
+        for node_id in world.nodes:
+            self._check(node_id, world.instances[node_id][self._target.__name__])
 
     async def check_end(self, judge: WorkloadClient, world: World) -> None:
         """Repeat a step until the cluster answers it, then check every invariant again."""
