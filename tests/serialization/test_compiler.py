@@ -3,7 +3,7 @@
 import enum
 from dataclasses import dataclass, make_dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 import pydantic
@@ -85,18 +85,15 @@ def test_a_model_checks_its_own_limits_after_its_validators() -> None:
     assert [5] == JsonCodec(Rating).decode('{"stars": [-5]}').stars
 
 
-def test_a_model_checks_the_limits_of_a_typed_dict_after_its_conversions() -> None:
-    class Place(typing_extensions.TypedDict):
-        country: Annotated[str, pydantic.Field(max_length=2)]
+def test_a_limit_holds_in_a_typed_dict_that_a_dataclass_hides_from_its_model() -> None:
+    class Line(typing_extensions.TypedDict):
+        count: pydantic.PositiveInt
 
-    class Parcel(pydantic.BaseModel, str_strip_whitespace=True):
-        to: Place
+    basket = make_dataclass("Basket", [("line", Line)])
+    codec = JsonCodec(pydantic.create_model("Sale", basket=(basket, ...)))
 
-    codec = JsonCodec(tuple[Place, Parcel])
-
-    assert "DE" == codec.decode('[{"country": "DE"}, {"to": {"country": " DE "}}]')[1].to["country"]
-    with pytest.raises(msgspec.ValidationError, match="length <= 2"):
-        codec.decode('[{"country": " DE "}, {"to": {"country": "DE"}}]')
+    with pytest.raises(msgspec.ValidationError, match=">= 1"):
+        codec.decode('{"basket": {"line": {"count": -5}}}')
 
 
 @in_both_orders

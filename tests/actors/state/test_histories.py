@@ -549,19 +549,6 @@ async def test_a_class_that_cannot_read_the_pages_can_only_drop_them(
     await do(lambda _: liferaft.delete_actor(), "c")
 
 
-@simulated
-async def test_a_type_without_a_shape_is_checked_at_each_command(cluster: SimulatedCluster) -> None:
-    # Only a state can have the type of `size`, so no description of it exists.
-    size = ("size", pydantic.PositiveInt | tuple[int, int])
-    old, new = (make_dataclass("Picture", [size, (name, str)]) for name in ("title", "caption"))
-
-    worker = cluster.worker([release(old)])
-    await do(lambda room: room.lines.append(old(1, "x" * 20_000)))
-    await replace_worker(cluster, worker, release(new))
-    with pytest.raises(InvalidState, match="items 5 to 5"):
-        await do(lambda room: room.lines.append(new(1, "x")))
-
-
 def make_model(name: str, fields: list[Any]) -> Any:
     definitions: dict[str, Any] = {key: (*rest, ...)[:2] for key, *rest in fields}
     return pydantic.create_model(name, **definitions)

@@ -16,7 +16,7 @@ COMPILER = (
     ),
     Mutant(
         "skip_the_limits_of_a_record_in_a_model",
-        Edit("Compiler.compile_field", "is_validated_in_a_model(owner)", "True"),
+        Edit("Compiler.compile_field", "not is_model(owner)", "model is None"),
         test=(
             "test_the_receiver_checks_the_limit_of_a_record_inside_and_outside_of_a_model",
             ROUND_TRIP,
@@ -24,11 +24,8 @@ COMPILER = (
     ),
     Mutant(
         "check_the_limits_of_a_model_before_its_validators",
-        Edit("Compiler.compile_field", "is_validated_in_a_model(owner)", "False"),
-        test=(
-            "test_a_model_checks_its_own_limits_after_its_validators",
-            "test_a_model_checks_the_limits_of_a_typed_dict_after_its_conversions",
-        ),
+        Edit("Compiler.compile_field", "not is_model(owner)", "True"),
+        test="test_a_model_checks_its_own_limits_after_its_validators",
     ),
     Mutant(
         "check_a_limit_before_its_validator",
@@ -127,8 +124,13 @@ STORED_STATE = (
         test="test_a_type_that_loses_information_is_refused_with_the_reason",
     ),
     Mutant(
+        "store_a_type_without_a_description",
+        Edit("_type_fault", "PublicTypes().of(hint)", "None"),
+        test="test_a_type_that_loses_information_is_refused_with_the_reason",
+    ),
+    Mutant(
         "store_numbered_tags",
-        Edit("type_check:_check_names", "not isinstance(member, ScalarConverter)", "False"),
+        Edit("type_check:_check_names", "not is_plain_scalar", "False"),
         test="test_two_classes_of_one_name_are_refused",
     ),
     Mutant(

@@ -4,10 +4,11 @@ import collections
 import threading
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, NewType, TypeVar
+from typing import Annotated, Any, Literal, NewType, TypeVar
 
 import msgspec
 import numpy.typing as npt
+import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError
@@ -48,6 +49,8 @@ class Unsure(msgspec.Struct):
         (list[msgspec.Raw], "use bytes"),
         (Tree | Loose, "Any does not define"),
         (list[int] | list[str], "several are named `list`"),
+        (Annotated[int, msgspec.Meta(gt=0)] | Annotated[int, msgspec.Meta(lt=0)], "named `int`"),
+        (pydantic.PositiveInt | tuple[int, int], "a limit cannot be checked"),
         (npt.NDArray[Any], "does not know ndarray"),
     ],
 )

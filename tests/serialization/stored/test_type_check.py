@@ -96,9 +96,12 @@ def test_the_fields_of_each_member_are_checked() -> None:
         StateCodec(Lent | loose, REPLICATED)
 
 
-def test_the_advice_for_a_removed_union_is_to_keep_it() -> None:
+@pytest.mark.parametrize("field", ["tool", "type"])
+def test_the_advice_for_a_removed_union_is_to_keep_it(field: str) -> None:
+    single: Any = make_dataclass("Lent", [(field, str)])
+
     with pytest.raises(ValueError, match="keep that union"):
-        reloaded(EVENTS, list[Lent | Returned], list[Lent], REPLICATED)
+        reloaded(Lent("saw"), Lent | Returned, single, REPLICATED)
 
 
 def test_the_items_of_a_container_in_a_model_are_checked() -> None:

@@ -57,8 +57,10 @@ def _check_one(converter: Converter, rules: StateRules) -> None:
 def _check_names(union: UnionConverter) -> None:
     """Refuse numbered tags: a further member could take the number of another, and its values."""
     for member in union.namesakes:
-        # Scalars of one name, such as two `NewType`s of `str`, decode to the same values.
-        if not isinstance(member, ScalarConverter):
+        # Scalars of one name, such as two `NewType`s of `str`, decode to the same values,
+        # unless they have constraints.
+        is_plain_scalar = isinstance(member, ScalarConverter) and member.hint is member.cls
+        if not is_plain_scalar:
             raise UnsupportedType(
                 "a stored union tells its members apart by their names, and several are named"
                 f" `{member.name}`: use one attribute for each, or put the union inside, as in"
