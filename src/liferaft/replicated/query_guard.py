@@ -7,6 +7,24 @@ as usual. A query only reads, so that thread can also interrupt it.
 
 In a node process, the thread is that of `node.watchdog.guarding`. The simulator calls
 `QueryGuard.check` while it simulates a computation.
+
+The thread interrupts a query with `PyThreadState_SetAsyncExc`, a function of CPython's C API that
+raises an exception in another thread. The simpler ways to limit the time of a query fail:
+
+- `asyncio.timeout` cancels a task only at an `await`. A query is a plain function, and the event
+  loop runs no timer until the query returns.
+- A timer signal, such as SIGALRM, does not reach the query. Python runs signal handlers only on the
+  main thread, and a node has its own thread (`system.interrupts` gives the reason).
+- A worker thread could execute the query while the node continues. But commands would then change
+  the state while the query reads it, and an endless query would still have to be stopped.
+- A trace function (`sys.settrace`) could read the clock at each line. But even an empty one makes a
+  tight loop three to four times slower, and the fast queries would pay for that too.
+
+The price is that Python raises the exception later, in whichever Python code the node's thread
+executes next. If that code were a command, the command would fail on this node only, and the states
+of the nodes would differ. `QueryGuard` therefore keeps the exception inside `QueryGuard.call`.
+Also, a call of a C function, such as `time.sleep`, is not interrupted before it returns. If that
+function holds the GIL, the second thread cannot even notify the clients.
 """
 
 import ctypes
@@ -132,4 +150,10 @@ class QueryGuard:
 
 
 def _raise_pending() -> None:
-    """Do nothing. At the start of each function, Python raises what another thread has set."""
+    """Make Python raise an exception that another thread has set, if there is one.
+
+    Python looks for such an exception only at certain points, such as the start of a function, so
+    an empty function is enough. Resetting `QueryGuard._thread` prevents only further exceptions.
+    One that is set already can outlast the query, for example if the query ends with the error of a
+    C function. Without this call, it could be raised in the cleanup of `QueryGuard.call`.
+    """

@@ -1,8 +1,56 @@
-"""Interrupts: the exceptions that signal handlers raise, such as Ctrl-C and pytest's timeout.
+"""Recognizes the exceptions of signal handlers, and passes them to the code that called liferaft.
 
-Python raises them on the main thread, in the code that happens to run. The class does not identify
-one, because a user's method can raise `SystemExit` too. The traceback does. Only
-`KeyboardInterrupt` always counts as Ctrl-C there. ARCHITECTURE.md has the rule.
+An *interrupt* is an exception that a signal handler raises, and that does not derive from
+`Exception`. Examples are Ctrl-C, `sys.exit` in a handler of SIGTERM, and pytest's timeout. Python
+raises an interrupt on the main thread, in whichever code happens to run there.
+
+The rule is that an interrupt propagates unchanged to the code that called liferaft. An exception
+that a user's method raises, or that a peer's data causes, ends only the call in which it occurs.
+
+Recognizing an interrupt
+------------------------
+
+The simpler ways to follow the rule fail:
+
+- With `except Exception` around a user's method, a method that calls `sys.exit` on the event loop
+  would end the whole server, and not only its call.
+- With `except BaseException` alone, Ctrl-C would become the error of one call, and the program
+  would continue.
+- A list of classes does not separate the two cases. Both a handler and a method can raise
+  `SystemExit`, and a handler can raise any other class, as pytest's timeout does.
+- Comparing the traceback only with the handlers of `signal.getsignal` misses a handler that
+  replaces itself before it raises.
+
+So code that catches `BaseException` on the main thread first calls `raise_if_interrupt` or a
+related function. `signal_of` then searches the traceback for a frame that has the arguments of a
+handler: a signal number and a frame. There are two special cases:
+
+- On the main thread, `KeyboardInterrupt` counts as Ctrl-C, even if a method raises it there.
+  Python's own handler is written in C and leaves no frame. Only the bytecode could distinguish it
+  from a `raise` statement, and bytecode differs between versions of Python. A `KeyboardInterrupt`
+  that comes from a worker thread does not count (`note_thread`).
+- If the handler of a timer signal, such as SIGALRM, calls `sys.exit` while a queued job runs, the
+  job counts as failed, because the job may have set that timer itself (`recipes.helpers.outcome`).
+
+Protecting a change of state
+----------------------------
+
+An interrupt can leave a change of state half done. `try` and `finally` do not prevent that, because
+the interrupt can also arrive inside the `finally` block. So nodes and the protocol of blocking
+stubs run on other threads, where Python runs no signal handlers.
+
+A simulation runs its event loop on the caller's thread. It uses `InterruptibleRunner`, which wraps
+the program's signal handlers, and delays an interrupt until the current callback of the loop has
+returned. Here too, the simpler designs fail:
+
+- Catching the interrupt around `run_until_complete` is too late, because the callback has already
+  been cut short. Also, asyncio passes on only `KeyboardInterrupt` and `SystemExit`. It stores any
+  other interrupt in a task, or logs it, and continues.
+- `loop.add_signal_handler` runs a handler between two callbacks. But it replaces the program's
+  handler, it does not exist on Windows, and it waits for ever if a callback never returns.
+- Any other delay without a limit has that last fault too: Ctrl-C could not end an endless command.
+  So after `DELAY_MAX`, or if the signal arrives again, the interrupt is raised inside the callback.
+  The state may then be inconsistent, and the simulation ends without further checks.
 """
 
 import asyncio

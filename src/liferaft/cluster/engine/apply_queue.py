@@ -122,7 +122,26 @@ class RecursionDepth:
     All commands must have the same free stack depth in every process. Otherwise a command that
     recurses deeply could succeed on one replica and raise `RecursionError` on another. Python's
     limit (`sys.getrecursionlimit()`, 1,000 by default) counts the whole stack, and the event loop's
-    share of it differs between processes, for example between uvloop and asyncio.
+    share of it differs between processes, for example between uvloop and asyncio. So this class
+    measures the depth that is in use, and raises the limit by that amount.
+
+    The simpler designs fail:
+
+    - One higher limit for all nodes only moves the problem: the free depth still differs by the
+      event loop's share. A constant would also override a limit that the application has set.
+    - Treating `RecursionError` as a failure of the node, and not as a result, would let one command
+      with an endless recursion stop every node. A command can also catch the error itself.
+    - Counting the Python frames gives too low a depth on Python 3.11, where calls through C
+      functions count towards the limit too. So `_free_depth` recurses until the interpreter
+      refuses.
+    - Measuring in every slice would cost up to `MEASURED_DEPTH` calls and an exception each time.
+      So the result is kept for each number of frames.
+
+    This equalizes only the depth at which a command starts. The interpreter's optimizations can
+    still change how deep the command gets, so a command that comes close to the limit is not safe
+    (docs/reference/state.md, "Memory and recursion"). Running commands under `sys.settrace`, to
+    turn the optimizations off, made loops up to four times slower and did not guarantee equal
+    depths either.
     """
 
     def __init__(self) -> None:
