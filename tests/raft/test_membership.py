@@ -78,6 +78,38 @@ def test_trap_24_joint_consensus_needs_the_new_majority() -> None:
     assert (2, 1) == (cluster["b"].last_index, cluster["a"].commit_index)
 
 
+@pytest.mark.parametrize(
+    ("candidate", "own_side", "other_side"),
+    [("d", ("e",), ("b", "c")), ("b", ("c",), ("d", "e"))],
+    ids=["a new voter", "an outgoing voter"],
+)
+def test_trap_24_an_election_in_joint_consensus_needs_both_majorities(
+    candidate: str, own_side: tuple[str, ...], other_side: tuple[str, ...]
+) -> None:
+    """The candidate and its own side are a majority of only the new, or only the old voters."""
+    cluster = lead()
+    for name in ("d", "e"):
+        cluster.add_node(name)
+    cluster.change("a", Configuration(voters=("a", "d", "e")))
+    cluster.settle(cut=other_side)  # so the joint configuration is not committed
+    cluster.crash("a")
+    cluster.forget_leader()
+    cluster.time_out(candidate)
+
+    def role_after_replies_of(voters: tuple[str, ...]) -> str:
+        for request in cluster.take(lambda message: message.target in voters):
+            cluster.deliver(request)
+        for reply in cluster.take(lambda message: message.source in voters):
+            cluster.deliver(reply)
+        return cluster[candidate].role
+
+    assert ABC == cluster[candidate].configuration.voters_outgoing
+    assert "pre-candidate" == role_after_replies_of(own_side)
+    assert "candidate" == role_after_replies_of(other_side)
+    assert "candidate" == role_after_replies_of(own_side)
+    assert "leader" == role_after_replies_of(other_side)
+
+
 def test_trap_22_a_configuration_is_in_effect_while_its_entry_is_in_the_log() -> None:
     cluster = lead()
     cluster.change("a", Configuration(voters=("a", "b")))

@@ -2,6 +2,8 @@
 
 from tests.mutation.mutant import Edit, Mutant
 
+JOINT_ELECTION = "test_trap_24_an_election_in_joint_consensus_needs_both_majorities"
+
 MUTANTS = (
     Mutant(
         "ignore_an_appended_configuration",
@@ -49,8 +51,57 @@ MUTANTS = (
             "pass",
         ),
         failure=24,
-        test="test_an_election_is_decided_as_soon_as_no_vote_can_change_it",
+        test=("test_an_election_is_decided_as_soon_as_no_vote_can_change_it", JOINT_ELECTION),
         simulation={"changes": "all"},
+    ),
+    Mutant(
+        "count_only_the_pre_votes_of_new_voters",
+        Edit(
+            "conclude_election",
+            "state.configuration",
+            "replace(state.configuration, voters_outgoing=()) if isinstance(role, PreCandidate) "
+            "else state.configuration",
+        ),
+        failure=24,
+        test=JOINT_ELECTION,
+    ),
+    Mutant(
+        "count_only_the_votes_of_new_voters",
+        Edit(
+            "conclude_election",
+            "state.configuration",
+            "replace(state.configuration, voters_outgoing=()) if isinstance(role, Candidate) "
+            "else state.configuration",
+        ),
+        failure=24,
+        test=JOINT_ELECTION,
+    ),
+    Mutant(
+        "request_no_pre_votes_from_outgoing_voters",
+        Edit(
+            "vote_requests",
+            "configuration.voters_outgoing",
+            "() if is_prevote else configuration.voters_outgoing",
+        ),
+        test=JOINT_ELECTION,
+    ),
+    Mutant(
+        "request_no_votes_from_outgoing_voters",
+        Edit(
+            "vote_requests",
+            "configuration.voters_outgoing",
+            "configuration.voters_outgoing if is_prevote else ()",
+        ),
+        test=JOINT_ELECTION,
+    ),
+    Mutant(
+        "start_no_election_as_an_outgoing_voter",
+        Edit(
+            "election_timeout_elapsed",
+            "is_voter(configuration, state.node_id)",
+            "state.node_id in configuration.voters",
+        ),
+        test=JOINT_ELECTION,
     ),
     Mutant(
         "never_end_the_joint_phase",
