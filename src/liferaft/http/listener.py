@@ -331,6 +331,12 @@ class _Http1(H11Protocol):
         return not self.cycle.more_body and not self.cycle.response_complete
 
     @override
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        # After a reset uvicorn leaves this timer, which keeps the buffers until it expires.
+        self._unset_keepalive_if_required()
+
+    @override
     def handle_events(self) -> None:
         super().handle_events()
         self._on_change()
