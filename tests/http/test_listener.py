@@ -192,6 +192,22 @@ async def test_a_long_call_has_no_time_limit(site: Site) -> None:
     assert "answered" == peer.state()
 
 
+@pytest.mark.parametrize(("ahead_bytes", "state"), [(100, "open"), (70_000, "closed")])
+async def test_a_long_call_has_a_time_limit_only_if_its_client_sends_far_ahead(
+    site: Site, ahead_bytes: int, state: str
+) -> None:
+    site.listen()
+    peer = await site.connect(LONG_CALL)
+    await peer.send(post(ahead_bytes))
+    for _ in range(ahead_bytes // 100):
+        peer.socket.sendall(bytes(100))
+        await asyncio.sleep(0)
+    await settle()
+    await site.advance(REQUEST_TIMEOUT)
+
+    assert state == peer.state()
+
+
 async def test_http2_begins_after_its_whole_preface_and_then_has_its_own_limits(site: Site) -> None:
     accept = Mock()
     site.listen(accept_http2=accept)
