@@ -223,9 +223,9 @@ def test_a_stopped_node_cannot_crash(simulated_cluster: SimulatedClusterFactory)
     cluster = simulated_cluster(Bank)
     cluster.crash("n1")
 
-    with pytest.raises(ConfigurationError, match="n1 is not running"):
+    with pytest.raises(liferaft.UsageError, match="n1 is not running"):
         cluster.crash("n1")
-    with pytest.raises(ConfigurationError, match="n1 is not running"):
+    with pytest.raises(liferaft.UsageError, match="n1 is not running"):
         cluster.time_out("n1")
 
 

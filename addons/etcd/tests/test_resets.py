@@ -10,7 +10,7 @@ from h2.connection import H2Connection
 
 from addons.etcd.tests.harness import eventually, front_of
 from addons.etcd.tests.test_grpc import PREFACE, headers_of
-from liferaft.testing.processes import LocalCluster
+from liferaft.node.local_cluster import LocalCluster
 from liferaft_etcd import grpc, server
 from liferaft_etcd.messages import Message, pb
 from tests.http.resets import (

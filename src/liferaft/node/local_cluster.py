@@ -31,6 +31,7 @@ from liferaft.errors import (
     NoLeader,
     OutcomeUnknown,
     Refused,
+    UsageError,
 )
 from liferaft.node.child import TERMINATE_TIMEOUT, ChildProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
@@ -193,7 +194,8 @@ class LocalCluster:
 
         With `is_log_piped`, the result's `error_lines` yields the log, and no file is written.
         """
-        assert not self.is_running(node), f"{node} is already running"
+        if self.is_running(node):
+            raise UsageError(f"{node} is running already: stop or kill it first")
         # The new process replaces the old one in `_children`, and with it the exit status.
         self._note_crash(node)
         if not is_log_piped:
@@ -231,7 +233,8 @@ class LocalCluster:
         The old node is removed from `nodes`. The new node has an empty data directory, and starts
         as a node that waits to be added.
         """
-        assert not self.is_running(old), f"{old} is still running"
+        if self.is_running(old):
+            raise UsageError(f"{old} is still running: stop or kill it first")
         # A name is never used twice, and `_peers` still has those of the replaced nodes.
         new = f"n{len(self._peers) + 1}"
         if old in self._admins:
