@@ -10,7 +10,7 @@ import pytest
 import liferaft
 from liferaft.recipes.todo import TodoList
 from tests.cli.harness import DEADLINE
-from tests.running import without_wait_notices
+from tests.support.running import without_wait_notices
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

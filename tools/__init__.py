@@ -10,7 +10,7 @@ Run them from the root of the repository, for example `python -m tools.chaos`:
 - `tools.exhaustive`: every order of events in a small Raft cluster;
 - `tools.hostile`: malicious clients against a server;
 - `tools.memory_network`: connections inside one process, for the tests and the other tools;
-- `tools.picture`: the picture of the README;
+- `tools.docs`: the site, the generated reference pages, and the pictures;
 - `tools.release`: the source distribution and the wheel, and their checks.
 
 The tools import `liferaft`; `liferaft` never imports them.

@@ -19,8 +19,8 @@ from cyclopts import App, Argument
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.main import COMMANDS, create_app
-from tools.api_reference import PRIVATE
-from tools.cli_reference import arguments_of, is_shared, subcommands
+from tools.docs.api_reference import PRIVATE
+from tools.docs.cli_reference import arguments_of, is_shared, subcommands
 
 FILE: Final = Path(__file__).parents[1] / "tests" / "architecture" / "surface.txt"
 MODULES: Final = (

@@ -7,7 +7,7 @@ import pytest
 import liferaft.recipes
 from liferaft import RECIPES
 from liferaft.testing.local import LocalClusterFactory
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 
 CLIENT = """
 import asyncio

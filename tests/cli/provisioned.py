@@ -15,7 +15,7 @@ from liferaft.cli import main
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT
 from tests.docs.pages import wait_until
-from tests.running import running
+from tests.support.running import running
 
 NODES = ("n1", "n2", "n3")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.running import without_wait_notices
+from tests.support.running import without_wait_notices
 
 pytestmark = pytest.mark.processes
 

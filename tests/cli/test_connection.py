@@ -10,7 +10,7 @@ import liferaft
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.client.client import credentials_of, has_only_nodes
 from tests.cli.recipes import LIFERAFT, line_of
-from tests.running import running
+from tests.support.running import running
 
 TOKEN_FILE = Path("token")
 

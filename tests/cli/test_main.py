@@ -12,7 +12,7 @@ from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import NoLeader
 from liferaft.recipes.todo import Todo, TodoList
-from tests.running import output_of, running, without_wait_notices
+from tests.support.running import output_of, running, without_wait_notices
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, line_of
-from tests.running import output_of
+from tests.support.running import output_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

@@ -12,7 +12,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.testing.sim.checks import replicas
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 class Wiki:

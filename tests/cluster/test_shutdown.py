@@ -7,7 +7,7 @@ import pytest
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.harness import NodeCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_later() -> None:

@@ -24,7 +24,7 @@ from liferaft.rpc.wire.codec import decode_frame
 from liferaft.storage.checksum import checksum
 from liferaft.testing.local import LocalClusterFactory
 from tests.docs.pages import PAGES, ROOT
-from tools import cli_reference
+from tools.docs import cli_reference
 
 if sys.version_info >= (3, 14):
     from compression import zstd

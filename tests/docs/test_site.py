@@ -14,9 +14,10 @@ from playwright.sync_api import expect, sync_playwright
 
 from addons.playground.tests.test_page import button, follow_all
 from addons.playground.tests.test_simulation import random_run
-from tests.browser import open_page
 from tests.cli.harness import DEADLINE
-from tools import api_reference, site, surface
+from tests.support.browser import open_page
+from tools import surface
+from tools.docs import api_reference, site
 
 
 def test_the_api_reference_has_every_public_name_once() -> None:
@@ -82,7 +83,7 @@ def find_a_method_and_an_example(address: str) -> None:
         page.get_by_role("button", name="Search").first.click()
         page.get_by_role("combobox").fill("AsyncCounters")
         page.locator("a[href*='#liferaft.recipes.AsyncCounters']").first.click()
-        # The blocking form has no source code of its own: `tools.api_reference` adds it.
+        # The blocking form has no source code of its own: `tools.docs.api_reference` adds it.
         method = page.locator(".doc-function", has=page.locator("[id$='.Counters.add']"))
         expect(method).to_contain_text(re.compile(r"amount: int = 1.*exactly once", re.DOTALL))
         # Neither has the constructor of a Struct.

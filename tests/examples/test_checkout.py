@@ -19,7 +19,7 @@ from liferaft.testing.local import LocalClusterFactory
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, line_of
 from tests.docs.pages import ROOT
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

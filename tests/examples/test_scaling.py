@@ -8,7 +8,7 @@ import pytest
 from examples.scaling.sharded import cluster_of
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.local import LocalClusterFactory
-from tests.running import without_wait_notices
+from tests.support.running import without_wait_notices
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.running import output_of, running, without_wait_notices
+from tests.support.running import output_of, running, without_wait_notices
 
 pytestmark = pytest.mark.processes
 

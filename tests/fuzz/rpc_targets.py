@@ -23,9 +23,9 @@ from liferaft.rpc.transport.frames import FrameSplitter, joined
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_failure
 from liferaft.testing.sim.environment.loop import VirtualLoop
-from tests.frames import encode_frame
 from tests.fuzz.target import Broken, Target, join, pieces
 from tests.rpc.manual_client import RecordedCalls, deliver
+from tests.support.frames import encode_frame
 from tools.memory_network import MemoryNetwork
 
 FRAME_BYTES_MAX = 16 * 1024

@@ -16,7 +16,6 @@ from liferaft.http.listener import Listener
 from liferaft.rpc.runtime.object_lock import Ticket, lock_of
 from liferaft.rpc.schema.interface import Interface
 from tests.cli.harness import DEADLINE
-from tests.clock import stopped_clock
 from tests.http.resets import (
     HANDSHAKE_START,
     counts_of,
@@ -25,6 +24,7 @@ from tests.http.resets import (
     resetting,
     tls_contexts,
 )
+from tests.support.clock import stopped_clock
 
 
 class Work:

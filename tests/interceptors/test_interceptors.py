@@ -27,7 +27,7 @@ from liferaft.interceptors.retries import retry
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
-from tests.outcomes import raises_lost_result
+from tests.support.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

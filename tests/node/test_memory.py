@@ -12,13 +12,13 @@ import pytest
 import liferaft
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import Provisioned
-from tests.garbage import Probe
+from tests.support.garbage import Probe
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 KILLED_CLIENT = """
 import os, sys, liferaft
-from tests.garbage import Probe
+from tests.support.garbage import Probe
 probe = liferaft.Client(config=sys.argv[1], timeout=60).connect(Probe)
 probe.write(bytes(20_000))
 watch = iter(liferaft.watch(probe.echo, bytes(20_000)))
@@ -46,7 +46,7 @@ def visit(cluster: Provisioned, node: str) -> None:
 
 def test_ended_connections_of_a_node_are_freed_without_the_collector(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
-        cluster = Provisioned(tmp_path, stack, options=("--object=tests.garbage:Probe",))
+        cluster = Provisioned(tmp_path, stack, options=("--object=tests.support.garbage:Probe",))
         cluster.start_all("--compare-interval=0.5")
         probe = cluster.client().connect(Probe)
         stack.callback(liferaft.close, probe)

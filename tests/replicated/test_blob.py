@@ -16,7 +16,7 @@ from liferaft.storage.blobs.values import id_of
 from liferaft.storage.fork import Progress, run_forked
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 class Files:

@@ -13,7 +13,7 @@ from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_coordinator import administer
 from tests.replicated.lease_lock import Held, LeaseLock, LockTaken
 from tests.replicated.schedules.harness import until
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 from tools.sim.dictionary import Dictionary
 
 YEAR = 365 * 86_400.0

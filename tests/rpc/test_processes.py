@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.running import without_wait_notices
+from tests.support.running import without_wait_notices
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ import pytest
 from liferaft.errors import NoLeader
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.simulated import SimulatedCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 SEEDS = 31
 

@@ -16,7 +16,7 @@ from liferaft.recipes.todo import TodoList
 from liferaft.testing.sim.environment.network import Conditions
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 LOSS = 0.05
 SECONDS = 120.0

@@ -24,7 +24,7 @@ from liferaft.system import interrupts
 from liferaft.testing.clock import ManualClock
 from liferaft.testing.sim.environment.loop import run_simulated
 from liferaft.testing.simulated import SimulatedCluster
-from tests.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
+from tests.support.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
 
 
 @pytest.fixture(autouse=True)
@@ -167,7 +167,7 @@ def test_an_interrupt_is_no_error_of_the_module_that_is_imported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "slow_to_import.py"
-    file.write_text("from tests.signals import interrupt\ninterrupt()\n")
+    file.write_text("from tests.support.signals import interrupt\ninterrupt()\n")
     monkeypatch.syspath_prepend(tmp_path)
 
     with interrupted_by(SystemExit):

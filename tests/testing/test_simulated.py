@@ -10,7 +10,7 @@ from examples.bank.bank import Bank, InsufficientFunds
 from liferaft.errors import ConfigurationError, InvariantViolated, NoLeader
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 from tests.testing.sim.banks import NondeterministicBank
 from tools.sim.dictionary import Dictionary
 

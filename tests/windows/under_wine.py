@@ -20,7 +20,7 @@ import httpx
 import pytest
 
 from tests.docs.pages import PAGES, blocks_of, matches
-from tests.running import without_wait_notices
+from tests.support.running import without_wait_notices
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -26,7 +26,7 @@ from liferaft_etcd.server import Refusals
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import Provisioned
 from tests.docs.pages import wait_until
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 
 TOKEN = {"token": "secret"}
 INSECURE = {"insecure": True}

@@ -16,11 +16,11 @@ from liferaft_playground.actions import CLIENTS, Rule
 from liferaft_playground.lessons import LESSONS, LessonView
 from liferaft_playground.picture import Picture
 from liferaft_playground.traffic import HEARTBEATS
-from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import line_of
 from tests.docs.pages import ROOT
-from tests.running import running
+from tests.support.browser import IN_CHROMIUM, MARKUP, check_view, open_page
+from tests.support.running import running
 
 pytestmark = IN_CHROMIUM
 

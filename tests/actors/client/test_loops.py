@@ -14,7 +14,7 @@ from liferaft.actors.client import loops, session
 from liferaft.actors.client.session import MailSession
 from liferaft.actors.store import ActorStore as RealStore
 from liferaft.testing import LocalClusterFactory
-from tests.running import without_wait_notices
+from tests.support.running import without_wait_notices
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

@@ -19,7 +19,7 @@ from liferaft.recipes import Fence, Jobs, Session, StaleToken, Store
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

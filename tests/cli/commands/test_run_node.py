@@ -16,7 +16,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.node.local_cluster import free_addresses
 from liferaft.node.runner import check_directory
-from tests.running import output_of, running, without_wait_notices
+from tests.support.running import output_of, running, without_wait_notices
 
 pytestmark = pytest.mark.processes
 

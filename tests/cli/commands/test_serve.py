@@ -15,7 +15,7 @@ import pytest
 import liferaft
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, line_of
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

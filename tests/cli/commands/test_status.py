@@ -20,7 +20,7 @@ from tests.admin.reports import cluster_status, leader
 from tests.docs.pages import wait_until
 from tests.node.embedded.hosted import Alarm
 from tests.replicated.tills import Till
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 @pytest.mark.slow

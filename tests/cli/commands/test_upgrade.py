@@ -12,7 +12,7 @@ from liferaft.cli.main import run
 from liferaft.node.local_cluster import free_addresses
 from tests.docs.pages import wait_until
 from tests.replicated.tills import Second, Till
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 
 ROOT = Path(__file__).parents[3]
 

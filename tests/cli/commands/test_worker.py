@@ -22,7 +22,7 @@ from tests.cli import workshop
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until
-from tests.running import running
+from tests.support.running import running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

@@ -11,7 +11,7 @@ from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.blobs import transfer
 from liferaft.errors import DamagedSnapshot, Unreachable
 from liferaft.storage.blobs.values import id_of
-from tests.backups import VALUES, backup_of, start_with_values, values_in
+from tests.support.backups import VALUES, backup_of, start_with_values, values_in
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

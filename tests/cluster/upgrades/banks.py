@@ -5,7 +5,7 @@ from typing import Any
 import liferaft
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.tills import deploy
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 class Euros:

@@ -17,7 +17,7 @@ from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import Edited, Second, Till, deploy
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 class Till(Protocol):

@@ -12,11 +12,11 @@ from playwright.sync_api import Page, expect
 import liferaft
 from liferaft.recipes import Jobs, Lost, Session, Store
 from liferaft.recipes.schedule import Definition, Schedule
-from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import NODES, Provisioned
 from tests.cli.recipes import LIFERAFT, Up, line_of
-from tests.running import running
+from tests.support.browser import IN_CHROMIUM, MARKUP, check_view, open_page
+from tests.support.running import running
 
 pytestmark = IN_CHROMIUM
 

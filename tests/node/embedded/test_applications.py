@@ -11,7 +11,7 @@ import pytest
 import liferaft
 from liferaft.node.embedded.main import QUEUED_RECORDS_MAX
 from tests.cli.recipes import line_of
-from tests.running import running, without_wait_notices
+from tests.support.running import running, without_wait_notices
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

@@ -28,8 +28,8 @@ from liferaft.recipes import (
     Store,
     Task,
 )
-from tests.running import output_of, running
-from tests.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
+from tests.support.running import output_of, running
+from tests.support.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

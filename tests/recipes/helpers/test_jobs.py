@@ -14,7 +14,7 @@ from liferaft.recipes import AsyncJobs, JobLost, NotGranted, Task
 from liferaft.recipes.queue import JobQueue
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import commands, cut_off, simulated
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 job_queue = simulated("JobQueue")
 

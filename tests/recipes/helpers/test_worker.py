@@ -16,7 +16,7 @@ from liferaft.recipes import Cron, Firing, Jobs, Task, TimeLimitExceeded
 from liferaft.recipes.helpers.worker import Pool
 from tests.cli.recipes import is_alive, line_of
 from tests.docs.pages import wait_until
-from tests.running import running
+from tests.support.running import running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

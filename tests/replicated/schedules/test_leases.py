@@ -17,7 +17,7 @@ from tests.replicated.schedules.harness import (
     sized_seeds,
     until,
 )
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 YEAR = 365 * 86_400.0
 

@@ -7,7 +7,7 @@ from typing import Any
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of, seeds, settings_of, until
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 CALLS = 30
 

@@ -8,7 +8,7 @@ import pytest
 from liferaft.errors import Overloaded, SessionExpired
 from liferaft.replicated import sessions
 from liferaft.testing.simulated import SimulatedCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 IDLE = 100.0
 """An hour without the fixture `brief_sessions`."""

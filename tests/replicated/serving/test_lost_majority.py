@@ -5,7 +5,7 @@ import pytest
 from liferaft.errors import DeadlineExceeded, NoLeader
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.simulated import SimulatedCluster
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -13,7 +13,7 @@ from liferaft.rpc.runtime.typed_calls import call_as_poll
 from liferaft.testing.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 @pytest.fixture

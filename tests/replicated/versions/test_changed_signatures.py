@@ -22,7 +22,7 @@ from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import deploy
 from tests.rpc.modules import module_of
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 class Till:

@@ -14,8 +14,8 @@ from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.transport.loan import SocketLoan
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Reply
-from tests.frames import encode_frame
 from tests.rpc.manual_client import VALUE, ManualClient
+from tests.support.frames import encode_frame
 
 
 class Lent:

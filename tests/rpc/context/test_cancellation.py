@@ -12,8 +12,8 @@ import pytest
 
 import liferaft
 from liferaft.errors import DeadlineExceeded
-from tests.clock import stopped_clock
 from tests.rpc import chain as chains
+from tests.support.clock import stopped_clock
 
 BLINK = 0.002
 

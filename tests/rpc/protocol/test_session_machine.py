@@ -35,9 +35,9 @@ from liferaft.rpc.wire.codec import (
     encode_expired,
     encode_failure,
 )
-from tests.profiles import machine_settings
 from tests.rpc.manual_client import RecordedCalls, deliver
 from tests.rpc.objects import Counter
+from tests.support.profiles import machine_settings
 
 INTERFACE = Interface.of(Counter)
 INCREMENT, VALUE = INTERFACE.methods["increment"], INTERFACE.methods["value"]

@@ -18,9 +18,9 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Cancel, Chunk
-from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of
 from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults
+from tests.support.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -23,8 +23,8 @@ from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.protocol.stream_delivery import WINDOW
 from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
-from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connected, serving
+from tests.support.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

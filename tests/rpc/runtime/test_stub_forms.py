@@ -13,7 +13,7 @@ from liferaft.errors import UsageError
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.testing.simulated import SimulatedCluster
 from tests.rpc.modules import module_of
-from tests.stubs import stub_of
+from tests.support.stubs import stub_of
 
 
 class Valve:

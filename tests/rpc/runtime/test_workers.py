@@ -17,7 +17,7 @@ from liferaft.rpc.runtime.workers import Job, Workers
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
-from tests.clock import stopped_clock
+from tests.support.clock import stopped_clock
 
 LOOPTIME = pytest.mark.looptime(noop_cycles=0)
 

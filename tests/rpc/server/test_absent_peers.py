@@ -10,8 +10,8 @@ import liferaft
 from liferaft.errors import ConfigurationError, NoSuchObject
 from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
-from tests.outcomes import raises_lost_result
 from tests.rpc.objects import connection_of
+from tests.support.outcomes import raises_lost_result
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -29,9 +29,9 @@ from liferaft.rpc.transport.frames import FrameSplitter
 from liferaft.rpc.transport.tls import Credentials, Tls
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from tests.certificates import Files
-from tests.frames import encode_frame
 from tests.rpc.objects import connection_of
+from tests.support.certificates import Files
+from tests.support.frames import encode_frame
 
 TOKEN: Final = "user" * 8
 LEFT_OVER = contextvars.ContextVar("left_over", default=0)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 import pytest
 import uvloop
 
-from tests.certificates import Files
+from tests.support.certificates import Files
 
 TESTS_OF_SOCKETS = {
     "test_base.py",

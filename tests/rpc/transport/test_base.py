@@ -10,8 +10,8 @@ from liferaft.rpc.transport.address import Address, parse_address
 from liferaft.rpc.transport.base import HIGH_WATER_BYTES, Network, Transport
 from liferaft.rpc.transport.leaky import LeakyNetwork
 from liferaft.rpc.transport.system import SystemNetwork
-from tests.certificates import Files
 from tests.rpc.transport.recorder import Acceptor, Recorder, end_all, make_pair, yield_to_loop
+from tests.support.certificates import Files
 from tools.memory_network import MemoryNetwork
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024

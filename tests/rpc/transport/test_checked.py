@@ -27,7 +27,7 @@ from liferaft.rpc.transport.tls import Tls, own_roles
 from liferaft.rpc.wire import frames as wire
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
-from tests.impostors import Scripted, certify
+from tests.support.impostors import Scripted, certify
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

@@ -17,7 +17,7 @@ from liferaft.rpc.transport.frames import (
     encode_header,
     joined,
 )
-from tests.frames import encode_frame
+from tests.support.frames import encode_frame
 
 FRAME_BYTES_MAX = 1000
 LARGE_BYTES_MAX = 2**24

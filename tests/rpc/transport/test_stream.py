@@ -12,8 +12,8 @@ from liferaft.rpc.transport.stream import (
     StreamShares,
     StreamTransport,
 )
-from tests.frames import encode_frame
 from tests.rpc.transport.recorder import Recorder, yield_to_loop
+from tests.support.frames import encode_frame
 
 FRAME_BYTES_MAX = 2**30
 FRAME_TIMEOUT = 10.0

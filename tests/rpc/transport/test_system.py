@@ -17,8 +17,8 @@ from liferaft.errors import (
 from liferaft.rpc.transport.address import Address, parse_address
 from liferaft.rpc.transport.stream import stop_accepting
 from liferaft.rpc.transport.system import SystemNetwork
-from tests.frames import encode_frame
 from tests.rpc.transport.recorder import TIMEOUT, Acceptor, Recorder, end_all
+from tests.support.frames import encode_frame
 
 FRAME_BYTES_MAX = 1000
 FRAME_TIMEOUT = 0.05

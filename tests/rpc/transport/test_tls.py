@@ -25,8 +25,8 @@ from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.transport.system import SystemNetwork
 from liferaft.rpc.transport.tls import Credentials, Tls
-from tests.certificates import LOCAL, Files
 from tests.rpc.objects import connection_of
+from tests.support.certificates import LOCAL, Files
 
 
 class Echo(Protocol):

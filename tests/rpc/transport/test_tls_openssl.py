@@ -12,9 +12,9 @@ from liferaft.rpc.transport.address import Address, parse_address
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.transport.system import SystemNetwork
 from liferaft.rpc.transport.tls import Tls
-from tests.certificates import Files
-from tests.frames import encode_frame
 from tests.rpc.transport.recorder import TIMEOUT, Acceptor, Recorder, end_all
+from tests.support.certificates import Files
+from tests.support.frames import encode_frame
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

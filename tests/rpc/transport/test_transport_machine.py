@@ -21,8 +21,8 @@ from liferaft.errors import ConnectionLost
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.leaky import Leak, LeakySocket
 from liferaft.testing.sim.environment.loop import VirtualLoop
-from tests.profiles import machine_settings
 from tests.rpc.transport.recorder import Recorder, make_pair, yield_to_loop
+from tests.support.profiles import machine_settings
 from tools.memory_network import MemoryNetwork
 
 CHANCE = st.sampled_from((0.0, 0.0, 0.3, 1.0))

@@ -5,7 +5,7 @@ import pytest
 from liferaft.errors import DamagedSnapshot, DataDirectoryError, StorageError
 from liferaft.storage.blobs.values import id_of
 from liferaft.storage.snapshots.backup_file import BackupWriter
-from tests.backups import VALUES, backup_of, disk_with_backup, start_with_values, values_in
+from tests.support.backups import VALUES, backup_of, disk_with_backup, start_with_values, values_in
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -15,7 +15,7 @@ from liferaft.storage.snapshots import backup_file
 from liferaft.storage.snapshots.backup_file import count_missing_values
 from liferaft.storage.snapshots.restore import Restored, restore_backup
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
-from tests.backups import VALUES, backup_of, start_with_values
+from tests.support.backups import VALUES, backup_of, start_with_values
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

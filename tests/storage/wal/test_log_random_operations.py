@@ -19,8 +19,8 @@ from liferaft.storage.wal.log import RETRY_INTERVAL, SEAL_AFTER
 from liferaft.storage.wal.recovery import hard_state_follows
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
 from liferaft.testing.sim.environment.loop import VirtualLoop
-from tests.profiles import machine_settings
 from tests.storage.logs import OpenLog, make_entries, open_log, read_log
+from tests.support.profiles import machine_settings
 
 State = tuple[HardState, list[Entry]]
 

@@ -12,7 +12,7 @@ import pytest
 from rich.console import Console
 
 from liferaft.cluster.status.report import NodeStatus
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 from tools.chaos.faults.schedule import FAULTS, chosen, skipped
 from tools.chaos.progress import LiveProgress, RunState
 from tools.processes import children_of

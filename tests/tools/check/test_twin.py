@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.profiles import PROFILE, SOAK_FACTOR
+from tests.support.profiles import PROFILE, SOAK_FACTOR
 from tests.tools.check.naive import accepted, assert_is_legal_order, cut_before, is_linearizable
 from tests.tools.check.objects import CALLS, OBJECTS
 from tools.check.history import Operation

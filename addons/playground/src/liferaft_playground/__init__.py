@@ -1,7 +1,7 @@
 """Raft in the browser: real nodes on a simulated network, which a reader watches and breaks.
 
 `Playground` controls a `SimulatedCluster` with three clients. It does no I/O, so the same class
-runs behind `make playground` and in a worker of the browser (`tools/playground_site`). A `Run`
+runs behind `make playground` and in a worker of the browser (`tools/docs/playground_site`). A `Run`
 describes everything that happened: a seed, and the actions with their virtual times. A link holds a
 run, and going back in time replays it.
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.running import output_of, running
+from tests.support.running import output_of, running
 from tools.processes import children_of
 
 pytestmark = pytest.mark.processes

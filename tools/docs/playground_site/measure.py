@@ -1,4 +1,4 @@
-"""Measures how long going back takes: `python -m tools.playground_site.measure`.
+"""Measures how long going back takes: `python -m tools.docs.playground_site.measure`.
 
 Going back replays the run. This one has five nodes and three automatic clients. It needs Chromium.
 """
@@ -17,7 +17,7 @@ from playwright.sync_api import sync_playwright
 
 from liferaft_playground import Playground, Run
 from liferaft_playground.actions import CLIENTS, Automate
-from tools.playground_site import build
+from tools.docs.playground_site import build
 
 SECONDS: Final = 30.0
 ROUNDS: Final = 5

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from liferaft.cli.commands.demo.scenario import DemoOptions
-from tools.picture import draw, record
+from tools.docs.picture import draw, record
 
 
 @pytest.mark.slow

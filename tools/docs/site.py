@@ -4,10 +4,10 @@ The pages in docs are written to be read in the repository. This module copies t
 directory, adds what only the site needs, and runs Zensical with the settings in docs/site.toml:
 
 - The navigation has the sections and links of the start page, docs/README.md.
-- `tools.api_reference` adds the pages of the Python API.
+- `tools.docs.api_reference` adds the pages of the Python API.
 - A file or directory outside of docs that a page links to becomes a page below `repository/`.
-- `tools.playground_site` adds the playground. The links to it have no target in the repository, so
-  they are comments there: the site shows the HTML in `<!-- site: HTML -->`.
+- `tools.docs.playground_site` adds the playground. The links to it have no target in the
+  repository, so they are comments there: the site shows the HTML in `<!-- site: HTML -->`.
 
 At the end, each link of the HTML is checked, because Zensical does not report all broken ones.
 The same check refuses an `href` or `src` that loads a file from another host. All links must be
@@ -29,9 +29,9 @@ from urllib.parse import unquote, urlsplit
 
 from pygments.lexers import find_lexer_class_for_filename
 
-from tools import api_reference, playground_site
+from tools.docs import api_reference, playground_site
 
-ROOT: Final = Path(__file__).parents[1]
+ROOT: Final = Path(__file__).parents[2]
 DOCS: Final = ROOT / "docs"
 SITE: Final = ROOT / "build" / "site"
 SETTINGS: Final = DOCS / "site.toml"

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import griffe
 
-DOCS: Final = Path(__file__).parents[1] / "docs"
+DOCS: Final = Path(__file__).parents[2] / "docs"
 INDEX: Final = "reference/api.md"
 ITEM: Final = re.compile(r"^- `([\w.]+)`: (.*(?:\n  .*)*)\n?", re.MULTILINE)
 NAME: Final = re.compile(r"`([\w.]+)`")

@@ -41,7 +41,7 @@ RUNTIME: Final = (
 )
 
 HERE: Final = Path(__file__).parent
-DOWNLOADS: Final = HERE.parents[1] / "build" / "pyodide"
+DOWNLOADS: Final = HERE.parents[2] / "build" / "pyodide"
 
 
 def build(directory: Path) -> None:

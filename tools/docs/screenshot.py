@@ -1,8 +1,8 @@
 """Takes pictures of the web pages. It needs Chromium.
 
-    python -m tools.screenshot dashboard docs/dashboard.png
-    python -m tools.screenshot playground docs/playground.png
-    python -m tools.screenshot lessons DIRECTORY
+    python -m tools.docs.screenshot dashboard docs/dashboard.png
+    python -m tools.docs.screenshot playground docs/playground.png
+    python -m tools.docs.screenshot lessons DIRECTORY
 
 `dashboard` shows three nodes under load, whose leader is killed, and measures how soon the page
 shows the kill. `playground` shows one step of a lesson, and `lessons` writes a file for each step.

@@ -1,6 +1,6 @@
 """Runs the demonstration on real processes, and draws the picture of the README from it.
 
-python -m tools.picture docs/demo.svg
+python -m tools.docs.picture docs/demo.svg
 """
 
 import argparse
@@ -101,7 +101,7 @@ def _draw_roles(axes: Axes, row: int, node: str, states: list[State]) -> None:
 
 def main() -> None:
     """Write the picture, unless the demonstration finds a problem."""
-    parser = argparse.ArgumentParser(prog="python -m tools.picture", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tools.docs.picture", description=__doc__)
     parser.add_argument("file", type=Path, help="the SVG file to write")
     path = parser.parse_args().file
     recording, summary = asyncio.run(record(DemoOptions()))

@@ -10,9 +10,9 @@ from cyclopts import App, Argument
 
 from liferaft.cli.exits import one_line
 from liferaft.cli.main import COMMANDS, create_app
-from tools.api_reference import title_of
+from tools.docs.api_reference import title_of
 
-PAGE: Final = Path(__file__).parents[1] / "docs" / "reference" / "cli.md"
+PAGE: Final = Path(__file__).parents[2] / "docs" / "reference" / "cli.md"
 MARK: Final = (
     "<!-- `make docs` writes the rest of this page from the docstrings of the commands. -->\n"
 )
