@@ -46,7 +46,9 @@ def fill_disk(cluster: SimulatedCluster, node: str) -> None:
     disk.capacity_bytes = disk.used_bytes()
 
 
-def test_followers_that_do_not_reach_each_other_are_no_spare(cluster: SimulatedCluster) -> None:
+def test_followers_that_do_not_reach_each_other_add_no_failure_tolerance(
+    cluster: SimulatedCluster,
+) -> None:
     one, other = followers(cluster)
     cluster.cut((one, other), (other, one))
     cluster.sleep(SETTLED)

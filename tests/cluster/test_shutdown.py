@@ -10,7 +10,7 @@ from tests.cluster.harness import NodeCluster
 from tests.support.stubs import stub_of
 
 
-def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_later() -> None:
+def test_a_node_that_was_stopped_before_the_bootstrap_can_bootstrap_its_cluster_later() -> None:
     with SimulatedCluster(KeyValue, seed=1) as cluster:
         world = cluster.world
 
@@ -18,7 +18,7 @@ def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_lat
             for node_id in cluster.nodes:
                 await world.stop_cleanly(node_id)
                 world.disks[node_id] = world._make_disk(node_id)
-            for node_id in cluster.nodes:  # each alone, so that none can found a cluster
+            for node_id in cluster.nodes:  # each alone, so that none can bootstrap a cluster
                 await world.start(node_id)
                 await asyncio.sleep(1.0)
                 await world.shut_down(node_id)

@@ -61,14 +61,14 @@ def entry(index: int, *voters: str) -> Entry:
     return Entry(1, index, int(EntryKind.CONFIGURATION), encoded(configuration))
 
 
-def test_a_cluster_can_be_founded_once_after_the_start() -> None:
+def test_a_cluster_can_be_bootstrapped_once_after_the_start() -> None:
     held = ConfigurationLog(Configuration(voters=()), 5, ())
     first = Configuration(voters=("a", "b"))
-    held.found(first)
+    held.bootstrap(first)
 
     assert (first, 5, first) == (held.latest, held.latest_index, held.at(5))
-    with pytest.raises(InvariantViolated, match="the cluster cannot be founded"):
-        held.found(first)
+    with pytest.raises(InvariantViolated, match="the cluster cannot be bootstrapped"):
+        held.bootstrap(first)
 
 
 def test_replaced_configurations_are_discarded() -> None:

@@ -56,7 +56,7 @@ def test_a_node_without_members_starts_no_election() -> None:
     assert ("follower", []) == (core.role, core.take_effects())
 
 
-def test_a_node_can_start_an_election_once_its_cluster_is_founded() -> None:
+def test_a_node_can_start_an_election_once_its_cluster_is_bootstrapped() -> None:
     core = core_of(voters=())
     core.step(Founded(Configuration(voters=("a",))), 1.0)
     core.step(TimePassed(), core.deadline)

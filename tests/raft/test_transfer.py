@@ -207,10 +207,12 @@ def test_a_preferred_voter_that_gives_up_leadership_gets_it_back_only_after_a_pa
     assert (["b"] * 5, "a") == (leaders[:5], leaders[-1])
 
 
-def leaders_with_unfit(cluster: Cluster, unfit: str, *, is_fit: bool = False) -> list[str]:
-    """Tell all nodes about the fitness of some, and return the successive leaders of 20 s."""
+def leaders_with_ineligible(
+    cluster: Cluster, ineligible: str, *, is_eligible: bool = False
+) -> list[str]:
+    """Tell all nodes about the eligibility of some, and return the successive leaders of 20 s."""
     for node_id in ABC:
-        cluster.step(node_id, *(FitnessChanged(each, is_fit) for each in unfit))
+        cluster.step(node_id, *(FitnessChanged(each, is_eligible) for each in ineligible))
     leaders = []
     for _ in range(400):
         cluster.pass_time(0.05)
@@ -219,24 +221,24 @@ def leaders_with_unfit(cluster: Cluster, unfit: str, *, is_fit: bool = False) ->
     return [leader for leader, _ in itertools.groupby(leaders)]
 
 
-def test_an_unfit_leader_hands_over_to_the_fit_voter() -> None:
-    assert ["c"] == leaders_with_unfit(lead(), "ab")
+def test_an_ineligible_leader_hands_over_to_the_eligible_voter() -> None:
+    assert ["c"] == leaders_with_ineligible(lead(), "ab")
 
 
-def test_the_leader_stays_if_all_voters_are_unfit() -> None:
-    assert ["a"] == leaders_with_unfit(lead(), "abc")
+def test_the_leader_stays_if_all_voters_are_ineligible() -> None:
+    assert ["a"] == leaders_with_ineligible(lead(), "abc")
 
 
-def test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_fit_again() -> None:
+def test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_eligible_again() -> None:
     cluster = lead()
     cluster.change("a", Configuration(voters=ABC, priorities=(("a", 2), ("b", 1))))
     cluster.settle()
 
-    assert ["b"] == leaders_with_unfit(cluster, "a")
-    assert ["a"] == leaders_with_unfit(cluster, "a", is_fit=True)
+    assert ["b"] == leaders_with_ineligible(cluster, "a")
+    assert ["a"] == leaders_with_ineligible(cluster, "a", is_eligible=True)
 
 
-def test_an_unfit_leader_passes_over_a_preferred_voter_that_lacks_committed_entries() -> None:
+def test_an_ineligible_leader_passes_over_a_preferred_voter_that_lacks_committed_entries() -> None:
     cluster = lead()
     cluster.change("a", Configuration(voters=ABC, priorities=(("a", 2), ("b", 1))))
     cluster.settle()

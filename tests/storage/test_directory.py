@@ -39,7 +39,7 @@ def disk() -> FaultyDisk:
     return FaultyDisk(Random(1))
 
 
-async def test_the_founding_survives_a_power_failure() -> None:
+async def test_the_bootstrap_survives_a_power_failure() -> None:
     for seed in range(20):
         disk = FaultyDisk(Random(seed))
         new = await open_directory(disk, "/data", NODE, disk_id="d1")
@@ -69,13 +69,13 @@ async def test_joining_a_cluster_is_atomic() -> None:
 
 
 def test_the_identity_of_a_cluster_depends_on_its_name_disks_and_backup() -> None:
-    founders = {"n1": "d1", "n2": "d2"}
+    initial_disks = {"n1": "d1", "n2": "d2"}
     identities = {
-        Founding.of("blue", founders).cluster,
+        Founding.of("blue", initial_disks).cluster,
         Founding.of("blue", {"n2": "d2", "n1": "d1"}).cluster,
-        Founding.of("green", founders).cluster,
+        Founding.of("green", initial_disks).cluster,
         Founding.of("blue", {"n1": "d1", "n2": "other"}).cluster,
-        Founding.of("blue", founders, origin="a backup").cluster,
+        Founding.of("blue", initial_disks, origin="a backup").cluster,
     }
 
     assert 4 == len(identities)

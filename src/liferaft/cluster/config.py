@@ -30,7 +30,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     """The settings of one node.
 
     - `node_id`: the name of the node. A cluster never uses a name twice.
-    - `peers`: the addresses at which nodes and clients reach the founding members, this node
+    - `peers`: the addresses at which nodes and clients reach the initial members, this node
       included.
     - `data`: the data directory, which no other node may use.
     - `listen`: the address at which the node listens; by default its address in `peers`.
@@ -56,7 +56,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
 
     - `accepts_changed_code`: whether this node executes commands that were written for a different
       version of the hosted classes or another environment, and keeps a state that differs. It also
-      skips the checks of `upgrades.trial` and `upgrades.unstorable` at the node's start.
+      skips the checks of `upgrades.dry_run` and `upgrades.unstorable` at the node's start.
     - `skipped_entry`: a command that is not executed, such as "7", or "7.2" for the second of
       several commands in entry 7.
     """

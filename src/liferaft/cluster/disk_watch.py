@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.members.founding import replacement_advice
+from liferaft.cluster.members.bootstrap import replacement_advice
 from liferaft.cluster.startup import RecoveredNode
 from liferaft.errors import DataDirectoryError, DiskFailed
 from liferaft.raft.configuration import members

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.addresses import is_usable
+from liferaft.cluster.members.bootstrap import wrong_directory_error
 from liferaft.cluster.members.envelope import Delivery, NodeInfo
-from liferaft.cluster.members.founding import wrong_directory_error
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.members.stale_disk import StaleDiskCheck
 from liferaft.cluster.peers import Peers

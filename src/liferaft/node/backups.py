@@ -98,7 +98,7 @@ class Backups:
 
     @property
     def _prefix(self) -> str:
-        # A cluster that is founded again after a disaster has the same name, and must not delete
+        # A cluster that is created again after a disaster has the same name, and must not delete
         # the backups of its predecessor. So use the whole unique id, which begins with the name.
         return re.sub(r"[^\w.-]", "_", f"{self._node.member_table.cluster}-{self._name}-")
 

@@ -168,11 +168,11 @@ class ConfigurationLog:
         self.latest, self.latest_index = base, index
         self.append(entries)
 
-    def found(self, first: Configuration) -> None:
-        """Set the first members of a new cluster, which were unknown when the node started."""
+    def bootstrap(self, first: Configuration) -> None:
+        """Set the initial members of a new cluster, which were unknown when the node started."""
         if self.latest.voters or len(self._held) > 1:
             raise InvariantViolated(
-                f"the cluster cannot be founded with {first}: it has {self.latest}"
+                f"the cluster cannot be bootstrapped with {first}: it has {self.latest}"
             )
         self.latest = checked(first)
         self._held = [(self.latest_index, first)]

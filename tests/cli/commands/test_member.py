@@ -94,7 +94,7 @@ def test_leadership_is_transferred_to_the_given_node(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_removing_the_last_spare_voter_needs_force(cluster: Cluster) -> None:
+def test_a_removal_that_leaves_no_failure_tolerance_needs_force(cluster: Cluster) -> None:
     victim = next(node for node, kind in cluster.kinds().items() if kind == "voter")
     refused = cluster.member("remove", victim)
     forced = cluster.member("remove", victim, "--force")

@@ -198,7 +198,7 @@ def test_up_is_not_ready_while_the_migration_fails(tmp_path: Path) -> None:
     with up.cluster("shop:Shop", "--nodes=1"):
         assert 0 == up.run("call", "add").returncode
     file.write_text(f"{old}    liferaft_version = 2\n    def liferaft_upgrade(self, v): 1 / 0\n")
-    # The option skips the trial at the start, so only the leader finds the mistake.
+    # The option skips the dry run at the start, so only the leader finds the mistake.
     refused = up.run("up", "shop:Shop", "--nodes=1", "--accept-changed-code")
 
     assert "ZeroDivisionError" in refused.stderr

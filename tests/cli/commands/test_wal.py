@@ -49,7 +49,7 @@ def data(tmp_path: Path) -> Path:
 
 
 async def make_directory(disk: SystemDisk, path: str) -> None:
-    """Make the data directory of a node that founded a cluster with two others."""
+    """Make the data directory of a node that bootstrapped a cluster with two others."""
     directory = await open_directory(disk, path, Identity("blue", "n1"), disk_id="d1")
     founding = Founding.of("blue", {"n1": "d1", "n2": "d2", "n3": "d3"})
     (await join_cluster(disk, directory, founding)).close()

@@ -282,7 +282,7 @@ def states_of(membership: Membership) -> list[str]:
     return [each.state for each in membership.members]
 
 
-async def test_a_learner_that_never_answered_is_unreachable_and_costs_no_spare_voter() -> None:
+async def test_a_learner_that_never_answered_is_unreachable_and_costs_no_tolerance() -> None:
     cluster = lead()
     disks = (("a", "disk a"), ("b", "disk b"), ("c", "disk c"))
     cluster.change("a", Configuration(voters=ABC, learners=("d",), disks=disks))
@@ -298,7 +298,7 @@ async def test_a_learner_that_never_answered_is_unreachable_and_costs_no_spare_v
     assert 1 == membership.spare
 
 
-async def test_a_voter_that_is_behind_is_not_counted_as_spare() -> None:
+async def test_a_voter_that_is_behind_adds_no_failure_tolerance() -> None:
     cluster = lead("c")
     cluster.propose("a", *(b"%d" % n for n in range(2000)))
     cluster.settle()
@@ -347,7 +347,7 @@ async def test_the_address_of_a_member_is_accepted_only_for_its_replacement() ->
     assert 1 == len(targets)
 
 
-async def test_a_voter_with_a_full_disk_is_no_spare() -> None:
+async def test_a_voter_with_a_full_disk_adds_no_failure_tolerance() -> None:
     """It answers heartbeats, and under light load it lacks only a few entries."""
     cluster = NodeCluster()
     await cluster.start()

@@ -274,7 +274,9 @@ async def test_a_node_finds_missing_values_at_its_start() -> None:
         assert {A1} == cluster.stored("n2")
 
 
-async def test_a_voter_that_lacks_values_is_no_spare(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_voter_that_lacks_values_adds_no_failure_tolerance(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with running() as cluster:
         await cluster.store(A1)
         assert 1 == (await admin_of(cluster.nodes["n1"]).members()).spare

@@ -226,7 +226,7 @@ async def test_a_member_that_was_taken_out_of_peers_is_logged_with_the_command_t
 async def test_an_address_of_another_cluster_in_peers_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Two nodes that each founded a cluster are started with each other in `--peers`."""
+    """Two nodes that each bootstrapped a cluster are started with each other in `--peers`."""
     first, second = NodeCluster(1), NodeCluster(1)
     second.network = first.network
     second.lives = 100  # so that its disk gets another number

@@ -33,9 +33,9 @@ pytestmark = pytest.mark.slow
 Scenario = Callable[[StatefulSet], Awaitable[None]]
 
 
-def run(scenario: Scenario, *, is_founded: bool = True) -> None:
+def run(scenario: Scenario, *, is_bootstrapped: bool = True) -> None:
     async def main() -> None:
-        async with stateful_set(is_founded=is_founded) as pods:
+        async with stateful_set(is_bootstrapped=is_bootstrapped) as pods:
             await scenario(pods)
 
     run_simulated(main)
@@ -163,12 +163,12 @@ async def test_a_pod_ignores_a_cluster_with_another_name(pods: StatefulSet) -> N
     assert "n2" == pods.nodes["n2"].config.node_id
 
 
-def test_a_founder_that_missed_the_founding_keeps_its_name() -> None:
+def test_an_initial_member_that_missed_the_bootstrap_keeps_its_name() -> None:
     async def scenario(pods: StatefulSet) -> None:
         heal = isolate(pods, "n2")
         await pods.wait(lambda: "n2" in pods.cores())
         await asyncio.sleep(1)
-        # n2 agrees to the founding, but has no room to store it.
+        # n2 agrees to the bootstrap, but has no room to store it.
         pods.disks["n2"].capacity_bytes = 0
         heal()
         await pods.wait(pods.leader)
@@ -180,7 +180,7 @@ def test_a_founder_that_missed_the_founding_keeps_its_name() -> None:
         assert "n1 n2 n3" == voters(pods)
         assert not pods.nodes["n2"].config.is_joining
 
-    run(scenario, is_founded=False)
+    run(scenario, is_bootstrapped=False)
 
 
 @pytest.mark.parametrize("fault", ["error", "power cut"])
@@ -423,7 +423,7 @@ async def test_a_late_request_does_not_replace_the_voter_at_its_address(pods: St
 def test_no_operator_is_told_to_add_a_pod(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(pods: StatefulSet) -> None:
         await lose_volume(pods, followers(pods)[0])
-        # This pod starts without an answer, and so polls the first members.
+        # This pod starts without an answer, and so polls the initial members.
         heal = isolate(pods, "n1")
         pods.attach("n1")
         await asyncio.sleep(10)
@@ -482,7 +482,7 @@ async def test_a_renamed_pod_can_be_the_survivor_of_a_recovery(pods: StatefulSet
 
 
 @pytest.mark.parametrize("is_joining", [False, True])
-def test_three_empty_volumes_found_another_cluster_unless_the_pods_must_join(
+def test_three_empty_volumes_bootstrap_another_cluster_unless_the_pods_must_join(
     caplog: pytest.LogCaptureFixture, *, is_joining: bool
 ) -> None:
     async def scenario(pods: StatefulSet) -> None:
@@ -503,7 +503,7 @@ def test_three_empty_volumes_found_another_cluster_unless_the_pods_must_join(
 
 
 @simulated
-async def test_restored_pods_found_a_cluster_that_empty_pods_join(pods: StatefulSet) -> None:
+async def test_restored_pods_bootstrap_a_cluster_that_empty_pods_join(pods: StatefulSet) -> None:
     await lose_volume(pods, "n2")
     await admin_of(pods).take_snapshot()
     source = pods.disks[leader_of(pods)]

@@ -38,7 +38,7 @@ class Schedule:
         self._pods = pods
         self._draw = pods.random("schedule")
         self._keeps_majority = self._draw.random() < 0.5
-        self._forbids_founding = self._draw.random() < 0.5
+        self._forbids_bootstrap = self._draw.random() < 0.5
         self._is_over = False
         self._replaced: set[str] = set()
 
@@ -51,14 +51,14 @@ class Schedule:
                 group.create_task(self._run_client(WorkloadClient(pods, f"client {number}")))
             while asyncio.get_running_loop().time() < end and not pods.violations:
                 await asyncio.sleep(draw.expovariate(1 / interval))
-                pods.is_joining = self._forbids_founding and bool(pods.committed.voters)
+                pods.is_joining = self._forbids_bootstrap and bool(pods.committed.voters)
                 group.create_task(self._inject(Random(draw.random())))
             self._is_over = True
         pods.network.heal()
         for pod in pods.node_ids:
             pods.repair(pod)
         await self._recover()
-        assert 1 == len(pods.histories), "a second cluster was founded"
+        assert 1 == len(pods.histories), "a second cluster was bootstrapped"
         await pods.check_data()
 
     async def _run_client(self, client: WorkloadClient) -> None:
@@ -150,13 +150,13 @@ class Schedule:
     def _may_detach(self, pod: str) -> bool:
         pods = self._pods
         if not pods.committed.voters:
-            return False  # See test_founding.py for a disk that is lost during the founding.
+            return False  # See test_bootstrap.py for a disk that is lost during the bootstrap.
         voters = pods.committed.voters
         intact = {each for each in pods.node_ids if pods.name_of(each) in voters} - {pod}
         if self._keeps_majority:
             # A pod that does not vote yet counts as lost: its promotion may be under way.
             return 2 * len(intact - self._replaced) > len(pods.node_ids)
-        # Without LIFERAFT_JOIN, three empty first pods found a new cluster.
+        # Without LIFERAFT_JOIN, three empty first pods bootstrap a new cluster.
         return bool(intact & set(FIRST_PODS)) or pods.is_joining
 
     # The operator, after the faults.
@@ -206,5 +206,5 @@ def test_the_pods_keep_all_writes_and_become_voters_again(
 
 
 async def simulate(seed: int) -> None:
-    async with stateful_set(seed, is_founded=seed % 4 > 0) as pods:
+    async with stateful_set(seed, is_bootstrapped=seed % 4 > 0) as pods:
         await Schedule(pods).run()

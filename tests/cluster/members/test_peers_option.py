@@ -61,7 +61,7 @@ async def test_another_cluster_at_the_address_of_a_member(caplog: pytest.LogCapt
     assert len(lines) == len(set(lines))
 
 
-async def test_a_founder_that_meets_a_cluster_with_the_same_names() -> None:
+async def test_an_initial_member_that_meets_a_cluster_with_the_same_names() -> None:
     cluster, new = await running(), NodeCluster()
     new.network, new.lives = cluster.network, cluster.lives
     new.given["n1"] = {"n1": "memory:new1", "n2": "memory:new2", "n3": "memory:n3"}
@@ -74,11 +74,11 @@ async def test_a_founder_that_meets_a_cluster_with_the_same_names() -> None:
     assert "liferaft recover" in str(failure)
 
 
-@pytest.mark.parametrize("is_founded", [False, True])
+@pytest.mark.parametrize("is_bootstrapped", [False, True])
 async def test_a_node_without_the_token_that_another_requires(
-    caplog: pytest.LogCaptureFixture, tmp_path: Path, is_founded: bool
+    caplog: pytest.LogCaptureFixture, tmp_path: Path, is_bootstrapped: bool
 ) -> None:
-    cluster = await running() if is_founded else NodeCluster()
+    cluster = await running() if is_bootstrapped else NodeCluster()
     await cluster.stop()
     add_token(tmp_path / "tokens", "n3", ["peer"])
     cluster.tokens["n3"] = str(tmp_path / "tokens")
@@ -121,7 +121,7 @@ async def test_join_without_other_peers_restarts_a_node_that_ran_alone() -> None
 
 
 async def grown() -> NodeCluster:
-    """Return a cluster that n1 has founded alone, and that n2 has joined."""
+    """Return a cluster that n1 has bootstrapped alone, and that n2 has joined."""
     cluster = NodeCluster(2)
     cluster.given["n1"] = {"n1": "memory:n1"}
     await cluster.start("n1")
@@ -134,7 +134,7 @@ async def grown() -> NodeCluster:
     return cluster
 
 
-async def test_join_restarts_a_founder_that_has_other_members() -> None:
+async def test_join_restarts_an_initial_member_that_has_other_members() -> None:
     cluster = await grown()
     await cluster.stop()
     await cluster.start(is_joining=True)

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.members.founding import ClusterDiscovery, IdentityReport, IdentitySource
+from liferaft.cluster.members.bootstrap import ClusterDiscovery, IdentityReport, IdentitySource
 from liferaft.cluster.members.stale_disk import StaleDiskCheck
 from liferaft.errors import ProtocolError
 from liferaft.raft.messages import RequestVote, RequestVoteReply
@@ -29,7 +29,7 @@ def change_reports(
     *,
     delay: float = 0.0,
 ) -> None:
-    """Let the nodes that start from now on delay or change their reports after the founding."""
+    """Let the nodes that start from now on delay or change their reports after the bootstrap."""
     identify = ClusterDiscovery.identify
 
     async def changed(self: ClusterDiscovery) -> IdentityReport:

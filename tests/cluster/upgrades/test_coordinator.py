@@ -316,4 +316,4 @@ def test_a_stopping_leader_hands_over_once_to_a_node_that_can_execute(
     cluster.run(cluster.world.shut_down(leader))
 
     assert (followers, elections + 1) == ([cluster.leader], cluster.world.safety.elections)
-    assert leader in cluster.world.cores()[followers[0]].state.unfit
+    assert leader in cluster.world.cores()[followers[0]].state.ineligible

@@ -30,7 +30,7 @@ MUTANTS = (
         "do_not_sync_the_rename_of_a_small_file",
         Edit("write_line", "sync_directory(disk, directory)", "pass"),
         failure=36,
-        test="test_the_founding_survives_a_power_failure",
+        test="test_the_bootstrap_survives_a_power_failure",
     ),
     Mutant(
         "do_not_sync_the_name_of_a_snapshot",

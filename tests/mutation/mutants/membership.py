@@ -263,7 +263,7 @@ MUTANTS = (
             "founding",
         ),
         failure=29,
-        test="test_a_cluster_is_founded_when_all_founders_see_the_same_disks",
+        test="test_a_cluster_is_bootstrapped_when_all_initial_members_see_the_same_disks",
     ),
     Mutant(
         "let_a_restored_node_join_another_cluster",
@@ -276,8 +276,8 @@ MUTANTS = (
     ),
     Mutant(
         "rank_leaders_by_priority_alone",
-        Edit("raft:_rank", "node_id not in state.unfit", "True"),
-        test="test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_fit_again",
+        Edit("raft:_rank", "node_id not in state.ineligible", "True"),
+        test="test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_eligible_again",
     ),
     Mutant(
         "ask_former_members_after_a_restore",
@@ -375,9 +375,9 @@ MUTANTS = (
         test="test_join_ends_a_node_that_ran_alone_and_keeps_its_data",
     ),
     Mutant(
-        "refuse_join_on_a_founder_with_members",
+        "refuse_join_on_an_initial_member_with_members",
         Edit("_check_can_join", "set(members(latest)) != {own}", "False"),
-        test="test_join_restarts_a_founder_that_has_other_members",
+        test="test_join_restarts_an_initial_member_that_has_other_members",
     ),
     Mutant(
         "refuse_join_on_a_node_that_was_added",

@@ -6,7 +6,7 @@ MUTANTS = (
     Mutant(
         "count_voters_that_do_not_reach_each_other",
         Edit("_largest_connected_group", "reached[node].issuperset(group)", "True"),
-        test="test_followers_that_do_not_reach_each_other_are_no_spare",
+        test="test_followers_that_do_not_reach_each_other_add_no_failure_tolerance",
     ),
     Mutant(
         "count_a_voter_whose_disk_is_almost_full",

@@ -166,7 +166,7 @@ async def test_an_interrupted_restore_loses_no_file_and_starts_no_partial_node()
                 assert files.items() <= disk.image().items()
             else:
                 outcomes.add("new")
-                assert opened.origin, "the node would found an empty cluster"
+                assert opened.origin, "the node would bootstrap an empty cluster"
                 assert 0 == count_missing_values(disk, "/data", None)
                 assert not [name for name in disk.names("/data") if name.endswith(".log")]
         restore(disk)

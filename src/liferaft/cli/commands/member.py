@@ -169,7 +169,7 @@ def member_table(membership: Membership) -> str:
         # A leader knows nothing about the log of a member that has not answered it.
         index = str(each.match_index) if each.has_answered else "?"
         rows.append((each.node_id, each.address, kind, index, _state_text(each, membership)))
-    return f"{table(rows)}\n{_spare_text(membership.spare)}"
+    return f"{table(rows)}\n{_tolerance_text(membership.spare)}"
 
 
 def _state_text(member: Member, membership: Membership) -> str:
@@ -189,9 +189,9 @@ def _state_text(member: Member, membership: Membership) -> str:
     return member.state
 
 
-def _spare_text(spare: int | None) -> str:
-    if spare is None:
+def _tolerance_text(tolerance: int | None) -> str:
+    if tolerance is None:
         return "this node is not the leader, and only the leader knows the states: try again"
-    if spare < 0:
+    if tolerance < 0:
         return "fewer than a majority of the voters are up to date: writes wait or fail"
-    return f"voters that may still fail: {spare}"
+    return f"voters that may still fail: {tolerance}"

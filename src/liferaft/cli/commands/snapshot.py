@@ -19,7 +19,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
 from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
-from liferaft.cluster.members.founding import configured_name
+from liferaft.cluster.members.bootstrap import configured_name
 from liferaft.cluster.members.revocation import with_revocations
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.raft.types import Configuration

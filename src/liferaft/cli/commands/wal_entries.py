@@ -82,7 +82,9 @@ def describe_members(configuration: Configuration) -> str:
         ("learners", configuration.learners),
     )
     listed = "; ".join(f"{name} {', '.join(members)}" for name, members in groups if members)
-    return listed or "none (the cluster was not founded yet, or the node was added to it later)"
+    return (
+        listed or "none (the cluster was not bootstrapped yet, or the node was added to it later)"
+    )
 
 
 def _describe_envelope(entry: Entry, envelope: Envelope) -> list[Line]:

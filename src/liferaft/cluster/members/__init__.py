@@ -3,7 +3,7 @@
 Raft's own membership changes are in `raft.membership`. This package adds what Raft assumes: that a
 name always means the same node of the same cluster, with a disk that forgets nothing.
 
-- `founding`: how new nodes create a cluster together, and how a node finds its cluster
+- `bootstrap`: how new nodes create a cluster together, and how a node finds its cluster
 - `auto_join`: renames a node that has lost its disk, and asks the leader to add it
 - `member_table`: the disk, the address and the feature level of each member
 - `envelope`: the format of the messages between nodes, which carry these facts

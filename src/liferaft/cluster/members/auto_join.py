@@ -20,7 +20,7 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.members.founding import IdentityReport, Reach, identify
+from liferaft.cluster.members.bootstrap import IdentityReport, Reach, identify
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.status.report import StatusSource
@@ -74,10 +74,10 @@ class Contacts:
 
 
 class Choice(msgspec.Struct, frozen=True):
-    """The name that a node must use, and whether it is or may become a first member."""
+    """The name that a node must use, and whether it is or may become an initial member."""
 
     name: NodeId
-    is_founder: bool
+    is_initial_member: bool
     is_restored: bool = False
 
 
@@ -106,12 +106,12 @@ async def _choose_name(
     try:
         if directory.founding is not None or directory.origin:
             # The directory belongs to a cluster or holds a restored backup: it keeps its name.
-            is_founder = directory.founding is None or name in directory.founding.disks
-            return Choice(name, is_founder, is_restored=bool(directory.origin))
+            is_initial_member = directory.founding is None or name in directory.founding.disks
+            return Choice(name, is_initial_member, is_restored=bool(directory.origin))
         cluster = await contacts.ask()
         if cluster is None:
             # The cluster may be new. If it turns out to know this name, see `restart_error`.
-            return Choice(name, is_founder=True)
+            return Choice(name, is_initial_member=True)
         if _is_taken(name, directory.disk_id, cluster):
             name = f"{configured.node_id}.{random.getrandbits(16):04x}"
             _log.warning(
@@ -121,9 +121,9 @@ async def _choose_name(
             )
             renamed = Identity(configured.cluster_name, name)
             await disk.run(partial(write_identity, disk, path, renamed, disk_id=directory.disk_id))
-        # A first member may have crashed before it stored that the cluster was founded.
+        # An initial member may have crashed before it stored that the cluster was bootstrapped.
         assert cluster.founding is not None
-        return Choice(name, is_founder=cluster.founding.disks.get(name) == directory.disk_id)
+        return Choice(name, is_initial_member=cluster.founding.disks.get(name) == directory.disk_id)
     finally:
         directory.close()
 
@@ -139,7 +139,7 @@ def _stored_name(disk: Disk, path: str, configured: NodeId) -> NodeId:
 
 def _is_taken(name: NodeId, disk_id: str, cluster: IdentityReport) -> bool:
     """Return whether the cluster has removed this name, or knows it with another disk."""
-    # A node that has joined later may not know the disks of the first members yet.
+    # A node that has joined later may not know the disks of the initial members yet.
     return name in cluster.retired or cluster.members.get(name, "") not in ("", disk_id)
 
 
@@ -197,7 +197,7 @@ class AutoJoin:
             await asyncio.sleep(RETRY_AFTER)
             cluster = await self._contacts.ask()
             if cluster is None:
-                # For a first member this is normal, and `ClusterDiscovery` logs why it waits.
+                # For an initial member this is normal, and `ClusterDiscovery` logs why it waits.
                 if self._is_joining:
                     failures = self._contacts.failures
                     self._on_problem("; ".join(["no member of the cluster answers", *failures]))

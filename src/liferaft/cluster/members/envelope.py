@@ -41,7 +41,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
       its own log does not contain this address yet.
     - `code`: the encoded `active_code.CodeReport`. The receiver decodes it only when it changes.
     - `boot_id`: a random number, drawn at each start of the node.
-    - `is_fit`: whether the node should lead; see `raft.events.FitnessChanged`.
+    - `is_eligible`: whether the node should lead; see `raft.events.FitnessChanged`.
     - `room_bytes`: the space that its volume has for actors, None if it is ample; see `space`.
     """
 
@@ -50,7 +50,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     address: str = ""
     code: bytes = b""
     boot_id: int = 0
-    is_fit: bool = True
+    is_eligible: bool = True
     room_bytes: int | None = None
 
 

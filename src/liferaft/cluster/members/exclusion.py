@@ -11,7 +11,7 @@ The verdict is the name of an empty file. Creating that file is atomic, and work
 import logging
 from typing import Final, Literal, get_args
 
-from liferaft.cluster.members.founding import replacement_advice
+from liferaft.cluster.members.bootstrap import replacement_advice
 from liferaft.errors import LiferaftError, OutdatedDirectory, Removed
 from liferaft.storage.directory import EXCLUDED_PREFIX, DataDirectory
 from liferaft.storage.disk import Disk, sync_directory

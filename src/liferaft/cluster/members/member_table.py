@@ -2,7 +2,7 @@
 
 A node that lost its vote may vote twice in a term, and one that lost its log may help to elect a
 leader that lacks acknowledged entries. So each data directory has an id (`disk_id`), and each
-envelope has the ids of the disks of its sender and its receiver. The founding members exchange
+envelope has the ids of the disks of its sender and its receiver. The initial members exchange
 their disk ids when they create the cluster. The disk of a later member is in the entry that adds
 it. If a node's disk id differs from the recorded one, the members ignore its messages and the node
 stops.
@@ -52,7 +52,7 @@ class MemberTable:
         self.cluster = ""
         """The identity of the node's cluster, empty while it has none."""
         self.disks: Mapping[NodeId, str] = {}
-        """The ids of the members' disks, from the founding and from the configuration."""
+        """The ids of the members' disks, from the bootstrap and from the configuration."""
         self.addresses = Addresses(StoredPeers())
         self._acknowledged: dict[NodeId, tuple[str, EntryId]] = {}
         self.stored = NOTHING
@@ -76,9 +76,9 @@ class MemberTable:
         """Send this `NodeInfo.code` in all further envelopes."""
         self._announce(replace(self.own, code=code))
 
-    def announce_fitness(self, *, is_fit: bool) -> None:
-        """Send this `NodeInfo.is_fit` in all further envelopes."""
-        self._announce(replace(self.own, is_fit=is_fit))
+    def announce_eligibility(self, *, is_eligible: bool) -> None:
+        """Send this `NodeInfo.is_eligible` in all further envelopes."""
+        self._announce(replace(self.own, is_eligible=is_eligible))
 
     def announce_room(self, room_bytes: int | None) -> None:
         """Send this `NodeInfo.room_bytes` in all further envelopes."""
@@ -89,15 +89,15 @@ class MemberTable:
         self._infos[self.node_id] = own
 
     def joined(self, founding: Founding) -> None:
-        """Store the identity of the node's cluster and the disks of its founders."""
+        """Store the identity of the node's cluster and the disks of its initial members."""
         self._founding = founding
         self.cluster = founding.cluster
         self.disks = {**founding.disks, **self.disks}
 
     def learn(self, configuration: Configuration) -> None:
         """Update the disk ids from the latest configuration."""
-        founders = {} if self._founding is None else self._founding.disks
-        self.disks = {**founders, **dict(configuration.disks)}
+        initial_disks = {} if self._founding is None else self._founding.disks
+        self.disks = {**initial_disks, **dict(configuration.disks)}
 
     def check_level(self, configuration: Configuration, cluster_name: str) -> None:
         """Raise `ConfigurationError` if the cluster uses features that this program lacks."""

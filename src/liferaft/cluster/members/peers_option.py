@@ -1,6 +1,6 @@
 """Warns when `--peers` differs from the members of an existing cluster, or an address is wrong.
 
-`--peers` determines the members only when the cluster is founded. Later it only supplies addresses,
+`--peers` determines the members only during the bootstrap. Later it only supplies addresses,
 so adding a node to it or removing one does not change the membership.
 """
 
@@ -12,7 +12,7 @@ from typing import Final
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Barrier, ReadKind
-from liferaft.cluster.members.founding import Reach, identify
+from liferaft.cluster.members.bootstrap import Reach, identify
 from liferaft.errors import LiferaftError, NoLeader, PermissionDenied, Unauthenticated
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId

@@ -22,8 +22,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.members.bootstrap import IdentityReport, Reach, identify, replacement_advice
 from liferaft.cluster.members.envelope import NOTHING
-from liferaft.cluster.members.founding import IdentityReport, Reach, identify, replacement_advice
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.errors import LiferaftError, OutdatedDirectory
 from liferaft.raft.configuration import members

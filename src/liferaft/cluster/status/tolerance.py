@@ -1,4 +1,4 @@
-"""The states of the members, and the number of voters that may fail.
+"""The states of the members, and the failure tolerance: the number of voters that may fail.
 
 That number is a promise: if it is N, any N voters can be killed now, and the cluster still commits.
 So it counts only voters that could elect a leader among themselves.
@@ -100,8 +100,8 @@ def judge_members(leader: NodeStatus, statuses: Mapping[NodeId, NodeStatus]) -> 
     if leader.role != "leader":
         return Membership(listed, leader.leader, None, leader.commit_index)
     working = [each.node_id for each in listed if each.state == "up to date"]
-    spare = count_spare(leader.voters, leader.voters_outgoing, working)
-    if spare > 0:
+    tolerance = failure_tolerance(leader.voters, leader.voters_outgoing, working)
+    if tolerance > 0:
         reliable = [
             statuses[node]
             for node in working
@@ -110,11 +110,11 @@ def judge_members(leader: NodeStatus, statuses: Mapping[NodeId, NodeStatus]) -> 
         ]
         group = _largest_connected_group(reliable)
         # The leader has a majority now, even if no other node could get one.
-        spare = max(0, count_spare(leader.voters, leader.voters_outgoing, group))
-    return Membership(listed, leader.leader, spare, leader.commit_index)
+        tolerance = max(0, failure_tolerance(leader.voters, leader.voters_outgoing, group))
+    return Membership(listed, leader.leader, tolerance, leader.commit_index)
 
 
-def count_spare(
+def failure_tolerance(
     voters: Sequence[NodeId], voters_outgoing: Sequence[NodeId], working: Collection[NodeId]
 ) -> int:
     """Return by how many the `working` voters exceed a majority; negative if they lack one."""

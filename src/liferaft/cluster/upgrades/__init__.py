@@ -3,6 +3,6 @@
 - `active_code`: which class may execute the entries of the log
 - `coordinator`: the leader's decision when the active code changes
 - `state_transfer`: fetches the state of another member when this node cannot apply an entry
-- `trial`: tries a migration on a copy of the state, at a node's start and on the leader
+- `dry_run`: tries a migration on a copy of the state, at a node's start and on the leader
 - `unstorable`: refuses changed code while the old code cannot store its state
 """

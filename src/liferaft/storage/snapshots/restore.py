@@ -41,8 +41,8 @@ _STAGED_BLOBS: Final = BLOBS_DIRECTORY + NEW_SUFFIX
 class Restored(msgspec.Struct, frozen=True):
     """The result of a restore.
 
-    `voters` are the first members of the new cluster. `replaced` is the directory that now has the
-    files which the node had before, or is empty.
+    `voters` are the initial members of the new cluster. `replaced` is the directory that now has
+    the files which the node had before, or is empty.
     """
 
     backup: BackupSummary

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from liferaft.cluster.upgrades.trial import MigrationTrial
+from liferaft.cluster.upgrades.dry_run import MigrationDryRun
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.gate import VersionGate
 from liferaft.testing.sim.run import SimulationFailed
@@ -42,7 +42,7 @@ def test_a_run_with_the_change_keeps_all_results(kind: str) -> None:
         ("new version", VersionGate, "difference", "", "same code|equal replicas"),
         ("edited class", VersionGate, "difference", "", "same code|equal replicas"),
         ("new environment", VersionGate, "difference", "", "same environment"),
-        ("failing migration", MigrationTrial, "has_passed", True, "progress"),
+        ("failing migration", MigrationDryRun, "has_passed", True, "progress"),
         ("a replica differs", ReplicatedMachine, "_apply_verdict", None, "progress"),
     ],
 )

@@ -7,9 +7,9 @@ neither version of the class can use. So a migration runs on a copy first, at tw
   appends that entry only after a success. This protects the data, and no option skips it.
 - A node tries it on its own snapshot before it starts. This only keeps the other nodes serving:
   a rolling deployment stops at its first node. The snapshot may be outdated, so
-  `--accept-changed-code` skips this trial.
+  `--accept-changed-code` skips this dry run.
 
-The copy has another seed and another time than the entry, so a migration can pass the trial and
+The copy has another seed and another time than the entry, so a migration can pass the dry run and
 still fail. `replicated.machine` then halts the node.
 """
 
@@ -28,7 +28,7 @@ from liferaft.storage.disk import Disk
 from liferaft.storage.fork import ChildStalled
 
 TRY_AGAIN_AFTER: Final = 10.0
-"""Seconds until the leader repeats a trial that did not end, as when its process was killed."""
+"""Seconds until the leader repeats a dry run that did not end, as when its process was killed."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -52,9 +52,9 @@ class MigratingMachine(Protocol):
 
 
 class _Outcome(msgspec.Struct, frozen=True):
-    """The result of a trial on the state after the entry `index`. `failure` is None if it passed.
+    """The result of a dry run on the state after the entry `index`. `failure` is None if it passed.
 
-    The same state gives the same result, so only a trial that did not end is repeated.
+    The same state gives the same result, so only a dry run that did not end is repeated.
     """
 
     index: int
@@ -62,7 +62,7 @@ class _Outcome(msgspec.Struct, frozen=True):
     repeat_at: float = math.inf
 
 
-class MigrationTrial:
+class MigrationDryRun:
     """Finds out whether the classes of this node can migrate its present state."""
 
     def __init__(self, node_id: NodeId, machine: MigratingMachine, disk: Disk) -> None:
@@ -74,23 +74,23 @@ class MigrationTrial:
         self._running: asyncio.Task[None] | None = None
 
     async def stop(self) -> None:
-        """Cancel a trial that is running."""
+        """Cancel a dry run that is running."""
         await cancel_and_wait(self._running)
 
     @property
     def has_passed(self) -> bool:
-        """Whether the present state needs no migration, or its trial has succeeded."""
+        """Whether the present state needs no migration, or its dry run has succeeded."""
         outcome = self._present_outcome()
         return not self._machine.migrations() or (outcome is not None and outcome.failure is None)
 
     @property
     def is_running(self) -> bool:
-        """Whether the leader's trial is running."""
+        """Whether the leader's dry run is running."""
         return self._running is not None and not self._running.done()
 
     @property
     def failure(self) -> str | None:
-        """Why the trial has failed on the present state; None if it has not."""
+        """Why the dry run has failed on the present state; None if it has not."""
         outcome = self._present_outcome()
         return None if outcome is None else outcome.failure
 
@@ -99,7 +99,7 @@ class MigrationTrial:
         return self._last if is_present else None
 
     async def check_start(self) -> None:
-        """Raise `ConfigurationError` if the trial fails on the state that the node has loaded."""
+        """Raise `ConfigurationError` if the dry run fails on the state that the node has loaded."""
         if not self.has_passed:
             self._last = await self._try()
         if self.failure is not None:
@@ -112,7 +112,7 @@ class MigrationTrial:
             )
 
     def begin(self) -> None:
-        """Start the leader's trial, unless one is running or its result is already known.
+        """Start the leader's dry run, unless one is running or its result is already known.
 
         It runs in the background, so that the leader can hand over during an endless migration.
         """

@@ -1,4 +1,4 @@
-"""The first members found exactly one cluster, and other nodes find the cluster they belong to."""
+"""The initial members bootstrap exactly one cluster, and other nodes find their cluster."""
 
 import asyncio
 import logging
@@ -11,14 +11,14 @@ import pytest
 from msgspec.structs import replace
 
 from liferaft.cluster.admin.service import AdminService
-from liferaft.cluster.members.envelope import NOTHING
-from liferaft.cluster.members.founding import (
+from liferaft.cluster.members.bootstrap import (
     INVITATIONS_MAX,
     LOG_INTERVAL,
     ClusterDiscovery,
     IdentityReport,
     IdentitySource,
 )
+from liferaft.cluster.members.envelope import NOTHING
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import (
     DataDirectoryError,
@@ -49,7 +49,7 @@ def admin_of(node: ClusterNode) -> AdminService:
 
 
 async def _disturb(world: World, node_id: NodeId, draw: random_module.Random) -> None:
-    """Start a node at a random time, and cut its power sometimes while the cluster is founded."""
+    """Start a node at a random time, and cut its power sometimes during the bootstrap."""
     await asyncio.sleep(draw.uniform(0.0, 1.0))
     for _ in range(draw.randint(0, 4)):
         await world.start(node_id)
@@ -84,12 +84,12 @@ def found_under_faults(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_nodes_found_one_cluster_in_any_order_with_crashes_and_lost_messages() -> None:
+def test_nodes_bootstrap_one_cluster_in_any_order_with_crashes_and_lost_messages() -> None:
     for seed in range(25):
         found_under_faults(seed)
 
 
-async def test_no_cluster_is_founded_before_all_first_members_run(
+async def test_no_cluster_is_bootstrapped_before_all_initial_members_run(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     cluster = NodeCluster()
@@ -154,7 +154,7 @@ async def test_a_node_with_a_replaced_disk_stops_with_advice_when_its_peers_retu
     assert "liferaft member replace ADDRESSES n2" in str(failure)
 
 
-async def test_a_disk_that_is_replaced_before_the_founding_does_not_hinder_it() -> None:
+async def test_a_disk_that_is_replaced_before_the_bootstrap_does_not_hinder_it() -> None:
     cluster = NodeCluster()
     await cluster.start("n1", "n2")
     await asyncio.sleep(5)
@@ -183,7 +183,7 @@ async def test_a_node_that_was_removed_while_its_disk_was_lost_learns_of_its_rem
     assert isinstance(failure, Removed)
 
 
-async def test_nodes_with_different_peers_log_it_and_found_a_cluster_after_the_correction(
+async def test_nodes_with_different_peers_log_it_and_bootstrap_a_cluster_after_the_correction(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     cluster = NodeCluster()
@@ -217,7 +217,7 @@ async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCapture
     assert "node n3 at memory:payroll belongs to cluster payroll" in caplog.text
 
 
-async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> None:
+async def test_nodes_bootstrap_a_cluster_only_if_restored_from_the_same_backup() -> None:
     old = NodeCluster(1, cluster_name="old")
     await old.start()
     await old.write(30)
@@ -241,19 +241,19 @@ async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> 
 
     mixed = await restored("n1", "n2")
     await asyncio.sleep(10)
-    are_founded = [node.is_in_cluster for node in mixed.nodes.values()]
+    are_bootstrapped = [node.is_in_cluster for node in mixed.nodes.values()]
     await mixed.stop()
     whole = await restored(*THREE)
     await whole.write(1)
     await whole.wait_equal()
     await whole.stop()
-    await whole.start()  # the founding and the members outlive a restart
+    await whole.start()  # the cluster's id and the members outlive a restart
     await whole.write(1)
     await whole.wait_equal()
     lines = [len(machine.lines) for machine in whole.machines.values()]
     await whole.stop()
 
-    assert [False] * 3 == are_founded
+    assert [False] * 3 == are_bootstrapped
     assert taken.index >= 30
     assert [32] * 3 == lines
 
@@ -261,7 +261,7 @@ async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> 
 async def test_restored_nodes_wait_for_each_other_beside_the_old_cluster_of_the_same_name() -> None:
     cluster = NodeCluster()
     await cluster.start()
-    old = await cluster.wait_founded()
+    old = await cluster.wait_bootstrapped()
     await cluster.write(30)
     await cluster.wait_equal()
     await cluster.nodes["n1"].driver.take_snapshot()
@@ -279,7 +279,7 @@ async def test_restored_nodes_wait_for_each_other_beside_the_old_cluster_of_the_
         await cluster.start(node_id)
         await asyncio.sleep(10)
         assert [None] * 3 == [node.failure for node in cluster.nodes.values()]
-    new = await cluster.wait_founded()
+    new = await cluster.wait_bootstrapped()
     await cluster.write(1)
     await cluster.wait_equal()
     lines = [len(machine.lines) for machine in cluster.machines.values()]
@@ -333,7 +333,7 @@ class Seat:
         self.failures: list[LiferaftError] = []
         self.search = ClusterDiscovery(
             directory,
-            founders=THREE,
+            initial_members=THREE,
             addresses={node_id: node_id for node_id in THREE},
             disk=disk,
             reach=answers.reach,
@@ -353,23 +353,23 @@ async def searching(answers: Answers) -> AsyncIterator[Seat]:
     await seat.search.stop()
 
 
-def founder(node_id: NodeId, **changes: object) -> IdentityReport:
+def initial_member(node_id: NodeId, **changes: object) -> IdentityReport:
     return replace(IdentityReport(node_id, "blue", f"d{node_id[1:]}", founders=THREE), **changes)
 
 
 FOUNDING = Founding.of("blue", {"n1": "d1", "n2": "d2", "n3": "d3"})
 
 
-async def test_a_cluster_is_founded_when_all_founders_see_the_same_disks() -> None:
+async def test_a_cluster_is_bootstrapped_when_all_initial_members_see_the_same_disks() -> None:
     """Otherwise a disk that is replaced meanwhile would lead to two clusters."""
-    answers = Answers(n2=founder("n2", proposal=FOUNDING.cluster), n3=founder("n3"))
+    answers = Answers(n2=initial_member("n2", proposal=FOUNDING.cluster), n3=initial_member("n3"))
     async with searching(answers) as seat:
         await asyncio.sleep(5)
         before, proposed = list(seat.joined), (await seat.search.identify()).proposal
-        answers.standings["n3"] = founder("n3", proposal="blue-other")
+        answers.standings["n3"] = initial_member("n3", proposal="blue-other")
         await asyncio.sleep(5)
         other = list(seat.joined)
-        answers.standings["n3"] = founder("n3", proposal=FOUNDING.cluster)
+        answers.standings["n3"] = initial_member("n3", proposal=FOUNDING.cluster)
         await asyncio.sleep(5)
         founding = (await seat.search.identify()).founding
 
@@ -382,11 +382,11 @@ async def test_a_restored_node_does_not_ask_former_members_in_its_peers(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Its successor may have the same address, and the log would call that address wrong."""
-    disk, answers = FaultyDisk(Random(1)), Answers(n2=founder("n2", origin="old 5 ab"))
+    disk, answers = FaultyDisk(Random(1)), Answers(n2=initial_member("n2", origin="old 5 ab"))
     directory = await open_directory(disk, "/data", Identity("blue", "n1"), disk_id="d1")
     search = ClusterDiscovery(
         replace(directory, origin="old 5 ab"),
-        founders=THREE,
+        initial_members=THREE,
         addresses={"n0": "n2", "n1": "n1", "n2": "n2", "n3": "n3"},
         disk=disk,
         reach=answers.reach,
@@ -402,34 +402,36 @@ async def test_a_restored_node_does_not_ask_former_members_in_its_peers(
     assert "n0" not in caplog.text
 
 
-async def test_a_late_founder_joins_the_cluster_of_the_others() -> None:
+async def test_a_late_initial_member_joins_the_cluster_of_the_others() -> None:
     members = {"n1": "d1", "n2": "d2", "n3": "d3"}
-    async with searching(Answers(n2=founder("n2", founding=FOUNDING, members=members))) as seat:
+    async with searching(
+        Answers(n2=initial_member("n2", founding=FOUNDING, members=members))
+    ) as seat:
         await asyncio.sleep(5)
 
         assert [FOUNDING] == seat.joined
 
 
-async def test_a_founder_waits_silently_for_a_node_that_does_not_know_the_members_yet(
+async def test_an_initial_member_waits_silently_for_a_node_that_does_not_know_the_members_yet(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Otherwise this founder would not be a member for a moment, and would log advice."""
-    answers = Answers(n2=founder("n2", founding=FOUNDING))
+    """Otherwise this node would not be a member for a moment, and would log advice."""
+    answers = Answers(n2=initial_member("n2", founding=FOUNDING))
     async with searching(answers) as seat:
         await asyncio.sleep(1)
         before = list(seat.joined)
         members = {"n1": "d1", "n2": "d2", "n3": "d3"}
-        answers.standings["n2"] = founder("n2", founding=FOUNDING, members=members)
+        answers.standings["n2"] = initial_member("n2", founding=FOUNDING, members=members)
         await asyncio.sleep(5)
 
         assert ([], [FOUNDING]) == (before, seat.joined)
         assert "liferaft member add" not in caplog.text
 
 
-async def test_a_node_that_is_no_founder_joins_without_the_first_members() -> None:
+async def test_a_node_that_is_not_an_initial_member_joins_without_the_initial_members() -> None:
     """The log tells it who the members are: it must not start an election before."""
     founding = Founding.of("blue", {"n2": "d2", "n3": "d3"})
-    answers = Answers(n2=founder("n2", founding=founding, members={"n1": "", "n2": "d2"}))
+    answers = Answers(n2=initial_member("n2", founding=founding, members={"n1": "", "n2": "d2"}))
     async with searching(answers) as seat:
         await asyncio.sleep(5)
 
@@ -438,7 +440,7 @@ async def test_a_node_that_is_no_founder_joins_without_the_first_members() -> No
 
 async def test_an_unanswered_invitation_does_not_block_others() -> None:
     founding = Founding.of("blue", {"n8": "d8"})
-    leader = founder("n8", founding=founding, members={"n1": "", "n8": "d8"})
+    leader = initial_member("n8", founding=founding, members={"n1": "", "n8": "d8"})
     async with searching(Answers(leader=leader)) as seat:
         for number in range(INVITATIONS_MAX):
             seat.search.invited("n8", f"gone-{number}")
@@ -451,7 +453,9 @@ async def test_an_unanswered_invitation_does_not_block_others() -> None:
 
 async def test_a_node_whose_name_belongs_to_another_disk_ends() -> None:
     members = {"n1": "lost", "n2": "d2", "n3": "d3"}
-    async with searching(Answers(n2=founder("n2", founding=FOUNDING, members=members))) as seat:
+    async with searching(
+        Answers(n2=initial_member("n2", founding=FOUNDING, members=members))
+    ) as seat:
         await asyncio.sleep(5)
 
         assert [] == seat.joined
@@ -462,14 +466,17 @@ async def test_a_node_whose_name_belongs_to_another_disk_ends() -> None:
     ("standing", "told"),
     [
         (
-            replace(founder("n2"), cluster_name="red"),
+            replace(initial_member("n2"), cluster_name="red"),
             "belongs to cluster red, and this node to blue",
         ),
-        (founder("n3"), "is node n3: correct the address of n2"),
-        (founder("n2", founders=()), "was started with --join"),
-        (founder("n2", founders=("n1", "n2")), "was started with other --peers"),
-        (founder("n2", origin="old 5 ab"), "begins with backup 'old 5 ab'"),
-        (founder("n2", founding=FOUNDING, members={"n2": "d2"}), "liferaft member add n2 n1 n1"),
+        (initial_member("n3"), "is node n3: correct the address of n2"),
+        (initial_member("n2", founders=()), "was started with --join"),
+        (initial_member("n2", founders=("n1", "n2")), "was started with other --peers"),
+        (initial_member("n2", origin="old 5 ab"), "begins with backup 'old 5 ab'"),
+        (
+            initial_member("n2", founding=FOUNDING, members={"n2": "d2"}),
+            "liferaft member add n2 n1 n1",
+        ),
     ],
 )
 async def test_a_waiting_node_logs_the_reason_once_a_minute(
@@ -484,8 +491,8 @@ async def test_a_waiting_node_logs_the_reason_once_a_minute(
             assert ([], []) == (seat.joined, seat.failures)
 
 
-async def test_a_disk_that_fails_while_the_cluster_is_founded_ends_the_node() -> None:
-    ready = [founder(node_id, proposal=FOUNDING.cluster) for node_id in ("n2", "n3")]
+async def test_a_disk_that_fails_while_the_cluster_is_bootstrapped_ends_the_node() -> None:
+    ready = [initial_member(node_id, proposal=FOUNDING.cluster) for node_id in ("n2", "n3")]
     answers = Answers()
     async with searching(answers) as seat:
         disk = seat.search._disk
@@ -498,8 +505,8 @@ async def test_a_disk_that_fails_while_the_cluster_is_founded_ends_the_node() ->
         assert [] == seat.joined
 
 
-async def test_a_full_disk_delays_the_founding() -> None:
-    ready = [founder(node_id, proposal=FOUNDING.cluster) for node_id in ("n2", "n3")]
+async def test_a_full_disk_delays_the_bootstrap() -> None:
+    ready = [initial_member(node_id, proposal=FOUNDING.cluster) for node_id in ("n2", "n3")]
     answers = Answers()
     async with searching(answers) as seat:
         disk = seat.search._disk

@@ -32,7 +32,7 @@ def status_of(cluster: SimulatedCluster) -> ClusterStatus:
     return cluster.run(ask)
 
 
-def deploy_past_the_first_trials(cluster: SimulatedCluster, cls: type) -> None:
+def deploy_past_the_first_dry_runs(cluster: SimulatedCluster, cls: type) -> None:
     """Start two nodes with the class, whose snapshots lack the account that it cannot convert."""
     roll(cluster, cls, "n1")
     cluster.run(cluster.world.shut_down("n2"))
@@ -41,13 +41,13 @@ def deploy_past_the_first_trials(cluster: SimulatedCluster, cls: type) -> None:
     cluster.sleep(10.0)
 
 
-def replace_trials(monkeypatch: pytest.MonkeyPatch, trial: Any) -> None:
-    """Let the disks await `trial()` instead of trying a migration."""
+def replace_dry_runs(monkeypatch: pytest.MonkeyPatch, dry_run: Any) -> None:
+    """Let the disks await `dry_run()` instead of trying a migration."""
     original = Mount.write_in_background
 
     def write_in_background(disk: Mount, chunks: Any, write: Any) -> Any:
-        is_trial = getattr(chunks, "__name__", "") == "try_migrations"
-        return trial() if is_trial else original(disk, chunks, write)
+        is_dry_run = getattr(chunks, "__name__", "") == "try_migrations"
+        return dry_run() if is_dry_run else original(disk, chunks, write)
 
     monkeypatch.setattr(Mount, "write_in_background", write_in_background)
 
@@ -72,7 +72,7 @@ def test_a_failing_migration_is_stopped_at_the_first_node(
 def test_the_leader_appends_no_version_whose_migration_fails(
     cluster: SimulatedCluster, cls: type, way_out: type
 ) -> None:
-    deploy_past_the_first_trials(cluster, cls)
+    deploy_past_the_first_dry_runs(cluster, cls)
     status = status_of(cluster)
     roll(cluster, way_out)
 
@@ -86,7 +86,7 @@ def test_the_leader_appends_no_version_whose_migration_fails(
 
 
 def test_the_same_release_succeeds_when_the_state_has_changed(cluster: SimulatedCluster) -> None:
-    deploy_past_the_first_trials(cluster, Raising)
+    deploy_past_the_first_dry_runs(cluster, Raising)
     roll(cluster, Euros, "n2")
     call(cluster, "close", "odd")
     cluster.sleep(1.0)
@@ -120,7 +120,7 @@ def test_a_migration_fails_if_the_class_cannot_restore_its_result() -> None:
             roll(cluster, Negating, "n1")
 
 
-def test_a_trial_changes_nothing(cluster: SimulatedCluster) -> None:
+def test_a_dry_run_changes_nothing(cluster: SimulatedCluster) -> None:
     roll(cluster, Cents, "n1")
     assert {"1": 1} == cluster.replica("n1").balances
     assert 0 == cluster.world.nodes["n1"].status().pending_timers
@@ -130,7 +130,7 @@ def test_a_trial_changes_nothing(cluster: SimulatedCluster) -> None:
     cluster.run(cluster.wait_equal)
 
 
-def test_a_release_without_a_migration_has_no_trial(
+def test_a_release_without_a_migration_has_no_dry_run(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Renumbered(Edited):
@@ -149,14 +149,14 @@ def test_a_slow_migration_is_not_reported_as_a_slow_disk(
     async def stall() -> None:
         raise ChildStalled(30.0)
 
-    replace_trials(monkeypatch, stall)
+    replace_dry_runs(monkeypatch, stall)
     with pytest.raises(ConfigurationError, match="migration did not end within 30 s") as refusal:
         roll(cluster, Cents, "n1")
 
     assert "disk" not in str(refusal.value)
 
 
-def test_the_leader_repeats_a_trial_that_did_not_end(
+def test_the_leader_repeats_a_dry_run_that_did_not_end(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail() -> None:
@@ -166,7 +166,7 @@ def test_the_leader_repeats_a_trial_that_did_not_end(
         cluster.kill(node_id)  # Without a snapshot, a node has nothing to try at its start.
     roll(cluster, Euros, "n3")
     with monkeypatch.context() as patch:
-        replace_trials(patch, fail)
+        replace_dry_runs(patch, fail)
         roll(cluster, Cents, "n1", "n2")
         cluster.sleep(10.0)
         assert "memory" in status_of(cluster).problems[0].text
@@ -174,13 +174,13 @@ def test_the_leader_repeats_a_trial_that_did_not_end(
     assert {"1": 100} == call(cluster, "cents")
 
 
-def test_the_old_code_takes_over_during_an_endless_trial(
+def test_the_old_code_takes_over_during_an_endless_dry_run(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for node_id in cluster.nodes:
         cluster.kill(node_id)
     roll(cluster, Euros, "n3")
-    replace_trials(monkeypatch, lambda: asyncio.Event().wait())
+    replace_dry_runs(monkeypatch, lambda: asyncio.Event().wait())
     roll(cluster, Cents, "n1", "n2")
     cluster.sleep(10.0)
     (follower,) = {"n1", "n2"} - {cluster.run(cluster.wait_leader)}

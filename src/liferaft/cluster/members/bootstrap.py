@@ -1,23 +1,23 @@
-"""How new nodes create ("found") a cluster together, and how a node discovers its cluster.
+"""How new nodes bootstrap a cluster together, and how a node discovers its cluster.
 
 A node with a new data directory belongs to no cluster. It asks every node in `--peers` for its
 identity, and takes no part in Raft until it knows its cluster:
 
-- All first members are new, name the same first members, and begin with the same state: together
-  they found a cluster. Its identity is a digest of their disk ids, so every founder computes the
-  same one, and no leader is needed for it.
+- All initial members are new, name the same initial members, and begin with the same state:
+  together they bootstrap a cluster. Its identity is a digest of their disk ids, so each of them
+  computes the same one, and no leader is needed for it.
 - A peer already belongs to a cluster that has this node as a member: the node joins that cluster.
 - A peer belongs to a cluster that does not have this node: the node waits, logs the command that
   adds it, and joins after it was added.
-- A node that was restored from a backup joins only the cluster that it founds. Its peers may still
-  belong to an earlier cluster with the same name and the same members.
+- A node that was restored from a backup joins only the cluster that it bootstraps. Its peers may
+  still belong to an earlier cluster with the same name and the same members.
 
-Correctness: a node founds a cluster only after every other founder has proposed the same disk ids,
-at a time when that founder belonged to no cluster. If the disk of a founder is replaced meanwhile,
-two clusters are possible: one with the old disk id and one with the new. The other founders cannot
-create both clusters, because one founder would have to see the new disk before the old one. A
-founder that was late, or crashed before it stored the result, asks the others again and joins the
-cluster that they have founded.
+Correctness: a node bootstraps a cluster only after every other initial member has proposed the same
+disk ids, at a time when that member belonged to no cluster. If the disk of an initial member is
+replaced meanwhile, two clusters are possible: one with the old disk id and one with the new. The
+other initial members cannot create both clusters, because one of them would have to see the new
+disk before the old one. An initial member that was late, or crashed before it stored the result,
+asks the others again and joins the cluster that they have bootstrapped.
 """
 
 import asyncio
@@ -68,12 +68,14 @@ _log = logging.getLogger("liferaft.cluster")
 class IdentityReport(msgspec.Struct, frozen=True):
     """The identity of a node and of its cluster, as the node reports it to its peers.
 
-    A node without a cluster names its `founders`, the `origin` of its state, and in `proposal` the
-    identity of the cluster that it would found. `proposal` is empty until all founders have
-    answered it. A node that belongs to a cluster reports its `founding`, and the disk id of each
-    member in `members`. An unknown disk id is an empty string. `acknowledged` has the last entry
-    that each of these disks is known to have stored (see `stale_disk`), and `addresses` has the
-    addresses of the members. `revoked` has the names that the cluster refuses.
+    A node without a cluster names the initial members in `founders`, the `origin` of its state, and
+    in `proposal` the identity of the cluster that it would bootstrap. `proposal` is empty until all
+    initial members have answered it.
+
+    A node that belongs to a cluster reports the result of the bootstrap in `founding`, and the disk
+    id of each member in `members`. An unknown disk id is an empty string. `acknowledged` has the
+    last entry that each of these disks is known to have stored (see `stale_disk`), and `addresses`
+    has the addresses of the members. `revoked` has the names that the cluster refuses.
     """
 
     node_id: NodeId
@@ -95,7 +97,7 @@ class IdentitySource(Protocol):
     """The remote object through which other nodes ask for a node's identity."""
 
     async def identify(self) -> IdentityReport:
-        """Return the node's cluster, or the cluster that it proposes to found."""
+        """Return the node's cluster, or the cluster that it proposes to bootstrap."""
 
 
 Reach = Callable[[str], AbstractAsyncContextManager[IdentitySource]]
@@ -128,17 +130,17 @@ class KnownMembers(Protocol):
 class ClusterDiscovery:
     """Finds the cluster of one node, and implements `IdentitySource` for it.
 
-    `founders` are the first members, this node included; the tuple is empty for a node that waits
-    to be added. `addresses` has the address of each node to poll. `on_joined` is called when the
-    cluster's identity is on stable storage, and `on_failure` if the node can never join. With
-    `adds_itself`, the node needs no operator to become a member; see `auto_join`.
+    `initial_members` includes this node; the tuple is empty for a node that waits to be added.
+    `addresses` has the address of each node to poll. `on_joined` is called when the cluster's
+    identity is on stable storage, and `on_failure` if the node can never join. With `adds_itself`,
+    the node needs no operator to become a member; see `auto_join`.
     """
 
     def __init__(
         self,
         directory: DataDirectory,
         *,
-        founders: tuple[NodeId, ...],
+        initial_members: tuple[NodeId, ...],
         addresses: Mapping[NodeId, str],
         disk: Disk,
         reach: Reach,
@@ -149,7 +151,7 @@ class ClusterDiscovery:
     ) -> None:
         self._directory = directory
         self._adds_itself = adds_itself
-        self._founders = tuple(sorted(founders))
+        self._initial_members = tuple(sorted(initial_members))
         self._addresses = dict(addresses)
         self._disk = disk
         self._reach = reach
@@ -170,13 +172,13 @@ class ClusterDiscovery:
     # Requests from other nodes.
 
     async def identify(self) -> IdentityReport:
-        """Return the node's cluster, or the cluster that it proposes to found."""
+        """Return the node's cluster, or the cluster that it proposes to bootstrap."""
         directory = self._directory
         report = IdentityReport(
             node_id=self._own,
             cluster_name=directory.identity.cluster_name,
             disk_id=directory.disk_id,
-            founders=self._founders,
+            founders=self._initial_members,
             origin=directory.origin,
         )
         if directory.founding is None:
@@ -201,7 +203,7 @@ class ClusterDiscovery:
         if self._directory.founding is None:
             for node_id, address in sorted(self._addresses.items()):
                 # After a restore, `--peers` may still name former members.
-                is_asked = node_id in self._founders or not self._directory.origin
+                is_asked = node_id in self._initial_members or not self._directory.origin
                 if node_id != self._own and is_asked:
                     self._start_polling(node_id, address)
 
@@ -250,7 +252,7 @@ class ClusterDiscovery:
     # Processing the identity reports of other nodes.
 
     async def _process_report(self, node_id: NodeId, address: str, report: IdentityReport) -> None:
-        """Join a cluster, found one, or keep waiting, depending on the report of a peer."""
+        """Join a cluster, bootstrap one, or keep waiting, depending on the report of a peer."""
         if self._directory.founding is not None or self._decided is not None:
             return
         problem = self._configuration_error(node_id, report)
@@ -259,7 +261,7 @@ class ClusterDiscovery:
             self._log_waiting(f"node {node_id} at {address} {problem}")
         elif report.founding is not None:
             await self._join_if_member(report, report.founding, address)
-        elif node_id in self._founders:
+        elif node_id in self._initial_members:
             if self._seen.get(node_id) != report:
                 self._seen[node_id] = report
                 for changed in self._changed.values():
@@ -279,17 +281,17 @@ class ClusterDiscovery:
         # A node that has lost its disk keeps its address, but `auto_join` has renamed it.
         if configured_name(report.node_id) != configured_name(node_id):
             return f"is node {report.node_id}: correct the address of {node_id} in --peers"
-        is_founder = report.founding is None and node_id in self._founders
-        return self._founder_conflict(report) if is_founder else None
+        is_initial_member = report.founding is None and node_id in self._initial_members
+        return self._initial_member_conflict(report) if is_initial_member else None
 
-    def _founder_conflict(self, report: IdentityReport) -> str | None:
-        """Return how the settings of another founder conflict with those of this node."""
+    def _initial_member_conflict(self, report: IdentityReport) -> str | None:
+        """Return how the settings of another initial member conflict with those of this node."""
         if not report.founders:
-            return "was started with --join, and so founds no cluster: start it without"
-        if report.founders != self._founders:
+            return "was started with --join, and so bootstraps no cluster: start it without"
+        if report.founders != self._initial_members:
             return (
                 f"was started with other --peers ({', '.join(report.founders)}) than this node"
-                f" ({', '.join(self._founders)}): start all nodes with the same"
+                f" ({', '.join(self._initial_members)}): start all nodes with the same"
             )
         origin = self._directory.origin
         if report.origin != origin:
@@ -308,10 +310,11 @@ class ClusterDiscovery:
         if directory.origin and founding.disks.get(own) != directory.disk_id:
             self._log_waiting(
                 f"{directory.path} was restored from a backup, but {report.node_id} at {address}"
-                f" belongs to cluster {founding.cluster}, which was founded without this directory."
-                f" To keep the data of that cluster, move {directory.path} away, and add this node"
-                " under a new name. To use the backup instead, stop that node, and restore the same"
-                " backup there. That loses all writes that the backup does not contain"
+                f" belongs to cluster {founding.cluster}, which was bootstrapped without this"
+                f" directory. To keep the data of that cluster, move {directory.path} away, and add"
+                " this node under a new name. To use the backup instead, stop that node, and"
+                " restore the same backup there. That loses all writes that the backup does not"
+                " contain"
             )
         elif own in report.retired:
             self._on_failure(
@@ -347,10 +350,12 @@ class ClusterDiscovery:
             await self._join(Founding(founding.cluster))
 
     def _proposal(self) -> Founding | None:
-        """Return the cluster that this node would found; None until all founders were seen."""
+        """Return the cluster that this node would bootstrap; None until it saw all its members."""
         if self._decided is not None:
             return self._decided
-        if self._own not in self._founders or len(self._seen) + 1 < len(self._founders):
+        if self._own not in self._initial_members or len(self._seen) + 1 < len(
+            self._initial_members
+        ):
             return None
         directory = self._directory
         disks = {node_id: report.disk_id for node_id, report in self._seen.items()}
@@ -378,8 +383,8 @@ class ClusterDiscovery:
 
     def _log_unreachable(self, node_id: NodeId, address: str, error: Exception) -> None:
         reason = f"node {node_id} at {address} does not answer"
-        if node_id in self._founders:
-            reason += ", and a cluster is founded only when all its first members run"
+        if node_id in self._initial_members:
+            reason += ", and a cluster is bootstrapped only when all its initial members run"
         self._log_waiting(f"{reason} ({error})", subject=f"{address} {type(error).__name__}")
 
     def _log_waiting(self, reason: str, *, subject: str = "") -> None:
