@@ -135,10 +135,10 @@ async def test_known_nodes_and_invalid_addresses_are_not_connected_again() -> No
     peers = peers_of({"n1": "memory:1"})
 
     met = [
-        peers.reach_announced("n1", "memory:elsewhere"),
-        peers.reach_announced("n4", "memory:4"),
-        peers.reach_announced("n4", "memory:elsewhere"),
-        peers.reach_announced("n5", "no address"),
+        peers.connect_announced("n1", "memory:elsewhere"),
+        peers.connect_announced("n4", "memory:4"),
+        peers.connect_announced("n4", "memory:elsewhere"),
+        peers.connect_announced("n5", "no address"),
     ]
     await peers.stop()
 
@@ -150,9 +150,9 @@ async def test_the_number_of_announced_nodes_is_limited() -> None:
     peers = peers_of({})
 
     for number in range(ANNOUNCED_MAX + 1):
-        peers.reach_announced(f"m{number}", f"memory:{number}")
-    peers.reach({"m1": "memory:1"})  # now the log has it
-    again = [peers.reach_announced(f"m{number}", f"memory:{number}") for number in (0, 1, 2)]
+        peers.connect_announced(f"m{number}", f"memory:{number}")
+    peers.connect_peers({"m1": "memory:1"})  # now the log has it
+    again = [peers.connect_announced(f"m{number}", f"memory:{number}") for number in (0, 1, 2)]
     await peers.stop()
 
     assert [True, False, False] == again

@@ -307,13 +307,13 @@ def _check_caller(protocol: RecordedCalls[int], made: int, answered: set[int]) -
 
 
 def caller_examples() -> Iterable[bytes]:
-    greeting = [encode(wire.Welcome(1, SESSION, FRAME_BYTES_MAX))]
-    bound = [*greeting, encode(wire.Bound("", "Everything", is_durable=False))]
-    yield join(greeting)
+    first_step = [encode(wire.Welcome(1, SESSION, FRAME_BYTES_MAX))]
+    bound = [*first_step, encode(wire.Bound("", "Everything", is_durable=False))]
+    yield join(first_step)
     yield join(bound)
     for frame in EXAMPLE_FRAMES:
         yield join([*bound, encode(frame)])
-    yield join([*greeting, encode(wire.Unbound("", "mismatch", "plain differs"))])
+    yield join([*first_step, encode(wire.Unbound("", "mismatch", "plain differs"))])
     yield join([*bound, encode(wire.Welcome(1, b"other", 1)), encode(wire.Redirect(1, "a:1"))])
 
 
@@ -349,8 +349,8 @@ async def _attack_server(frames: list[bytes]) -> None:
     server.host("Everything", dispatcher)
     await server.start()
     transport = await network.connect(HOST)
-    stranger = Stranger()
-    transport.start(stranger)
+    raw_client = RawClient()
+    transport.start(raw_client)
     for frame in frames:
         if len(frame) <= FRAME_BYTES_MAX:
             transport.send(frame)
@@ -362,7 +362,7 @@ async def _attack_server(frames: list[bytes]) -> None:
     await dispatcher.stop()
 
 
-class Stranger:
+class RawClient:
     """A client that checks that all answers of the server are valid frames."""
 
     def frames_received(self, frames: list[bytes]) -> None:
@@ -388,16 +388,16 @@ async def _serve_an_honest_caller(network: MemoryNetwork) -> None:
 
 
 def server_examples() -> Iterable[bytes]:
-    greeting = [encode(wire.Hello("liferaft", 1, SESSION))]
-    bound = [*greeting, encode(wire.Bind("", INTERFACE.signatures, is_resumed=False))]
-    yield join(greeting)
+    first_step = [encode(wire.Hello("liferaft", 1, SESSION))]
+    bound = [*first_step, encode(wire.Bind("", INTERFACE.signatures, is_resumed=False))]
+    yield join(first_step)
     for method in ARGUMENTS:
         yield join([*bound, encode(call(method)), encode(call(method))])
     for frame in EXAMPLE_FRAMES:
         yield join([*bound, encode(call("hang")), encode(frame)])
         yield join([encode(frame)])
     yield join([*bound, *(encode(call("plain", number, number)) for number in (1, 9, 3, 1))])
-    yield join([*greeting, encode(wire.Bind("x" * 300, {"m": "t" * 300}, is_resumed=False))])
+    yield join([*first_step, encode(wire.Bind("x" * 300, {"m": "t" * 300}, is_resumed=False))])
 
 
 # handshake: the first raw bytes of a new connection.

@@ -83,9 +83,9 @@ def add_inputs(target_name: str, inputs: Iterable[bytes]) -> None:
     """Append the unknown inputs to the corpus of a target, until it is full."""
     known = known_inputs(target_name)
     fresh = [data for data in inputs if data not in known]
-    room = max(0, KEPT_INPUTS_MAX - len(known))
+    remaining = max(0, KEPT_INPUTS_MAX - len(known))
     with (CORPUS / f"{target_name}.hex").open("a", encoding="ascii") as file:
-        file.writelines(f"{data.hex()}\n" for data in fresh[:room])
+        file.writelines(f"{data.hex()}\n" for data in fresh[:remaining])
 
 
 def _run_child(target: Target, log: Path, *options: str) -> int:

@@ -23,7 +23,7 @@ def run_streams(data: bytes) -> None:
         frame = decode_frame(piece)
         if isinstance(frame, wire.Chunk | wire.Credit):
             streams.take(frame)
-        if sender.has_room:
+        if sender.has_space:
             sender.offer(ITEM)
         if reader.is_ready:
             arrived_bytes += len(memoryview(reader.pop()))

@@ -35,8 +35,8 @@ def visit(cluster: Provisioned, node: str) -> None:
     for path in ("/metrics", "/readyz", "/unknown"):
         assert cluster.get(node, path)[0]
     for port in (7400, 7500):
-        with socket.create_connection((cluster.host(node), port)) as stranger:
-            stranger.sendall(b"neither TLS nor HTTP")
+        with socket.create_connection((cluster.host(node), port)) as unauthenticated:
+            unauthenticated.sendall(b"neither TLS nor HTTP")
     with (
         socket.create_connection((cluster.host(node), 7400)) as plain,
         pytest.raises(ssl.SSLCertVerificationError),

@@ -112,7 +112,7 @@ def test_a_transfer_succeeds_on_slow_networks_and_disks(cluster: SimulatedCluste
     journal = connected(cluster, timeout=30)
     leader = leader_of(cluster)
     node = cluster.world.nodes[leader]
-    admin = AdminService(node, reach=node.reach_admin)
+    admin = AdminService(node, connect=node.connect_admin)
 
     async def transfer() -> None:
         async with lasting(cluster.world, WORST):

@@ -34,7 +34,7 @@ def disk_with_backup(content: bytes) -> FaultyDisk:
 async def backup_of(node: ClusterNode, bytes_per_second: float = math.inf) -> bytes:
     """Return the bytes of a backup that survive a power failure."""
     disk = disk_with_backup(b"")
-    admin = AdminService(node, reach=node.reach_admin)
+    admin = AdminService(node, connect=node.connect_admin)
     taken = await node.driver.take_snapshot()
     await copy_backup(admin, taken, disk, "/backup", bytes_per_second=bytes_per_second)
     disk.crash()

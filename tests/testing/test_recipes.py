@@ -93,7 +93,7 @@ def test_a_connected_helper_leaves_its_cluster_for_the_test(
 
 
 @pytest.mark.parametrize(
-    "reach",
+    "connect",
     [
         lambda: liferaft.connect(Counter),
         lambda: liferaft.connect(Counter, "name:counter"),
@@ -103,9 +103,9 @@ def test_a_connected_helper_leaves_its_cluster_for_the_test(
         lambda: liferaft.Admin().members(),
     ],
 )
-def test_other_ways_to_the_configured_cluster_are_refused(reach: Callable[[], object]) -> None:
+def test_other_ways_to_the_configured_cluster_are_refused(connect: Callable[[], object]) -> None:
     with LocalActors(), pytest.raises(liferaft.UsageError, match="must not reach"):
-        reach()
+        connect()
 
 
 def test_a_test_that_has_not_called_the_fixture_reaches_no_cluster(

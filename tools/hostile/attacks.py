@@ -133,7 +133,7 @@ def framed(frame: wire.Frame) -> bytes:
     return _LENGTH.pack(len(data)) + data
 
 
-def _greeting(attacker: Attacker, name: str | None = None) -> bytes:
+def _handshake(attacker: Attacker, name: str | None = None) -> bytes:
     """Return the client's whole handshake for a new session, sent without waiting for answers."""
     session = attacker.random.randbytes(wire.SESSION_BYTES)
     hello = wire.Hello(wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION, session)
@@ -163,7 +163,7 @@ async def dribble(
     attacker: Attacker, _: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Send the handshake byte by byte (slowloris). Counts bytes."""
-    for byte in _greeting(attacker):
+    for byte in _handshake(attacker):
         writer.write(bytes([byte]))
         await writer.drain()
         attacker.add_actions()
@@ -174,7 +174,7 @@ async def length_bombs(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Announce a frame of the maximum size or larger, and send only a part. Counts frames."""
-    writer.write(_greeting(attacker))
+    writer.write(_handshake(attacker))
     await reader.readexactly(_LENGTH.size)  # Only a welcomed client may send large frames.
     if attacker.random.random() < 0.5:
         writer.write(_LENGTH.pack(attacker.random.choice((FRAME_BYTES_MAX + 1, 2**32 - 1))))
@@ -190,7 +190,7 @@ async def half_frames(
     attacker: Attacker, _: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Make a call, and disconnect in the middle of the next frame. Counts connections."""
-    writer.write(_greeting(attacker) + _call(attacker, 1))
+    writer.write(_handshake(attacker) + _call(attacker, 1))
     frame = _call(attacker, 2)
     writer.write(frame[: attacker.random.randrange(1, len(frame))])
     await writer.drain()
@@ -203,7 +203,7 @@ async def garbage(
     """Send frames of random bytes, with or without a handshake. Counts frames."""
     random = attacker.random
     if random.random() < 0.5:
-        writer.write(_greeting(attacker))
+        writer.write(_handshake(attacker))
     for _ in range(random.randrange(1, 20)):
         data = random.randbytes(random.randrange(1, 2_000))
         writer.write(_LENGTH.pack(len(data)) + data)
@@ -216,7 +216,7 @@ async def cancel_flood(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Cancel each call immediately (rapid reset). Counts calls."""
-    writer.write(_greeting(attacker))
+    writer.write(_handshake(attacker))
     reading = asyncio.ensure_future(_until_closed(reader))
     try:
         number = 0
@@ -236,7 +236,7 @@ async def never_reads(
 ) -> None:
     """Make calls without reading the answers. Counts calls."""
     writer.transport.pause_reading()  # type: ignore[attr-defined] # it is a read transport, too
-    writer.write(_greeting(attacker))
+    writer.write(_handshake(attacker))
     number = 0
     while True:
         number += 1
@@ -250,7 +250,7 @@ async def sessions(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Open a new session on each connection. Counts sessions."""
-    writer.write(_greeting(attacker))
+    writer.write(_handshake(attacker))
     await writer.drain()
     await reader.readexactly(_LENGTH.size)
     attacker.add_actions()
@@ -279,11 +279,11 @@ async def tls_records(
         received = await reader.read(65536)
         if not received:
             return
-    greeting = session.encrypt(_greeting(attacker))
+    handshake = session.encrypt(_handshake(attacker))
     record = session.encrypt(_call(attacker, 1))
     truncated = record[: attacker.random.randrange(1, len(record))]
     forged = record[:-8] + attacker.random.randbytes(8)
-    writer.write(greeting + attacker.random.choice((truncated, forged, record + record)))
+    writer.write(handshake + attacker.random.choice((truncated, forged, record + record)))
     await writer.drain()
     writer.write_eof()
     attacker.add_actions()
@@ -303,7 +303,7 @@ async def large_binds(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Send frames of almost 1 MiB that are costly to decode, or begin a larger one. Counts them."""
-    writer.write(_greeting(attacker, REMOVAL_OBJECT))
+    writer.write(_handshake(attacker, REMOVAL_OBJECT))
     larger = _LENGTH.pack(60_000_000) + _BIND_BELOW_LIMIT
     for frame in (_BIND_BELOW_LIMIT, attacker.random.choice((_BIND_BELOW_LIMIT, larger))):
         writer.write(frame)
@@ -326,7 +326,7 @@ async def one_way_calls(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Bind the object that needs no access, and flood it with invalid calls. Counts calls."""
-    writer.write(_greeting(attacker, REMOVAL_OBJECT))
+    writer.write(_handshake(attacker, REMOVAL_OBJECT))
     for _ in ("Welcome", "Bound"):
         await reader.readexactly(_LENGTH.unpack(await reader.readexactly(_LENGTH.size))[0])
     count = 10_000
@@ -339,7 +339,7 @@ async def reserve(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Bind the reserved object that needs no access, and stay. Counts connections."""
-    writer.write(_greeting(attacker, REMOVAL_OBJECT))
+    writer.write(_handshake(attacker, REMOVAL_OBJECT))
     attacker.add_actions()
     await _until_closed(reader)
 
@@ -348,7 +348,7 @@ async def huge_numbers(
     attacker: Attacker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Send Raft messages with impossible terms and indexes. Counts messages."""
-    writer.write(_greeting(attacker, PEER_OBJECT))
+    writer.write(_handshake(attacker, PEER_OBJECT))
     reading = asyncio.ensure_future(_until_closed(reader))
     try:
         while not reading.done():

@@ -32,7 +32,7 @@ async def take_backup(world: World) -> bytes:
     disk = FaultyDisk(world.random("disk of the backup"))
     disk.make_directory("/backup")
     disk.open("/backup/file", create=True).close()
-    admin = AdminService(node, reach=node.reach_admin)
+    admin = AdminService(node, connect=node.connect_admin)
     copy = copy_backup(admin, taken, disk, "/backup/file", bytes_per_second=math.inf)
     # The node may ask other members for values, which only a task of its machine can do.
     await asyncio.create_task(copy, context=world.machines[world.node_ids[0]].context)

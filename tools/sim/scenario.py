@@ -51,7 +51,7 @@ class Scenario(ABC):
     async def _work(self) -> None:
         await asyncio.sleep(self._random.expovariate(10))
 
-    async def _change_quota_forever(self, client: SimulatedClient, room_bytes: int) -> None:
+    async def _change_quota_forever(self, client: SimulatedClient, headroom_bytes: int) -> None:
         """On some machines, keep moving the quota to a little above or below its use."""
         if self._random.random() < 0.7:
             return
@@ -61,8 +61,8 @@ class Scenario(ABC):
             await asyncio.sleep(self._random.expovariate(1))
             with suppress(*TEMPORARY):
                 used_bytes = (await acall(stub.quota)).used_bytes
-                room = self._random.randrange(-room_bytes // 4, room_bytes)
-                await acall(stub.set_quota, max(0, used_bytes + room))
+                headroom = self._random.randrange(-headroom_bytes // 4, headroom_bytes)
+                await acall(stub.set_quota, max(0, used_bytes + headroom))
 
     @contextmanager
     def _counting_refusals(self) -> Iterator[None]:

@@ -64,7 +64,7 @@ class Lab:
     async def watch(self, stream: Stream) -> None:
         (request,) = await stream.receive()
         while request.lease:
-            await stream.wait_room(is_urgent=request.prev_kv)
+            await stream.wait_for_space(is_urgent=request.prev_kv)
             stream.send(pb.PutRequest(value=bytes(request.lease)))
             self.produced_bytes += request.lease
             await asyncio.sleep(0)  # as a read of the store would

@@ -146,7 +146,7 @@ async def test_an_observer_sends_nothing_if_its_connection_has_filled_during_the
     leader = pb.RangeResponse(kvs=[pb.KeyValue(key=b"e/1")])
     locks = Locks(Mock(), Mock(range=AsyncMock(return_value=leader)), Mock(), Mock())
     stream = Mock(is_full=True, receive=AsyncMock(return_value=[pb.LeaderRequest(name=b"e")]))
-    stream.wait_room = AsyncMock(side_effect=[None, ConnectionResetError])
+    stream.wait_for_space = AsyncMock(side_effect=[None, ConnectionResetError])
 
     with pytest.raises(ConnectionResetError):
         await locks.observe(stream)

@@ -72,7 +72,7 @@ class Inbox:
         for node_id, address in delivery.moved.items():
             if node_id != table.node_id and node_id in known and is_usable(address, known[node_id]):
                 table.addresses.note_forwarded(node_id, address)
-                self._reach(node_id)
+                self._connect(node_id)
         table.note_acknowledged(source.disk_id, messages, delivery.stored)
         if table.note_message(peer, source, self._driver):
             self._on_info(peer, source)
@@ -103,7 +103,7 @@ class Inbox:
         now = self._loop.time()
         known = addresses.current.get(node_id, "")
         if not known:
-            if self._peers.reach_announced(node_id, info.address):
+            if self._peers.connect_announced(node_id, info.address):
                 addresses.announce(node_id, info.address, now)
             return info
         if not info.level:
@@ -114,7 +114,7 @@ class Inbox:
         is_new = self._table.is_new_process(node_id, info.boot_id)
         if addresses.announce(node_id, info.address, now, is_new_process=is_new):
             _log.debug("node %s moved from %s to %s", node_id, known, info.address)
-            self._reach(node_id)
+            self._connect(node_id)
             return info
         if now >= self._duplicate_logged_at + DUPLICATE_LOG_INTERVAL:
             self._duplicate_logged_at = now
@@ -129,5 +129,5 @@ class Inbox:
             )
         return replace(info, address=known)
 
-    def _reach(self, node_id: NodeId) -> None:
-        self._peers.reach({node_id: self._table.addresses.current[node_id]})
+    def _connect(self, node_id: NodeId) -> None:
+        self._peers.connect_peers({node_id: self._table.addresses.current[node_id]})

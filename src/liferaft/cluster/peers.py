@@ -12,7 +12,7 @@ carries all other messages, so a heartbeat, a vote or a reply never waits behind
 The log has the addresses of the members. A node that is far behind may not have those addresses
 yet, but must still answer a leader that is not listed in its log. So each envelope has the address
 of its sender, and the node also connects to addresses that it knows only from envelopes
-(`reach_announced`).
+(`connect_announced`).
 
 `connect` gives a stub for any other object of a node, such as the source of its snapshots.
 """
@@ -106,7 +106,7 @@ class PeerConnections:
         # `Peers.start` sets this hook later: it posts to the driver, which needs the connections.
         self.on_refused: Callable[[NodeId], None] = lambda _: None
         """Called each time that the address of a node refuses the connection."""
-        self.reach(addresses)
+        self.connect_peers(addresses)
 
     def start(self) -> None:
         """Start to connect in the background; attempts are repeated without a limit."""
@@ -154,7 +154,7 @@ class PeerConnections:
         found = sorted(self._connections.items())
         return [self.addresses[n] for n, each in found if isinstance(each.failure, Unauthenticated)]
 
-    def reach(self, addresses: Mapping[NodeId, str]) -> None:
+    def connect_peers(self, addresses: Mapping[NodeId, str]) -> None:
         """Connect to these nodes if they are new or their address has changed.
 
         No node is disconnected: a removed node must still be able to learn that it was removed.
@@ -174,7 +174,7 @@ class PeerConnections:
     def _report_refusal(self, node_id: NodeId, _: Unreachable) -> None:
         self.on_refused(node_id)
 
-    def reach_announced(self, node_id: NodeId, address: str) -> bool:
+    def connect_announced(self, node_id: NodeId, address: str) -> bool:
         """Connect to the address that an unknown node announced.
 
         Return False, and do not connect, if the node is already known or the address is invalid.
@@ -190,7 +190,7 @@ class PeerConnections:
             oldest = next(iter(self._announced))
             del self._announced[oldest]
             self._disconnect(oldest)
-        self.reach({node_id: address})
+        self.connect_peers({node_id: address})
         self._announced[node_id] = None
         return True
 
@@ -392,7 +392,7 @@ class Peers:
         self.refusing: Final = self._connections.refusing
         self.unreached: Final = self._connections.unreached
 
-    def describe_reach(self, own: NodeId, voters: Sequence[NodeId]) -> str:
+    def describe_connectivity(self, own: NodeId, voters: Sequence[NodeId]) -> str:
         """Tell a client why this node knows no leader: how many of the voters it reaches."""
         count = sum(each == own or self._connections.is_connected(each) for each in voters)
         summary = f"{count} of {len(voters)} nodes {'answers' if count == 1 else 'answer'}"
@@ -414,15 +414,15 @@ class Peers:
         self._connections.start()
         self._entry_connections.start()
 
-    def reach(self, addresses: Mapping[NodeId, str]) -> None:
-        """Connect to these nodes; see `PeerConnections.reach`."""
-        self._connections.reach(addresses)
-        self._entry_connections.reach(addresses)
+    def connect_peers(self, addresses: Mapping[NodeId, str]) -> None:
+        """Connect to these nodes; see `PeerConnections.connect_peers`."""
+        self._connections.connect_peers(addresses)
+        self._entry_connections.connect_peers(addresses)
 
-    def reach_announced(self, node_id: NodeId, address: str) -> bool:
-        """Connect to an announced address; see `PeerConnections.reach_announced`."""
-        self._entry_connections.reach_announced(node_id, address)
-        return self._connections.reach_announced(node_id, address)
+    def connect_announced(self, node_id: NodeId, address: str) -> bool:
+        """Connect to an announced address; see `PeerConnections.connect_announced`."""
+        self._entry_connections.connect_announced(node_id, address)
+        return self._connections.connect_announced(node_id, address)
 
     async def stop(self) -> None:
         """Close all connections."""

@@ -5,6 +5,6 @@ from typing import Final
 QUESTION_TIMEOUT: Final = 3.0
 """Seconds for one call over a new connection.
 
-TCP, TLS, the greeting, the binding and the call take one round trip each: 1.5 s at 300 ms. The rest
+TCP, TLS, `Hello`, `Bind` and the call take one round trip each: 1.5 s at 300 ms. The rest
 is for a pause of each node.
 """

@@ -21,7 +21,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.engine.snapshots import Reach as ReachSnapshots
+from liferaft.cluster.engine.snapshots import Connector as SnapshotConnector
 from liferaft.cluster.engine.snapshots import applied_index_of
 from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.tasks import cancel_and_wait
@@ -53,7 +53,7 @@ class ShutdownPeer(Protocol):
         """Announce that a node is stopping. Returns when no pending command needs that node."""
 
 
-Reach = Callable[[NodeId], AbstractAsyncContextManager[ShutdownPeer]]
+Connector = Callable[[NodeId], AbstractAsyncContextManager[ShutdownPeer]]
 """Connects to a node's `ShutdownPeer`."""
 
 
@@ -71,16 +71,16 @@ class Shutdown:
         boot_id: int,
         driver: Driver,
         *,
-        reach: Reach,
-        reach_snapshots: ReachSnapshots,
+        connect: Connector,
+        connect_snapshots: SnapshotConnector,
         unable: Callable[[], list[NodeId]],
     ) -> None:
         self._node_id = node_id
         self._cluster = cluster
         self._boot_id = boot_id
         self._driver = driver
-        self._reach = reach
-        self._reach_snapshots = reach_snapshots
+        self._connect = connect
+        self._connect_snapshots = connect_snapshots
         self._unable = unable
         self._leaving: dict[NodeId, int] = {}
         self._lacks_quorum = False
@@ -142,8 +142,8 @@ class Shutdown:
     async def _is_copied(self, others: list[NodeId], index: int) -> bool:
         """Return whether another member has applied the entry at `index`, or none answers."""
         cluster = self._cluster()
-        reach = self._reach_snapshots
-        asked = [asyncio.ensure_future(applied_index_of(reach, each, cluster)) for each in others]
+        connect = self._connect_snapshots
+        asked = [asyncio.ensure_future(applied_index_of(connect, each, cluster)) for each in others]
         is_lacking = False
         try:
             for answering in asyncio.as_completed(asked):
@@ -175,7 +175,7 @@ class Shutdown:
         if leader in (None, self._node_id):
             return
         with contextlib.suppress(LiferaftError, OSError), deadline(QUESTION_TIMEOUT):
-            async with self._reach(leader) as stub:
+            async with self._connect(leader) as stub:
                 await stub.leave(self._cluster(), self._node_id, self._boot_id)
 
     async def _store_state(self) -> None:

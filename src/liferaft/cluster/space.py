@@ -1,13 +1,13 @@
 """`SpaceKeeper`: keeps actors from filling the volume of a node.
 
 A node with a full volume stores no entries, not even those that delete data. So each node keeps a
-*reserve*, and tells the others its *room*: the space beyond the reserve. The leader writes the room
-of the cluster into each entry with commands, and actors grow only within it. The room is negative
-while a part of the reserve is in use, and that limits the values that replace others.
+*reserve*, and tells the others its *headroom*: the space beyond the reserve. The leader writes the
+headroom of the cluster into each entry with commands, and actors grow only within it. The headroom
+is negative while a part of the reserve is in use, and that limits the values that replace others.
 
 With the usual intervals between snapshots, the log and the replaced values would need a reserve of
-over 500 MiB. So a node with little room takes snapshots early, which also frees deleted values,
-and lets writers wait if they are faster than these snapshots.
+over 500 MiB. So a node with little headroom takes snapshots early, which also frees deleted
+values, and lets writers wait if they are faster than these snapshots.
 """
 
 import asyncio
@@ -30,30 +30,30 @@ from liferaft.storage.snapshots.store import SnapshotStore
 _MIB: Final = 1024 * 1024
 
 AMPLE_BYTES: Final = 512 * _MIB
-"""This much room counts as unlimited. No writer uses it up between two checks of the disk."""
+"""This much headroom counts as unlimited. No writer uses it up between two checks of the disk."""
 
-ROOM_BYTES_MIN: Final = 4 * _MIB
-"""Less room counts as none. One command can add this much, and must not fail without a warning."""
+HEADROOM_BYTES_MIN: Final = 4 * _MIB
+"""Less counts as no headroom. One command can add this much, and must not fail without warning."""
 
 RESUME_BYTES: Final = 16 * _MIB
-"""The room at which growth continues. It varies by some MiB while nothing grows."""
+"""The headroom at which growth continues. It varies by some MiB while nothing grows."""
 
 STEP_BYTES: Final = 8 * _MIB
 """The log between two early snapshots. The reserve is a multiple of it."""
 
 MEASURE_BYTES: Final = _MIB
-"""The log after which limited room is measured again."""
+"""The log after which limited headroom is measured again."""
 
 RECLAIM_INTERVAL: Final = 5.0
-"""Seconds between two snapshots of a node without room. The second one frees a deleted value."""
+"""Seconds between two snapshots of a node without headroom. The second frees a deleted value."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
 
 class SpaceKeeper:
-    """Measures the room of one node, and knows that of the others.
+    """Measures the headroom of one node, and knows that of the others.
 
-    A node only saves space if it `has_actors`: nothing else stops growing for lack of room.
+    A node only saves space if it `has_actors`: nothing else stops growing for lack of headroom.
     """
 
     def __init__(
@@ -76,57 +76,57 @@ class SpaceKeeper:
         self._has_actors = has_actors
         # A segment is allocated as a whole, before the previous one can be dropped.
         self._log_reserve_bytes = max(2 * config.segment_bytes, 8 * STEP_BYTES)
-        self._own_bytes: int | None = None  # None while the room is ample
-        self._rooms: dict[NodeId, int] = {}  # only the limited ones
+        self._own_bytes: int | None = None  # None while the headroom is ample
+        self._headrooms: dict[NodeId, int] = {}  # only the limited ones
         self._measure_at_bytes = 0
         self._snapshot_at_bytes: int | None = None  # while an early snapshot is taken
         self._must_measure = asyncio.Event()
         self._is_measured = asyncio.Event()
         self.needed_free_bytes = 0
-        """The free space that actors need to grow; 0 while the room is ample, or without actors."""
+        """The free space that actors need to grow; 0 with ample headroom, or without actors."""
 
-    def room_bytes(self) -> int | None:
-        """Return the room that this leader and a majority have; None if it is ample."""
-        if not self._rooms:
+    def headroom_bytes(self) -> int | None:
+        """Return the headroom that this leader and a majority have; None if it is ample."""
+        if not self._headrooms:
             return None
         core = self._driver.core
         states = member_states(core, asyncio.get_running_loop().time())
-        rooms = {node: self._rooms.get(node, AMPLE_BYTES) for node in states}
-        # The room of an unreachable voter does not help the voters that must store the entries.
-        lowest = min(rooms.values(), default=AMPLE_BYTES)
-        rooms |= {node: lowest for node, state in states.items() if state == "unreachable"}
-        room_bytes = self._rooms.get(core.state.node_id, AMPLE_BYTES)
+        headrooms = {node: self._headrooms.get(node, AMPLE_BYTES) for node in states}
+        # The headroom of an unreachable voter does not help the voters that must store the entries.
+        lowest = min(headrooms.values(), default=AMPLE_BYTES)
+        headrooms |= {node: lowest for node, state in states.items() if state == "unreachable"}
+        headroom_bytes = self._headrooms.get(core.state.node_id, AMPLE_BYTES)
         if core.role == "leader":
-            room_bytes = min(room_bytes, quorum_reached(rooms, core.configuration))
-        return room_bytes if room_bytes < AMPLE_BYTES else None
+            headroom_bytes = min(headroom_bytes, quorum_reached(headrooms, core.configuration))
+        return headroom_bytes if headroom_bytes < AMPLE_BYTES else None
 
-    def note_room(self, node_id: NodeId, room_bytes: int | None) -> None:
-        """Remember the `NodeInfo.room_bytes` of a node."""
-        if room_bytes is None:
-            self._rooms.pop(node_id, None)
+    def note_headroom(self, node_id: NodeId, headroom_bytes: int | None) -> None:
+        """Remember the `NodeInfo.headroom_bytes` of a node."""
+        if headroom_bytes is None:
+            self._headrooms.pop(node_id, None)
         else:
-            self._rooms[node_id] = room_bytes
+            self._headrooms[node_id] = headroom_bytes
 
     def note_free(self, free_bytes: int) -> None:
-        """Measure the room, unless this free space shows that it is still ample."""
+        """Measure the headroom, unless this free space shows that it is still ample."""
         if self._own_bytes is not None or free_bytes < self._reserve_bytes() + AMPLE_BYTES:
             self._must_measure.set()
 
     def observe(self, _: object) -> None:
         """Follow the growth of the log, because a fast writer outruns intervals and snapshots."""
-        if (room_bytes := self._own_bytes) is None:
+        if (headroom_bytes := self._own_bytes) is None:
             return
         applied_bytes = self._driver.applying.applied_bytes
         if applied_bytes >= self._measure_at_bytes:
             self._must_measure.set()
         if self._snapshot_at_bytes is not None:
             # The log keeps what is added during three snapshots.
-            allowed_bytes = STEP_BYTES + (room_bytes + self._snapshot_bytes()) // 4
+            allowed_bytes = STEP_BYTES + (headroom_bytes + self._snapshot_bytes()) // 4
             if applied_bytes > self._snapshot_at_bytes + allowed_bytes:
                 self._driver.pause_applying(True, reason="space")
 
     async def keep_measuring(self) -> None:
-        """Update the room of this node, until cancelled."""
+        """Update the headroom of this node, until cancelled."""
         disk = self._disk
         while await self._must_measure.wait():
             self._must_measure.clear()
@@ -142,7 +142,7 @@ class SpaceKeeper:
                 self._update(*sizes)
 
     async def keep_reclaiming(self) -> None:
-        """Take snapshots early while the room is limited, until cancelled."""
+        """Take snapshots early while the headroom is limited, until cancelled."""
         loop = asyncio.get_running_loop()
         due_bytes = STEP_BYTES
         due_at = loop.time()
@@ -187,18 +187,18 @@ class SpaceKeeper:
         return self._log_reserve_bytes + snapshots_bytes + values_bytes
 
     def _update(self, free_bytes: int, stored_log_bytes: int) -> None:
-        # The log uses its own part of the reserve. Otherwise each segment would move the room.
+        # The log uses its own part of the reserve. Otherwise each segment would move the headroom.
         needed_bytes = self._reserve_bytes() - min(stored_log_bytes, self._log_reserve_bytes)
-        least_bytes = RESUME_BYTES if self._is_at_reserve else ROOM_BYTES_MIN
+        least_bytes = RESUME_BYTES if self._is_at_reserve else HEADROOM_BYTES_MIN
         spare_bytes = free_bytes - needed_bytes
-        room_bytes: int | None = None
+        headroom_bytes: int | None = None
         if spare_bytes < AMPLE_BYTES:
-            room_bytes = spare_bytes if spare_bytes >= least_bytes else min(spare_bytes, 0)
-        self._own_bytes = room_bytes
-        self._member_table.announce_room(room_bytes)
-        self.note_room(self._member_table.node_id, room_bytes)
+            headroom_bytes = spare_bytes if spare_bytes >= least_bytes else min(spare_bytes, 0)
+        self._own_bytes = headroom_bytes
+        self._member_table.announce_headroom(headroom_bytes)
+        self.note_headroom(self._member_table.node_id, headroom_bytes)
 
-        is_saving = room_bytes is not None and self._has_actors()
+        is_saving = headroom_bytes is not None and self._has_actors()
         self.needed_free_bytes = needed_bytes + least_bytes if is_saving else 0
         self._driver.keep_bytes_max = STEP_BYTES if is_saving else None
         if is_saving:

@@ -105,7 +105,7 @@ class Listener:
                 await asyncio.sleep(RETRY_PAUSE)
                 continue
             _Connection(accepted, self._connections, self._options)  # It adds itself.
-            await self._connections.make_room()
+            await self._connections.ensure_free_slot()
             if count % ACCEPTS_MAX == 0:
                 await asyncio.sleep(0)
 
@@ -142,7 +142,7 @@ class _Connections:
         self.mark_busy(connection)
         self.open.discard(connection)
 
-    async def make_room(self) -> None:
+    async def ensure_free_slot(self) -> None:
         """Return when the connections are within their limits."""
         while len(self.new) > NEW_MAX or len(self.open) > self._open_max:
             if not self.drop_oldest(is_out_of_files=len(self.open) > self._open_max):

@@ -172,7 +172,7 @@ class Backups:
             # The directory may be on a slow disk, which must not delay heartbeats.
             await asyncio.to_thread(self._create, aside)
             lost = await copy_backup(
-                AdminService(node, reach=node.reach_admin),
+                AdminService(node, connect=node.connect_admin),
                 snapshot,
                 SystemDisk(),
                 str(aside),

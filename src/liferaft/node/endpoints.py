@@ -183,10 +183,10 @@ class Endpoints:
             self._take(connection).close()
 
     def _close_oldest(self) -> None:
-        room = max(1, self._open_max - len(self._answering))
+        slots = max(1, self._open_max - len(self._answering))
         while self._unfinished:
             oldest, request = next(iter(self._unfinished.items()))
-            if len(self._unfinished) <= room and time.monotonic() < request.deadline:
+            if len(self._unfinished) <= slots and time.monotonic() < request.deadline:
                 return
             self._take(oldest).close()
 

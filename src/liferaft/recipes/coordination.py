@@ -27,9 +27,9 @@ from liferaft.recipes.errors import (
     LockLost,
     NotGranted,
     StaleToken,
+    check_limit,
     check_name,
     check_range,
-    check_room,
     check_seconds,
 )
 from liferaft.recipes.quota import MIB, Quota, text_bytes
@@ -120,7 +120,7 @@ class Coordination:
         """Open a session that ends `ttl` seconds after its last renewal."""
         check_name("the owner", owner)
         check_seconds("ttl", ttl, TTL_MIN)
-        check_room("sessions", len(self._sessions), SESSIONS_MAX)
+        check_limit("sessions", len(self._sessions), SESSIONS_MAX)
         session = self._next_token()
         after(ttl, self.close, session)
         self._sessions[session] = _SessionRecord(owner, ttl)
@@ -181,8 +181,8 @@ class Coordination:
                 f"{name!r} is in use as {_describe(found)}, not as {_describe(wanted)}. Nothing was"
                 " changed: use the same kind and size in all clients, or another name"
             )
-        check_room("claims of this session", len(owner.names), SESSION_CLAIMS_MAX)
-        check_room(f"claims to {name!r}", len(found.holders) + len(found.waiters), NAME_CLAIMS_MAX)
+        check_limit("claims of this session", len(owner.names), SESSION_CLAIMS_MAX)
+        check_limit(f"claims to {name!r}", len(found.holders) + len(found.waiters), NAME_CLAIMS_MAX)
         claim = Claim(session, number, kind, owner.owner, value)
         if not (may_wait or _is_granted_at_once(found, claim)):
             holders = ", ".join(each.owner for each in islice(found.holders.values(), 3))
@@ -243,7 +243,7 @@ class Coordination:
         check_seconds("ttl", ttl, TTL_MIN)
         found = table.find(self._names, name) or _Name(name, "member", 1)
         if owner not in found.servers:
-            check_room(f"servers of {name!r}", len(found.servers), NAME_CLAIMS_MAX)
+            check_limit(f"servers of {name!r}", len(found.servers), NAME_CLAIMS_MAX)
             claim = Claim(0, 0, "server", owner, address)
             self._use(claim_bytes(name, claim))
             found.servers[owner] = replace(claim, token=self._next_token())
@@ -288,12 +288,12 @@ class Coordination:
     def names(self, after_name: str = "") -> list[Claims]:
         """Return a page of the names that have claims, in order. The last page is empty."""
         page: list[Claims] = []
-        room = NAME_CLAIMS_MAX
+        remaining = NAME_CLAIMS_MAX
         for each in islice(table.rows(self._names, after_name + "\0"), NAMES_PER_PAGE):
             holders = [*each.holders.values(), *each.servers.values()]
             waiters = list(each.waiters.values())
-            room -= len(holders) + len(waiters)
-            if room < 0 and page:
+            remaining -= len(holders) + len(waiters)
+            if remaining < 0 and page:
                 break
             page.append(Claims(each.key, each.size, holders, waiters))
         return page

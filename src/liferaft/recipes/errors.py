@@ -113,7 +113,7 @@ def check_range(subject: str, number: float, least: float, most: float) -> None:
         )
 
 
-def check_room(subject: str, count: int, most: int) -> None:
+def check_limit(subject: str, count: int, most: int) -> None:
     """Raise `LimitReached` if one more item would exceed the limit."""
     if count >= most:
         raise LimitReached(

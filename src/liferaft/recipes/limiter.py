@@ -14,7 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from liferaft.errors import BadInput, LimitReached
-from liferaft.recipes.errors import check_name, check_range, check_room, check_seconds
+from liferaft.recipes.errors import check_limit, check_name, check_range, check_seconds
 from liferaft.replicated.object_api import after, monotonic
 from liferaft.rpc.schema.interface import raises
 
@@ -76,7 +76,7 @@ class RateLimiter:
         key = f"{float(per)} {name}"
         now = monotonic()
         if key not in self._windows:
-            check_room("keys of rate limits", len(self._windows), WINDOWS_MAX)
+            check_limit("keys of rate limits", len(self._windows), WINDOWS_MAX)
         old = self._windows.get(key, [])
         slots = _counting(old, now, unused)
         free = limit - sum(slot.permits for slot in slots)
@@ -86,7 +86,7 @@ class RateLimiter:
         else:
             share = Share(0, _free_at(slots, limit) - now)
         if len(slots) > len(old):
-            check_room("recent grants of rate limits", self._slot_count, SLOTS_MAX)
+            check_limit("recent grants of rate limits", self._slot_count, SLOTS_MAX)
         # An empty window equals a new one, so names that are no longer used cost no memory.
         after(slots[-1].ends - now, self._forget, key)
         self._slot_count += len(slots) - len(old)

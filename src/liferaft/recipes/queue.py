@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
 from liferaft.recipes import table
-from liferaft.recipes.errors import JobLost, check_name, check_range, check_room, check_seconds
+from liferaft.recipes.errors import JobLost, check_limit, check_name, check_range, check_seconds
 from liferaft.recipes.job_json import json_text
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import (
@@ -320,7 +320,7 @@ class JobQueue:
             return self._enter(job, "running", visibility)
         if not wait:
             return 0
-        check_room(f"idle workers of {queue!r}", len(self._tickets.get(queue, ())), TICKETS_MAX)
+        check_limit(f"idle workers of {queue!r}", len(self._tickets.get(queue, ())), TICKETS_MAX)
         ticket = self._next_number()
         after(wait, self._call, queue, ticket)
         self._tickets.setdefault(queue, {})[ticket] = None
@@ -491,7 +491,7 @@ class JobQueue:
         return 0.0 if oldest is None else max(0.0, now() - oldest.since_wall)
 
     def _check_quota(self, added_bytes: int) -> None:
-        if not self._quota.has_room(added_bytes):
+        if not self._quota.has_space(added_bytes):
             # Keys outlive their jobs, so the quota can be full while all queues are empty.
             jobs = sum(map(len, self._jobs))
             keys = sum(map(len, self._keys))
@@ -568,7 +568,7 @@ class JobQueue:
 
         A failure cannot be refused, and long errors of many small jobs would multiply the state.
         """
-        if self._quota.has_room(job_bytes(job)):
+        if self._quota.has_space(job_bytes(job)):
             return job
         return replace(job, error=job.error[:_SHORT_ERROR_CHARACTERS], traceback="")
 

@@ -29,13 +29,13 @@ class Quota(Struct):
     limit_bytes: int
     used_bytes: int = 0
 
-    def has_room(self, added_bytes: int) -> bool:
+    def has_space(self, added_bytes: int) -> bool:
         """Return whether a change fits. One that adds nothing fits even beyond the limit."""
         return added_bytes <= 0 or self.used_bytes + added_bytes <= self.limit_bytes
 
     def check(self, recipe: str, added_bytes: int, advice: str = "free space") -> None:
         """Raise `QuotaExceeded` unless a change fits."""
-        if not self.has_room(added_bytes):
+        if not self.has_space(added_bytes):
             raise QuotaExceeded(
                 f"{recipe} uses {self.used_bytes:,} bytes of its quota of {self.limit_bytes:,}, and"
                 f" this call needs {added_bytes:,} more. Nothing was changed. If each node has"

@@ -20,7 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from liferaft.errors import BadInput, LimitReached, NotYet
-from liferaft.recipes.errors import check_name, check_range, check_room
+from liferaft.recipes.errors import check_limit, check_name, check_range
 from liferaft.replicated.object_api import (
     Gauge,
     changed,
@@ -141,7 +141,7 @@ class Schedule:
         begin = min(worker_wall, now())
         key = definition.key
         if name not in self._schedules:
-            check_room("schedules", len(self._schedules), SCHEDULES_MAX)
+            check_limit("schedules", len(self._schedules), SCHEDULES_MAX)
             self._schedules[name] = _Schedule(definition, [key], int(begin))
         schedule = self._schedules[name]
         skipped = []

@@ -12,7 +12,7 @@ from liferaft.errors import LiferaftError, NotYet, UsageError
 from liferaft.replicated.object_api import CommandContext, QueryContext, depends_on, running
 from liferaft.replicated.state.blob_type import Blob
 
-__all__ = ["LOADED", "Blob", "BlobMissing", "load_blob", "store_blob", "volume_room"]
+__all__ = ["LOADED", "Blob", "BlobMissing", "load_blob", "store_blob", "volume_headroom"]
 
 LOADED: Final = object()
 """The key for `depends_on` of all queries that wait for the disk."""
@@ -32,17 +32,17 @@ def store_blob(data: bytes) -> bytes | Blob:
     return Blob(context.blobs.add(data))
 
 
-def volume_room() -> int | None:
+def volume_headroom() -> int | None:
     """Return the bytes by which the state may grow, as the leader decided it for this command.
 
-    The result is negative if the volumes lack a part of their reserve. Ample room, or the lack of
-    a node, gives None. See `cluster.space`.
+    The result is negative if the volumes lack a part of their reserve. Ample headroom, or the
+    lack of a node, gives None. See `cluster.space`.
     """
     context = running.context
     if not isinstance(context, CommandContext):
         return None
-    context.is_room_used = True
-    return context.room_bytes
+    context.is_headroom_used = True
+    return context.headroom_bytes
 
 
 def load_blob(value: bytes | Blob, *, may_read: bool = True) -> bytes:

@@ -3,8 +3,8 @@
     kind      1 byte    1 open a session, 2 call methods, 3 only advance log time,
                         4 change the active code, 5 name the replicas that have the right state
     session   16 bytes  kind 1: the client session. Kind 2 has its sessions in the body, and here
-                        the room on the volumes (`cluster.space`): the byte 1, a uint64 and zeros.
-                        Only zeros if the room is ample, and in the other kinds
+                        the headroom of the volumes (`cluster.space`): the byte 1, a uint64 and
+                        zeros. Only zeros if the headroom is ample, and in the other kinds
     wall_now  8 bytes   float64, the leader's wall clock in seconds since 1970
     reading   8 bytes   uint64, the leader's monotonic clock in microseconds, for log time
     seed      8 bytes   uint64, for random numbers
@@ -33,7 +33,7 @@ from liferaft.rpc.wire.frames import Call
 _HEADER: Final = struct.Struct(">B16sdQQ")
 HEADER_BYTES: Final = _HEADER.size
 NO_SESSION: Final = bytes(16)
-_ROOM: Final = struct.Struct(">?q7x")
+_HEADROOM: Final = struct.Struct(">?q7x")
 
 SessionCall = tuple[bytes, Call]
 """A client session, and a command of that client."""
@@ -72,7 +72,7 @@ class Envelope(msgspec.Struct, frozen=True, gc=False):
     seed: int
     body: bytes | memoryview
     calls: list[SessionCall]
-    room_bytes: int | None = None
+    headroom_bytes: int | None = None
 
 
 def pack(
@@ -83,11 +83,11 @@ def pack(
     reading: int,
     seed: int,
     body: bytes = b"",
-    room_bytes: int | None = None,
+    headroom_bytes: int | None = None,
 ) -> bytes:
-    """Return the data of an entry. Only the kind `CALL` stores `room_bytes`."""
-    if room_bytes is not None and kind == _CALL:
-        session = _ROOM.pack(True, room_bytes)
+    """Return the data of an entry. Only the kind `CALL` stores `headroom_bytes`."""
+    if headroom_bytes is not None and kind == _CALL:
+        session = _HEADROOM.pack(True, headroom_bytes)
     return _HEADER.pack(kind, session, wall_now, reading, seed) + body
 
 
@@ -121,8 +121,8 @@ def unpack(data: bytes) -> Envelope:
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvariantViolated(f"an entry contains no valid call: {error}") from error
     if kind == _CALL and session != NO_SESSION:
-        _, room_bytes = _ROOM.unpack(session)
-        return Envelope(kind, NO_SESSION, wall_now, reading, seed, body, calls, room_bytes)
+        _, headroom_bytes = _HEADROOM.unpack(session)
+        return Envelope(kind, NO_SESSION, wall_now, reading, seed, body, calls, headroom_bytes)
     return Envelope(kind, session, wall_now, reading, seed, body, calls)
 
 

@@ -90,7 +90,7 @@ class QueryContext:
 class CommandContext:
     """The context of a running command or timer.
 
-    The state machine sets `wall_now` and `room_bytes` for each entry, and `new_seed` for each
+    The state machine sets `wall_now` and `headroom_bytes` for each entry, and `new_seed` for each
     command. Unit tests have no log entry, and pass a `seed` instead.
     """
 
@@ -100,8 +100,8 @@ class CommandContext:
         self.wakeups: Final = Wakeups()
         self.blobs: BlobMemory | None = None
         self.wall_now = 0.0
-        self.room_bytes: int | None = None
-        self.is_room_used = False
+        self.headroom_bytes: int | None = None
+        self.is_headroom_used = False
         self.generation = 0
         self._generator = random_module.Random(seed)
         self.new_seed: int | None = None

@@ -239,7 +239,7 @@ def test_unread_replies_are_limited_and_fail_only_their_own_client(
 
 def test_fewer_replies_wait_without_room(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("liferaft.actors.store.ledger.FULL_VOLUME_MAIL_BYTES", 7500)
-    monkeypatch.setattr("liferaft.actors.store.ledger.volume_room", lambda: 0)
+    monkeypatch.setattr("liferaft.actors.store.ledger.volume_headroom", lambda: 0)
     large = Result(bytes(10_000))
     worker = Hand(bench)
     bench.submit(*map(mail, "abc"))

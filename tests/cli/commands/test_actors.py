@@ -381,9 +381,9 @@ def test_only_the_role_worker_takes_turns_and_a_backup_keeps_the_actors(
         with liferaft.Worker([Cart], cluster=cluster.client("w1")):
             assert 1 == carts["ann"].add("tea")
             assert "2" == command(f"call Cart.add --key ann tea {worker}")
-        stranger = cluster.client()
+        other_client = cluster.client()
         for reads in ("linearizable", "stale"):
-            store = stranger.stub_creator(ActorStore, reads=reads).connect(stranger.address)
+            store = other_client.stub_creator(ActorStore, reads=reads).connect(other_client.address)
             stack.callback(liferaft.close, store)
             with pytest.raises(liferaft.PermissionDenied):
                 store.offers(1, 0, ())

@@ -83,14 +83,14 @@ def test_leadership_is_transferred_to_the_given_node(cluster: Cluster) -> None:
     target = next(node for node, kind in kinds.items() if kind == "voter")
     moved = run("transfer", cluster.contacts, "--to", target)
     cluster.wait_for({"n1", "n2", "n3"}, leader=target)
-    stranger = run("transfer", cluster.contacts, "--to", "n9")
+    to_unknown = run("transfer", cluster.contacts, "--to", "n9")
     other = next(node for node in kinds if node != target)
     cluster.member("prioritize", other, "5")
     cluster.wait_for({"n1", "n2", "n3"}, leader=other)
 
     assert (0, f"{target} is the leader\n") == (moved.returncode, moved.stdout)
-    assert ExitStatus.REFUSED == stranger.returncode
-    assert "n9 is not a voter of this cluster" in stranger.stderr
+    assert ExitStatus.REFUSED == to_unknown.returncode
+    assert "n9 is not a voter of this cluster" in to_unknown.stderr
 
 
 @pytest.mark.slow

@@ -79,7 +79,7 @@ Answers = Mapping[str, NodeStatus]
 """The statuses of the nodes at these addresses."""
 
 
-class Reached:
+class FakeConnector:
     """Connects to the nodes at these addresses only."""
 
     def __init__(self, answers: Answers) -> None:
@@ -108,7 +108,7 @@ def admin_of(
 ) -> tuple[AdminService, list[Configuration]]:
     driver = FakeDriver(cluster, node_id)
     node = cast("AdministeredNode", FakeNode(driver, node_id))
-    return AdminService(node, reach=Reached(answers)), driver.targets
+    return AdminService(node, connect=FakeConnector(answers)), driver.targets
 
 
 def lead(*silent: str) -> Cluster:
@@ -359,7 +359,7 @@ async def test_a_voter_with_a_full_disk_adds_no_failure_tolerance() -> None:
     disk.capacity_bytes = disk.used_bytes()
     await cluster.write(5, data=bytes(2000))
     await asyncio.sleep(0.5)
-    service = AdminService(leader, reach=leader.reach_admin)
+    service = AdminService(leader, connect=leader.connect_admin)
     listed = await service.members()
     with pytest.raises(ChangeRefused, match="fewer than a majority are up to date"):
         await service.remove(healthy, is_forced=False)
@@ -376,7 +376,7 @@ async def test_a_change_waits_for_the_previous_one_and_keeps_its_result(iteratio
     await cluster.start()
     await cluster.write(1)
     leader = await cluster.leader()
-    service = AdminService(leader, reach=leader.reach_admin)
+    service = AdminService(leader, connect=leader.connect_admin)
     first = asyncio.create_task(service.revoke("web"))
     for _ in range(iterations):
         await asyncio.sleep(0)
@@ -394,7 +394,7 @@ async def test_a_change_is_refused_if_the_previous_one_does_not_end(
     await cluster.start()
     await cluster.write(1)
     leader = await cluster.leader()
-    service = AdminService(leader, reach=leader.reach_admin)
+    service = AdminService(leader, connect=leader.connect_admin)
     await service.revoke("old")
     await cluster.stop(*(each for each in cluster.peers if each != leader.config.node_id))
     first = asyncio.create_task(service.revoke("web"))

@@ -64,7 +64,7 @@ def path_of(value: bytes) -> str:
 
 
 def admin_of(node: ClusterNode) -> AdminService:
-    return AdminService(node, reach=node.reach_admin)
+    return AdminService(node, connect=node.connect_admin)
 
 
 def fail_writes(patch: pytest.MonkeyPatch, node: ClusterNode, error: OSError) -> None:

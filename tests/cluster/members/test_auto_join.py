@@ -147,7 +147,7 @@ def test_the_directory_of_another_pod_is_refused() -> None:
     async def choose() -> None:
         disk = FaultyDisk(Random(0))
         (await open_directory(disk, DATA, Identity("c", "n1.3f9a"), disk_id="d")).close()
-        nobody = Contacts("c", (), reach=pytest.fail)
+        nobody = Contacts("c", (), connect=pytest.fail)
         await choose_name(Identity("c", "n2"), DATA, nobody, disk=disk, random=Random(0))
 
     with pytest.raises(DataDirectoryError, match=r"belongs to node n1\.3f9a"):

@@ -42,7 +42,7 @@ THREE = ("n1", "n2", "n3")
 
 def admin_of(node: ClusterNode) -> AdminService:
     assert node.peers is not None
-    return AdminService(node, reach=node.reach_admin)
+    return AdminService(node, connect=node.connect_admin)
 
 
 # Whole clusters.
@@ -303,7 +303,7 @@ class Answers:
         self.standings = standings
 
     @asynccontextmanager
-    async def reach(self, address: str) -> AsyncIterator[IdentitySource]:
+    async def connect(self, address: str) -> AsyncIterator[IdentitySource]:
         yield _Source(self, address)
 
     @property
@@ -336,7 +336,7 @@ class Seat:
             initial_members=THREE,
             addresses={node_id: node_id for node_id in THREE},
             disk=disk,
-            reach=answers.reach,
+            connect=answers.connect,
             membership=answers,
             on_joined=lambda directory: self.joined.append(directory.founding),
             on_failure=self.failures.append,
@@ -389,7 +389,7 @@ async def test_a_restored_node_does_not_ask_former_members_in_its_peers(
         initial_members=THREE,
         addresses={"n0": "n2", "n1": "n1", "n2": "n2", "n3": "n3"},
         disk=disk,
-        reach=answers.reach,
+        connect=answers.connect,
         membership=answers,
         on_joined=lambda _: None,
         on_failure=lambda _: None,

@@ -127,7 +127,7 @@ async def grown() -> NodeCluster:
     await cluster.start("n1")
     await cluster.start("n2", is_joining=True)
     await cluster.write(1)
-    async with cluster.nodes["n1"].reach_admin("memory:n1") as admin:
+    async with cluster.nodes["n1"].connect_admin("memory:n1") as admin:
         await admin.add("n2", "memory:n2", is_learner=False, replaces="")
     await asyncio.sleep(5)
     cluster.given["n1"] = dict(cluster.peers)
@@ -145,7 +145,7 @@ async def test_join_restarts_an_initial_member_that_has_other_members() -> None:
 @pytest.mark.parametrize(("last", "removed"), [("n1", "n2"), ("n2", "n1")])
 async def test_join_restarts_the_last_member_of_a_larger_cluster(last: str, removed: str) -> None:
     cluster = await grown()
-    async with cluster.nodes[last].reach_admin("memory:n1") as admin:
+    async with cluster.nodes[last].connect_admin("memory:n1") as admin:
         await admin.remove(removed, is_forced=False)
     await asyncio.sleep(5)
     await cluster.stop()

@@ -181,10 +181,10 @@ class Asking:
         core.current_term = core.last_index = core.state.config.election_timeout = 1
         table = mock.Mock(node_id="a", cluster="own")
         table.own.disk_id, table.addresses.current = "disk", {name: name for name in "abd"}
-        self.check = StaleDiskCheck("/data", table, self.driver, self._reach)
+        self.check = StaleDiskCheck("/data", table, self.driver, self._connect)
 
     @contextlib.asynccontextmanager
-    async def _reach(self, address: str) -> AsyncIterator[IdentitySource]:
+    async def _connect(self, address: str) -> AsyncIterator[IdentitySource]:
         self.asked.append(address)
         await asyncio.sleep(1)
         yield mock.Mock(identify=mock.AsyncMock(side_effect=[self.answer]))

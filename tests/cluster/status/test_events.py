@@ -92,7 +92,7 @@ def test_a_leader_that_removes_itself_logs_no_loss(cluster: SimulatedCluster, li
     leader = cluster.run(cluster.wait_leader)
     cluster.sleep(1)
     node = cluster.world.nodes[leader]
-    removal = AdminService(node, reach=node.reach_admin).remove(leader, is_forced=True)
+    removal = AdminService(node, connect=node.connect_admin).remove(leader, is_forced=True)
     cluster.run(
         lambda: asyncio.create_task(removal, context=cluster.world.machines[leader].context)
     )

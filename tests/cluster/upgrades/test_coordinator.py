@@ -49,7 +49,7 @@ def administer(
 ) -> None:
     node_id = cluster.run(cluster.wait_leader)
     node, context = cluster.world.nodes[node_id], cluster.world.machines[node_id].context
-    admin = AdminService(node, reach=node.reach_admin)
+    admin = AdminService(node, connect=node.connect_admin)
     cluster.run(lambda: asyncio.create_task(work(admin), context=context))
     cluster.sleep(1.5)
 
@@ -288,7 +288,7 @@ def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(
 ) -> None:
     """They may have executed the command."""
 
-    async def applied_index_of(_reach: object, node_id: str, *_: object) -> int | None:
+    async def applied_index_of(_connect: object, node_id: str, *_: object) -> int | None:
         return 0 if node_id in cluster.nodes else None
 
     cluster.kill(*cluster.nodes)

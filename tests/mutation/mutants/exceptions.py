@@ -15,7 +15,7 @@ MUTANTS = (
     ),
     Mutant(
         "send_attributes_without_a_limit",
-        Edit("UndeclaredCodec._write_attributes", "room -= size", "pass"),
+        Edit("UndeclaredCodec._write_attributes", "remaining_bytes -= size", "pass"),
         test="test_the_reply_is_bounded",
     ),
     Mutant(

@@ -347,7 +347,7 @@ MUTANTS = (
     ),
     Mutant(
         "ignore_announced_addresses",
-        Edit("PeerConnections.reach_announced", "node_id in self.addresses", "True"),
+        Edit("PeerConnections.connect_announced", "node_id in self.addresses", "True"),
         simulation={"changes": "all"},
     ),
     Mutant(

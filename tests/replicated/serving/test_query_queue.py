@@ -22,7 +22,7 @@ async def executed(queue: QueryQueue, *numbers: int) -> list[int]:
 
 
 @pytest.fixture(autouse=True)
-def room_for_two_replies(monkeypatch: pytest.MonkeyPatch) -> None:
+def space_for_two_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(query_queue, "REPLY_BYTES_MAX", 200)
 
 

@@ -175,17 +175,17 @@ def test_a_client_that_stays_with_its_server_retries_it_with_backoff() -> None:
     assert pauses[-1] >= BACKOFF_MAX / 2
 
 
-def test_a_server_that_did_not_greet_in_time_gets_more_time() -> None:
+def test_a_server_that_did_not_answer_the_hello_in_time_gets_more_time() -> None:
     """It may be paused, or it may be busy."""
     book = book_of(A, B)
     given = list[tuple[Address, float]]()
     for _ in range(4):
-        given.append((book.current, book.greeting_timeout))
+        given.append((book.current, book.hello_timeout))
         book.choose_next(0.0, is_gone=True)
 
     assert [(A, 1.0), (B, 1.0), (A, 2.0), (B, 2.0)] == given
     book.succeeded()
-    assert 1.0 == book.greeting_timeout
+    assert 1.0 == book.hello_timeout
 
 
 def test_others_lists_all_addresses_except_the_current_one() -> None:

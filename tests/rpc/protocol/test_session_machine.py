@@ -52,7 +52,7 @@ class ModelServer:
         self.incarnation = incarnation
         self.executed = executed
         self.sessions: dict[bytes, IncomingSession[int]] = {}
-        self.greeted: dict[int, bytes] = {}
+        self.hello_sessions: dict[int, bytes] = {}
         self.running: dict[tuple[bytes, int], int] = {}
         self.bound: set[int] = set()
 
@@ -66,9 +66,9 @@ class ModelServer:
     def receive(self, transport: int, frame: wire.Frame, now: float) -> list[bytes]:
         """Return the answers to a frame that arrived over a connection."""
         if isinstance(frame, wire.Hello):
-            assert self.greeted.setdefault(transport, frame.session) == frame.session
+            assert self.hello_sessions.setdefault(transport, frame.session) == frame.session
             return [encode(wire.Welcome(1, self.incarnation, 2**20))]
-        session_id = self.greeted.get(transport)
+        session_id = self.hello_sessions.get(transport)
         if session_id is None:
             return []
         if isinstance(frame, wire.Bind):

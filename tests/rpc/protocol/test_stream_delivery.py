@@ -33,7 +33,7 @@ def raw(size_bytes: int, mark: int = 0) -> msgspec.Raw:
 def offer_all(sender: Sender, size_bytes: int) -> int:
     """Offer items while the sender has room, and return their number."""
     count = 0
-    while sender.has_room:
+    while sender.has_space:
         sender.offer(raw(size_bytes))
         count += 1
     return count
@@ -76,7 +76,7 @@ def test_items_arrive_complete_and_in_order_despite_network_faults(
         if receiver.is_at_end:
             break
         now += 0.05
-        while waiting and sender.has_room and chance.random() < 0.7:
+        while waiting and sender.has_space and chance.random() < 0.7:
             sender.offer(waiting.pop())
         if not waiting:
             sender.end()
@@ -156,14 +156,14 @@ def test_a_reader_that_does_not_read_blocks_the_writer() -> None:
         first += offer_all(sender, 10_000)
     held_bytes = first * 10_000
     receiver.pop()
-    has_room_after_one = sender.has_room
+    has_space_after_one = sender.has_space
     for _ in range(first // 2 + 1):
         receiver.pop()
     pass_on(reading, writing)
 
     assert WINDOW <= held_bytes < WINDOW + 20_000
-    assert not has_room_after_one
-    assert sender.has_room
+    assert not has_space_after_one
+    assert sender.has_space
 
 
 def test_a_writer_that_waits_asks_for_credit_that_was_lost() -> None:
@@ -187,7 +187,7 @@ def test_a_writer_that_waits_asks_for_credit_that_was_lost() -> None:
     pass_on(reading, writing)
 
     assert not probes[1], "it asks once, then waits"
-    assert sender.has_room
+    assert sender.has_space
     assert writing.due() is None
 
 

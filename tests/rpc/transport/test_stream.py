@@ -354,17 +354,20 @@ class TestRestricted:
     """A peer without access."""
 
     async def test_a_larger_frame_is_refused_until_access_is_granted(self) -> None:
-        stranger, granted = make_transport(is_accepted=True), make_transport(is_accepted=True)
-        for transport in (stranger, granted):
+        unauthenticated, granted = (
+            make_transport(is_accepted=True),
+            make_transport(is_accepted=True),
+        )
+        for transport in (unauthenticated, granted):
             FakeTransport(transport)
             transport.restrict(100)
             transport.start(Ignore())
         granted.limit_frames(1000)
         await yield_to_loop()
-        for transport in (stranger, granted):
+        for transport in (unauthenticated, granted):
             transport.data_received((101).to_bytes(4))
 
-        assert stranger.is_closed
+        assert unauthenticated.is_closed
         assert not granted.is_closed
 
     async def test_the_rest_of_a_read_is_not_split_after_the_receiver_has_closed(self) -> None:
@@ -404,17 +407,17 @@ class TestRestricted:
     async def test_incomplete_frames_have_a_small_budget_that_spares_other_clients(self) -> None:
         shares = StreamShares()
         transports = [make_transport(is_accepted=True, shares=shares) for _ in range(21)]
-        granted, *strangers = transports
+        granted, *unauthenticated = transports
         for transport in transports:
             FakeTransport(transport)
             transport.start(Ignore())
         await yield_to_loop()
         granted.data_received((2**20).to_bytes(4) + bytes(100_000))
-        for transport in strangers:
+        for transport in unauthenticated:
             transport.restrict(2**20)
             transport.data_received((2**20).to_bytes(4) + bytes(1_000_000))
 
-        assert 16 == sum(not each.is_closed for each in strangers)
+        assert 16 == sum(not each.is_closed for each in unauthenticated)
         assert not granted.is_closed
 
 

@@ -151,26 +151,26 @@ async def test_calls_and_streams_work_over_tls(files: Files) -> None:
 
 
 @pytest.mark.slow
-async def test_a_server_can_require_client_certificates(files: Files, strangers: Files) -> None:
+async def test_a_server_can_require_client_certificates(files: Files, untrusted: Files) -> None:
     async with await serve(files.host(is_mutual=True)) as host:
         assert "hello" == await said_over(host, files.caller("caller"))
         with pytest.raises(Unreachable, match="requires a client certificate"):
             await said_over(host, files.caller())
-        stranger = files.caller()
+        anonymous = files.caller()
         wrong = Tls(
-            certificate=strangers.caller("caller").certificate,
-            key=strangers.caller("caller").key,
-            authority=stranger.authority,
+            certificate=untrusted.caller("caller").certificate,
+            key=untrusted.caller("caller").key,
+            authority=anonymous.authority,
         )
         with pytest.raises(Unreachable):
             await said_over(host, wrong)
 
 
 @pytest.mark.slow
-async def test_a_client_trusts_only_its_authority(files: Files, strangers: Files) -> None:
+async def test_a_client_trusts_only_its_authority(files: Files, untrusted: Files) -> None:
     async with await serve(files.host()) as host:
         with pytest.raises(Unreachable, match="the server's certificate is not valid"):
-            await said_over(host, strangers.caller())
+            await said_over(host, untrusted.caller())
         with pytest.raises(Unreachable, match="the server's certificate is not valid"):
             await said_over(host, Tls())
 

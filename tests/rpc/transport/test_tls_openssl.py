@@ -162,10 +162,10 @@ async def test_a_killed_peer_cannot_shorten_a_frame(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("fault", ["name", "authority", "version"])
-async def test_a_wrong_server_is_refused(files: Files, strangers: Files, fault: str) -> None:
+async def test_a_wrong_server_is_refused(files: Files, untrusted: Files, fault: str) -> None:
     tls, option, message = {
         "name": (files.caller(host_name="example.org"), "-tls1_3", "Hostname mismatch"),
-        "authority": (strangers.caller(), "-tls1_3", "certificate is not valid"),
+        "authority": (untrusted.caller(), "-tls1_3", "certificate is not valid"),
         "version": (files.both(), "-tls1_2", "protocol version"),
     }[fault]
     with s_server(files.both(), option) as program:
@@ -177,12 +177,15 @@ async def test_a_wrong_server_is_refused(files: Files, strangers: Files, fault: 
 
 @pytest.mark.parametrize("fault", ["no certificate", "authority", "version"])
 async def test_a_wrong_client_is_refused_with_an_alert(
-    files: Files, strangers: Files, fault: str
+    files: Files, untrusted: Files, fault: str
 ) -> None:
-    stranger = strangers.both()
+    untrusted_tls = untrusted.both()
     tls, option = {
         "no certificate": (files.caller(), "-tls1_3"),
-        "authority": (Tls(stranger.certificate, stranger.key, files.authority), "-tls1_3"),
+        "authority": (
+            Tls(untrusted_tls.certificate, untrusted_tls.key, files.authority),
+            "-tls1_3",
+        ),
         "version": (files.both(), "-tls1_2"),
     }[fault]
     acceptor = Acceptor()

@@ -149,11 +149,11 @@ class LogMachine(RuleBasedStateMachine):
         self.disk.fail(operation, errno.EIO)
 
     @precondition(lambda self: self.opened is not None)
-    @rule(room_bytes=st.integers(0, 600))
-    def fill(self, room_bytes: int) -> None:
+    @rule(free_bytes=st.integers(0, 600))
+    def fill(self, free_bytes: int) -> None:
         """Limit the free space: writes wait, and nothing is lost."""
         used_bytes = sum(len(self.disk.content(path)) for path in self.disk.paths())
-        self.disk.capacity_bytes = used_bytes + room_bytes
+        self.disk.capacity_bytes = used_bytes + free_bytes
 
     @rule()
     def free(self) -> None:

@@ -204,7 +204,7 @@ class _Chunks(Response):
         self._unsent: deque[bytes] = deque()
         self._unsent_bytes = 0
         self._has_news = asyncio.Event()
-        self._has_room = asyncio.Event()
+        self._has_space = asyncio.Event()
         for value in values[:1]:
             from_json(method.request, value)  # A malformed first request gets the status 400.
 
@@ -219,10 +219,10 @@ class _Chunks(Response):
     def is_full(self) -> bool:
         return self._unsent_bytes > STREAM_BYTES_MAX
 
-    async def wait_room(self, *, is_urgent: bool = False) -> None:  # noqa: ARG002 - it is alone
+    async def wait_for_space(self, *, is_urgent: bool = False) -> None:  # noqa: ARG002 - it is alone
         while self.is_full:
-            self._has_room.clear()
-            await self._has_room.wait()
+            self._has_space.clear()
+            await self._has_space.wait()
 
     def try_hold(self, _size_bytes: int) -> bool:
         return True  # The connection has only this stream, whose body has a limit.
@@ -250,7 +250,7 @@ class _Chunks(Response):
                 body = self._unsent.popleft()
                 await send({"type": "http.response.body", "body": body, "more_body": True})
                 self._unsent_bytes -= len(body)
-                self._has_room.set()
+                self._has_space.set()
         finally:
             running.cancel()
         await send({"type": "http.response.body"})

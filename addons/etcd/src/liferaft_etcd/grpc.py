@@ -221,10 +221,10 @@ class _Call:
     def is_full(self) -> bool:
         return len(self.unsent) > STREAM_BYTES_MAX or self._connection.is_full
 
-    async def wait_room(self, *, is_urgent: bool = False) -> None:
+    async def wait_for_space(self, *, is_urgent: bool = False) -> None:
         while len(self.unsent) > STREAM_BYTES_MAX if is_urgent else self.is_full:
             if self._connection.is_full:
-                self._connection.awaiting_room[self] = None
+                self._connection.awaiting_space[self] = None
             await self._wait()
 
     def try_hold(self, size_bytes: int) -> bool:
@@ -254,11 +254,11 @@ class GrpcConnection(asyncio.Protocol):
         self._granted_bytes = 0
         self._unsent_bytes = 0
         # Calls that wait, each in order: to begin, for a grant, to be written, for the connection
-        # to have room. A call whose own window is closed is in none of them.
+        # to have space. A call whose own window is closed is in none of them.
         self._queued = OrderedDict[_Call, None]()
         self._awaiting_grant = OrderedDict[_Call, None]()
         self._writable = OrderedDict[_Call, None]()
-        self.awaiting_room: Final = OrderedDict[_Call, None]()
+        self.awaiting_space: Final = OrderedDict[_Call, None]()
         self._is_flush_scheduled = False
         self._is_reading_paused = False
         self._is_writing_paused = False
@@ -438,9 +438,9 @@ class GrpcConnection(asyncio.Protocol):
             call.granted_bytes = needed_bytes
             self._granted_bytes += needed_bytes
         window = self._http.remote_flow_control_window(call.number)
-        room = max(_STREAM_WINDOW, call.granted_bytes) - len(call.received) - window
-        if room > 0 and (call.granted_bytes or window < _STREAM_WINDOW // 2):
-            self._http.increment_flow_control_window(room, call.number)
+        increment = max(_STREAM_WINDOW, call.granted_bytes) - len(call.received) - window
+        if increment > 0 and (call.granted_bytes or window < _STREAM_WINDOW // 2):
+            self._http.increment_flow_control_window(increment, call.number)
 
     def _end_grant(self, call: _Call) -> None:
         self._granted_bytes -= call.granted_bytes
@@ -507,7 +507,7 @@ class GrpcConnection(asyncio.Protocol):
     def _remove(self, call: _Call) -> None:
         """Forget a call that has ended, or that was reset."""
         del self._calls[call.number]
-        for waiting in (self._queued, self._awaiting_grant, self._writable, self.awaiting_room):
+        for waiting in (self._queued, self._awaiting_grant, self._writable, self.awaiting_space):
             if waiting:
                 waiting.pop(call, None)
         self._unsent_bytes -= len(call.unsent)
@@ -576,8 +576,8 @@ class GrpcConnection(asyncio.Protocol):
             if "stall" not in self._timers:
                 self._set_timer("stall", STALL_TIMEOUT, self._end_stalled)
         else:
-            while self.awaiting_room:
-                self.awaiting_room.popitem(last=False)[0].changed.set()
+            while self.awaiting_space:
+                self.awaiting_space.popitem(last=False)[0].changed.set()
         self._begin_queued()
         if self._is_leaving and not self._calls and "close" not in self._timers:
             # If the server closed first, unread input would reset the connection.
@@ -618,7 +618,7 @@ class GrpcConnection(asyncio.Protocol):
     def _end_stalled(self) -> None:
         # If the client reads nothing at all, no other call would gain from this.
         is_blocked = self._queued and self._unsent_bytes > BLOCKED_BYTES
-        if self.is_full and not self._writable and (is_blocked or self.awaiting_room):
+        if self.is_full and not self._writable and (is_blocked or self.awaiting_space):
             before = self._loop.time() - STALL_TIMEOUT
             for call in list(self._calls.values()):
                 if call.unsent and call.written_at <= before:

@@ -64,7 +64,7 @@ class Leases:
                 stream.send(
                     pb.LeaseResponse(header=header, ID=request.ID, TTL=int(ttls[request.ID]))
                 )
-            await stream.wait_room(is_urgent=True)
+            await stream.wait_for_space(is_urgent=True)
 
     async def _renew_each(self, leases: list[int]) -> list[float]:
         return await self._backend.call(self._backend.lease_store.renew_each, leases)

@@ -117,7 +117,7 @@ class Locks:
                 stream.send(pb.LeaderResponse(header=header, kv=leader))
 
         while True:
-            await stream.wait_room()
+            await stream.wait_for_space()
             found = await RETRIES.arepeat(lambda: self._claims(name, has_values=True))
             if stream.is_full:
                 del found  # Other observers of the connection have filled it during the read.
@@ -283,9 +283,9 @@ class _OwnStream:
     def is_full(self) -> bool:
         return self._outer is not None and self._outer.is_full
 
-    async def wait_room(self, *, is_urgent: bool = False) -> None:
+    async def wait_for_space(self, *, is_urgent: bool = False) -> None:
         if self._outer is not None:
-            await self._outer.wait_room(is_urgent=is_urgent)
+            await self._outer.wait_for_space(is_urgent=is_urgent)
 
     def try_hold(self, _size_bytes: int) -> bool:
         return True  # A call has at most two, and the number of calls has a limit.

@@ -24,7 +24,7 @@ class Stream(Protocol):
     def is_full(self) -> bool:
         """Whether the client has to read before more is sent."""
 
-    async def wait_room(self, *, is_urgent: bool = False) -> None:
+    async def wait_for_space(self, *, is_urgent: bool = False) -> None:
         """Wait until the stream is not full. An urgent one ignores the others of its connection."""
 
     def try_hold(self, size_bytes: int) -> bool:

@@ -298,7 +298,7 @@ class _Watchers:
             status = None  # One status is new enough for all requests that have arrived.
             for request in requests:
                 await asyncio.sleep(0)  # Requests that have already arrived must not block others.
-                await self._stream.wait_room()
+                await self._stream.wait_for_space()
                 match request.WhichOneof("choice"):
                     case "create_request":
                         status = status or await self._backend.wait_status()
@@ -384,7 +384,7 @@ class _Watchers:
             while watcher.revision < self._feed.revision:
                 # A stream's watchers send one at a time, so it holds one page beyond its limit.
                 async with self._catching_up:
-                    await self._stream.wait_room()
+                    await self._stream.wait_for_space()
                     async with self._feed.catching_up:
                         if not self._stream.is_full:
                             await self._send_page(watcher)

@@ -31,14 +31,14 @@ class Members:
     def __init__(
         self,
         others: Callable[[], Iterable[NodeId]],
-        reach: Callable[[NodeId], AbstractAsyncContextManager[BlobSource]],
+        connect: Callable[[NodeId], AbstractAsyncContextManager[BlobSource]],
         *,
         cluster: Callable[[], str],
         disk: Disk,
         bytes_per_second: float,
     ) -> None:
         self._others = others
-        self._reach = reach
+        self._connect = connect
         self._cluster = cluster
         self._disk = disk
         self._bytes_per_second = bytes_per_second
@@ -48,7 +48,7 @@ class Members:
         self, node: NodeId, index: int | None, ids: list[BlobId]
     ) -> AsyncGenerator[Found, None]:
         """Yield those of the blobs that a node has, in batches. RPC errors propagate."""
-        async with self._reach(node) as stub:
+        async with self._connect(node) as stub:
             # First send an empty request with a short timeout. The download has a long timeout, and
             # would be slow to notice a node that does not answer.
             with deadline(QUESTION_TIMEOUT):

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.members.bootstrap import IdentityReport, Reach, identify
+from liferaft.cluster.members.bootstrap import Connector, IdentityReport, identify
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.status.report import StatusSource
@@ -48,12 +48,12 @@ _log: Final = logging.getLogger("liferaft.node")
 class Contacts:
     """The other nodes in `--peers`, which a node asks for the cluster with the given name."""
 
-    def __init__(self, cluster_name: str, addresses: Sequence[str], reach: Reach) -> None:
+    def __init__(self, cluster_name: str, addresses: Sequence[str], connect: Connector) -> None:
         self.failures: Final[list[str]] = []
         """Why contacts did not answer the last request."""
         self._cluster_name = cluster_name
         self._addresses = addresses
-        self._reach = reach
+        self._connect = connect
 
     async def ask(self) -> IdentityReport | None:
         """Return the newest report of a node that belongs to the cluster, or None."""
@@ -65,7 +65,7 @@ class Contacts:
 
     async def _ask_one(self, address: str) -> IdentityReport | None:
         try:
-            report = await identify(self._reach, address, QUESTION_TIMEOUT)
+            report = await identify(self._connect, address, QUESTION_TIMEOUT)
         except (LiferaftError, OSError) as error:
             self.failures.append(f"{address}: {error}")
             return None
@@ -176,7 +176,7 @@ class AutoJoin:
         *,
         replaces: NodeId,
         is_joining: bool,
-        reach: Callable[[str], AbstractAsyncContextManager[Admitter]],
+        connect: Callable[[str], AbstractAsyncContextManager[Admitter]],
         on_problem: Callable[[str], None],
     ) -> None:
         self._table = member_table
@@ -184,7 +184,7 @@ class AutoJoin:
         self._contacts = contacts
         self._replaces = replaces
         self._is_joining = is_joining
-        self._reach = reach
+        self._connect = connect
         self._on_problem = on_problem
 
     async def run(self) -> None:
@@ -216,7 +216,7 @@ class AutoJoin:
         own = self._table.own
         reasons: list[str] = []
         for address in addresses:
-            async with self._reach(address) as admin:
+            async with self._connect(address) as admin:
                 try:
                     with deadline(QUESTION_TIMEOUT):
                         status = await admin.status()

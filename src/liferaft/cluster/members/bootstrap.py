@@ -100,7 +100,7 @@ class IdentitySource(Protocol):
         """Return the node's cluster, or the cluster that it proposes to bootstrap."""
 
 
-Reach = Callable[[str], AbstractAsyncContextManager[IdentitySource]]
+Connector = Callable[[str], AbstractAsyncContextManager[IdentitySource]]
 """Connects to the `IdentitySource` at an address."""
 
 
@@ -143,7 +143,7 @@ class ClusterDiscovery:
         initial_members: tuple[NodeId, ...],
         addresses: Mapping[NodeId, str],
         disk: Disk,
-        reach: Reach,
+        connect: Connector,
         membership: KnownMembers,
         on_joined: Callable[[DataDirectory], None],
         on_failure: Callable[[LiferaftError], None],
@@ -154,7 +154,7 @@ class ClusterDiscovery:
         self._initial_members = tuple(sorted(initial_members))
         self._addresses = dict(addresses)
         self._disk = disk
-        self._reach = reach
+        self._connect = connect
         self._membership = membership
         self._on_joined = on_joined
         self._on_failure = on_failure
@@ -230,7 +230,7 @@ class ClusterDiscovery:
         silent_since = self._loop.time()
         while self._directory.founding is None:
             try:
-                report = await identify(self._reach, address, seconds)
+                report = await identify(self._connect, address, seconds)
             except (LiferaftError, OSError) as error:
                 if address not in self._addresses.values():
                     # Stop polling an unreachable node that is not in `--peers`. Its next Raft
@@ -404,10 +404,12 @@ def configured_name(node_id: NodeId) -> str:
     return re.sub(r"\.[0-9a-f]{4}$", "", node_id)
 
 
-async def identify(reach: Reach, address: str, seconds: float = QUESTION_TIMEOUT) -> IdentityReport:
+async def identify(
+    connect: Connector, address: str, seconds: float = QUESTION_TIMEOUT
+) -> IdentityReport:
     """Ask the node at an address for its identity. Errors of the remote call propagate."""
     with deadline(seconds):
-        async with reach(address) as source:
+        async with connect(address) as source:
             return await source.identify()
 
 

@@ -42,7 +42,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     - `code`: the encoded `active_code.CodeReport`. The receiver decodes it only when it changes.
     - `boot_id`: a random number, drawn at each start of the node.
     - `is_eligible`: whether the node should lead; see `raft.events.FitnessChanged`.
-    - `room_bytes`: the space that its volume has for actors, None if it is ample; see `space`.
+    - `headroom_bytes`: the space that its volume has for actors, None if it is ample; see `space`.
     """
 
     disk_id: str = ""
@@ -51,7 +51,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     code: bytes = b""
     boot_id: int = 0
     is_eligible: bool = True
-    room_bytes: int | None = None
+    headroom_bytes: int | None = None
 
 
 class _Envelope(msgspec.Struct, frozen=True, array_like=True):

@@ -80,9 +80,9 @@ class MemberTable:
         """Send this `NodeInfo.is_eligible` in all further envelopes."""
         self._announce(replace(self.own, is_eligible=is_eligible))
 
-    def announce_room(self, room_bytes: int | None) -> None:
-        """Send this `NodeInfo.room_bytes` in all further envelopes."""
-        self._announce(replace(self.own, room_bytes=room_bytes))
+    def announce_headroom(self, headroom_bytes: int | None) -> None:
+        """Send this `NodeInfo.headroom_bytes` in all further envelopes."""
+        self._announce(replace(self.own, headroom_bytes=headroom_bytes))
 
     def _announce(self, own: NodeInfo) -> None:
         self.own = own

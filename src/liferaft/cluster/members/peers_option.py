@@ -12,7 +12,7 @@ from typing import Final
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Barrier, ReadKind
-from liferaft.cluster.members.bootstrap import Reach, identify
+from liferaft.cluster.members.bootstrap import Connector, identify
 from liferaft.errors import LiferaftError, NoLeader, PermissionDenied, Unauthenticated
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId
@@ -39,7 +39,7 @@ class PeersOptionCheck:
         *,
         addresses: Mapping[NodeId, str],
         driver: Driver,
-        reach: Reach,
+        connect: Connector,
     ) -> None:
         self._node_id = node_id
         self._cluster = cluster
@@ -47,7 +47,7 @@ class PeersOptionCheck:
         self._before = before
         self._addresses = addresses
         self._driver = driver
-        self._reach = reach
+        self._connect = connect
         self._interval = CHECK_INTERVAL * driver.core.state.config.election_timeout
 
     async def run(self) -> None:
@@ -118,7 +118,7 @@ class PeersOptionCheck:
         """Return the misconfiguration that blocks messages to a member, or "" if none is found."""
         address = self._addresses[node]
         try:
-            report = await identify(self._reach, address)
+            report = await identify(self._connect, address)
         except (PermissionDenied, Unauthenticated) as error:
             return (
                 f"{node} at {address} refuses this node ({error}): correct --token-file or --tokens"
@@ -170,7 +170,7 @@ class PeersOptionCheck:
     async def _other_cluster(self, address: str) -> str:
         """Return the cluster of the node at `address` if it is a different cluster, else ""."""
         try:
-            founding = (await identify(self._reach, address)).founding
+            founding = (await identify(self._connect, address)).founding
         except (LiferaftError, OSError) as error:
             _log.debug("node %s: %s did not report its identity: %s", self._node_id, address, error)
             return ""

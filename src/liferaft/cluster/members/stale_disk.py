@@ -22,7 +22,12 @@ from collections.abc import Mapping
 from typing import Final
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.members.bootstrap import IdentityReport, Reach, identify, replacement_advice
+from liferaft.cluster.members.bootstrap import (
+    Connector,
+    IdentityReport,
+    identify,
+    replacement_advice,
+)
 from liferaft.cluster.members.envelope import NOTHING
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.errors import LiferaftError, OutdatedDirectory
@@ -46,13 +51,15 @@ _log = logging.getLogger("liferaft.cluster")
 class StaleDiskCheck:
     """Compares a node's log with what the other members remember. `path` is its data directory."""
 
-    def __init__(self, path: str, member_table: MemberTable, driver: Driver, reach: Reach) -> None:
+    def __init__(
+        self, path: str, member_table: MemberTable, driver: Driver, connect: Connector
+    ) -> None:
         self.is_asking = True
         """Whether the node still waits for the answers of the members."""
         self._path = path
         self._table = member_table
         self._driver = driver
-        self._reach = reach
+        self._connect = connect
         self._asked: set[str] = set()
         # The addresses that have neither answered nor refused the connection.
         self._awaited: set[str] = set()
@@ -132,7 +139,7 @@ class StaleDiskCheck:
         """Ask a node until it answers. Return None if it is no member any more."""
         while self.is_asking or node_id in members(self._driver.core.configuration):
             try:
-                return await identify(self._reach, address, ATTEMPT_SECONDS_MAX)
+                return await identify(self._connect, address, ATTEMPT_SECONDS_MAX)
             except NothingListens:
                 # A node remembers the entries of others only while it runs. Ask again nevertheless,
                 # because a firewall can refuse for a node that runs.

@@ -26,20 +26,20 @@ INTERVAL: Final = 1.0
 class Links:
     """The last answers of the other members, and their round-trip times.
 
-    `others` returns the addresses of the other members, and `reach` connects to one. `on_status` is
-    called with each answer.
+    `others` returns the addresses of the other members, and `connect` connects to one. `on_status`
+    is called with each answer.
     """
 
     def __init__(
         self,
         others: Callable[[], dict[NodeId, str]],
-        reach: Callable[[str], AbstractAsyncContextManager[StatusSource]],
+        connect: Callable[[str], AbstractAsyncContextManager[StatusSource]],
         on_status: Callable[[NodeStatus], None],
     ) -> None:
         self.statuses: Final[dict[NodeId, NodeStatus]] = {}
         """The answers of the members that answered the last request."""
         self._others = others
-        self._reach = reach
+        self._connect = connect
         self._on_status = on_status
         self._last: dict[NodeId, float] = {}
         self._round_trip = Histogram()
@@ -66,7 +66,7 @@ class Links:
 
     async def _keep_asking(self, node_id: NodeId, address: str) -> None:
         try:
-            async with self._reach(address) as source:
+            async with self._connect(address) as source:
                 while True:
                     await self._ask(node_id, source)
                     await asyncio.sleep(INTERVAL)

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 from liferaft.cluster.engine.apply_queue import Halt
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.engine.snapshots import Reach, applied_index_of
+from liferaft.cluster.engine.snapshots import Connector, applied_index_of
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
 from liferaft.raft.configuration import members
@@ -69,14 +69,14 @@ class StateTransfer:
         driver: Driver,
         machine: OverridableMachine,
         *,
-        reach: Reach,
+        connect: Connector,
         can_use_leaders_state: Callable[[], bool],
     ) -> None:
         self._node_id = node_id
         self._cluster = cluster
         self._driver = driver
         self._machine = machine
-        self._reach = reach
+        self._connect = connect
         self._can_use_leaders_state = can_use_leaders_state
         self._task: asyncio.Task[None] | None = None
         self._storing: list[asyncio.Task[None]] = []
@@ -116,7 +116,7 @@ class StateTransfer:
         configuration = self._driver.core.configuration
         others = [each for each in members(configuration) if each != self._node_id]
         answers = await asyncio.gather(
-            *(applied_index_of(self._reach, each, self._cluster()) for each in others)
+            *(applied_index_of(self._connect, each, self._cluster()) for each in others)
         )
         applied = {node: at for node, at in zip(others, answers, strict=True) if at is not None}
         sources = [node for node, index in applied.items() if index >= halt.index]
@@ -173,11 +173,11 @@ class StateTransfer:
         """Fetch and install a snapshot from the member `source`; return True on success."""
         # The member may have ended while another one was tried. Its offer would then take the whole
         # of `OFFER_SECONDS_MAX` to fail.
-        if await applied_index_of(self._reach, source, self._cluster()) is None:
+        if await applied_index_of(self._connect, source, self._cluster()) is None:
             return False
         try:
             with deadline(OFFER_SECONDS_MAX):
-                async with self._reach(source) as stub:
+                async with self._connect(source) as stub:
                     snapshot = await stub.offer(self._cluster(), self._driver.core.commit_index)
         except (LiferaftError, OSError) as error:
             _log.debug("node %s did not offer its state: %s", source, error)

@@ -85,7 +85,7 @@ class Sender:
         self._rate: float = LARGE_BYTES_PER_SECOND
 
     @property
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Whether another item may be offered."""
         return self._offered_bytes < self._until and self._held_bytes < self._window
 
@@ -95,8 +95,8 @@ class Sender:
         return not self._offered and not self._sent and not self._is_end_offered
 
     def offer(self, item: msgspec.Raw) -> None:
-        """Add an encoded item; `has_room` must be True."""
-        assert self.has_room or self.is_closed, "the writer must wait until there is room"
+        """Add an encoded item; `has_space` must be True."""
+        assert self.has_space or self.is_closed, "the writer must wait until there is space"
         assert not self.is_ended, "the stream has ended"
         if not self.is_closed:
             self._offered.append(item)
@@ -112,8 +112,8 @@ class Sender:
 
     @property
     def _is_waiting(self) -> bool:
-        """Whether the sender waits for a `Credit` frame: an acknowledgement, or more room."""
-        return bool(self._sent) or not (self.has_room or self.is_ended or self.is_closed)
+        """Whether the sender waits for a `Credit` frame: an acknowledgement, or more space."""
+        return bool(self._sent) or not (self.has_space or self.is_ended or self.is_closed)
 
     def take_credit(self, credit: Credit) -> None:
         """Process a `Credit` frame. Stale and duplicate frames have no effect."""
@@ -250,8 +250,8 @@ class Receiver:
         if chunk.sequence > self._received:
             # A chunk for which there is no room is not a fault of the sender: a later chunk may
             # have overtaken it, and have used up the credit. The sender repeats it.
-            has_room = self._last_item_at(chunk) + self._early_bytes < self._until
-            if has_room and len(self._early) < EARLY_CHUNKS_MAX:
+            has_space = self._last_item_at(chunk) + self._early_bytes < self._until
+            if has_space and len(self._early) < EARLY_CHUNKS_MAX:
                 self._early[chunk.sequence] = chunk
                 self._early_bytes += _size(chunk)
             return

@@ -344,8 +344,8 @@ class FaultyFile(File):
         self._use("write")
         # A real disk that becomes full also writes what fits before it reports the error. Bytes
         # within the present length of the file need no new space.
-        room = max(0, self._disk.room_bytes()) + len(self._inode.content) - offset
-        taken = data[: max(0, room)]
+        fitting_bytes = max(0, self._disk.available_bytes()) + len(self._inode.content) - offset
+        taken = data[: max(0, fitting_bytes)]
         self._disk.volume.change(Write(self._inode, offset, taken))
         if len(taken) < len(data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -359,7 +359,7 @@ class FaultyFile(File):
     def allocate(self, size: int) -> None:
         self._use("write")
         missing = size - len(self._inode.content)
-        if missing > self._disk.room_bytes():
+        if missing > self._disk.available_bytes():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         if missing > 0:
             self._disk.volume.change(Resize(self._inode, size))
@@ -516,7 +516,7 @@ class FaultyDisk(Disk):
 
     @override
     def free_bytes(self, path: str) -> int:
-        return max(0, self.room_bytes())
+        return max(0, self.available_bytes())
 
     @override
     def lock(self, path: str) -> Callable[[], None]:
@@ -671,7 +671,7 @@ class FaultyDisk(Disk):
         """Return the sum of all file sizes."""
         return self.volume.used_bytes()
 
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """Return the free space in bytes."""
         return 2**62 if self.capacity_bytes is None else self.capacity_bytes - self.used_bytes()
 
