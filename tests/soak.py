@@ -48,7 +48,7 @@ WORKLOADS = {
     "bank": "liferaft sim examples.bank.bank:Bank --workload examples.bank.bank:workload"
     " --invariant examples.bank.bank:no_money_lost",
 }
-FIGURES = ("seeds", "virtual_hours", "events", "elections", "applied")
+STATS = ("seeds", "virtual_hours", "events", "elections", "applied")
 ATTACKS = 16
 MACHINES = (
     "tests/rpc/transport/test_transport_machine.py",
@@ -98,13 +98,13 @@ def _clusters(seconds: float) -> bool:
         print("-- python -m", *words, flush=True)  # noqa: T201
         command = [sys.executable, "-m", *words, "--json"]
         result = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout)
-        totals[name].update({figure: result[figure] for figure in FIGURES})
+        totals[name].update({stat: result[stat] for stat in STATS})
         for failure in result["failures"]:
             print(failure["violation"], "\nrepeat it:", failure["command"], flush=True)  # noqa: T201
         totals[name]["failures"] += len(result["failures"])
         first += BATCH
     for name, total in totals.items():
-        print(name, {figure: round(value, 1) for figure, value in total.items()})  # noqa: T201
+        print(name, {stat: round(value, 1) for stat, value in total.items()})  # noqa: T201
     return not any(total["failures"] for total in totals.values())
 
 

@@ -75,7 +75,7 @@ class Bench:
         self.clock._commands.generation = 10**15
 
     @property
-    def figures(self) -> ActorClassStatus:
+    def stats(self) -> ActorClassStatus:
         return self.store.status("A").classes[0]
 
 

@@ -43,11 +43,11 @@ async def test_a_fifth_thread_is_delayed_while_the_gil_is_scarce(
 
 
 @pytest.mark.parametrize(
-    ("cpu_seconds", "gil_wait", "has_room"),
+    ("cpu_seconds", "gil_wait", "has_capacity"),
     [(0.0, 0.0, True), (0.01, 0.0, False), (0.0, 0.05, False)],
 )
 def test_only_a_quick_method_gets_a_fifth_thread_at_once_and_only_while_the_gil_is_free(
-    monkeypatch: pytest.MonkeyPatch, cpu_seconds: float, gil_wait: float, has_room: bool
+    monkeypatch: pytest.MonkeyPatch, cpu_seconds: float, gil_wait: float, has_capacity: bool
 ) -> None:
     clock = SimpleNamespace(
         perf_counter=itertools.count(0, gil_wait).__next__,
@@ -59,7 +59,7 @@ def test_only_a_quick_method_gets_a_fifth_thread_at_once_and_only_while_the_gil_
         threads.start("method", mock.Mock())
         start.call_args.args[0]()  # Only this run ends.
         for _ in range(4):
-            assert threads.has_room("method")
+            assert threads.has_capacity("method")
             threads.start("method", mock.Mock())
 
-    assert has_room == threads.has_room("method")
+    assert has_capacity == threads.has_capacity("method")

@@ -1,4 +1,4 @@
-"""The warnings about actors, queues and quotas, and the figures from which they come."""
+"""The warnings about actors, queues and quotas, and the stats from which they come."""
 
 from typing import Any
 
@@ -69,12 +69,12 @@ def test_the_warning_of_failed_calls_ends_without_further_commands_but_the_error
     bench = Bench()
     call(Hand(bench), "sfff")
     bench.clock.advance(59)
-    assert (4, 3) == (bench.figures.recent_calls, bench.figures.recent_failures)
+    assert (4, 3) == (bench.stats.recent_calls, bench.stats.recent_failures)
 
     bench.clock.advance(2)
-    assert (0, 0) == (bench.figures.recent_calls, bench.figures.recent_failures)
-    assert bench.figures.last_failure is not None
-    assert "KeyError" == bench.figures.last_failure.error
+    assert (0, 0) == (bench.stats.recent_calls, bench.stats.recent_failures)
+    assert bench.stats.last_failure is not None
+    assert "KeyError" == bench.stats.last_failure.error
 
 
 def test_a_clock_that_is_set_back_does_not_prolong_the_warning_of_failed_calls() -> None:
@@ -165,10 +165,10 @@ def test_a_class_without_a_worker_has_a_warning_only_once_a_timer_is_due() -> No
     worker = Hand(bench)
     worker.run(effects=MailEffects(timers=(sent(delay=10), sent(delay=11), sent(delay=1000))))
     worker.die()
-    assert (0, []) == (bench.figures.mails, warnings(bench))
+    assert (0, []) == (bench.stats.mails, warnings(bench))
 
     bench.advance(20)
-    assert (2, ["no_worker"]) == (bench.figures.mails, warnings(bench))
+    assert (2, ["no_worker"]) == (bench.stats.mails, warnings(bench))
 
 
 def test_due_timers_that_the_store_holds_back_count_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,10 +179,10 @@ def test_due_timers_that_the_store_holds_back_count_once(monkeypatch: pytest.Mon
         worker.run(key, effects=timer(10, key))
     worker.die()
     bench.advance(20)
-    assert 5 == bench.figures.mails
+    assert 5 == bench.stats.mails
 
     bench.submit(mail("e", "message"))
-    assert 6 == bench.figures.mails
+    assert 6 == bench.stats.mails
 
 
 def test_a_failed_message_is_a_warning() -> None:
@@ -276,10 +276,10 @@ def test_a_timer_that_kills_workers_is_failing() -> None:
     worker = Hand(bench)
     worker.run(effects=timer(1))
     worker.die()
-    assert 0 == bench.figures.retrying
+    assert 0 == bench.stats.retrying
 
     Hand(bench).die()
-    assert 1 == bench.figures.retrying
+    assert 1 == bench.stats.retrying
     assert ["2 workers were lost with it"] == [each.error for each in bench.store.status().failing]
 
 

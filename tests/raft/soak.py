@@ -23,9 +23,9 @@ BATCH = 100
 
 
 class Result(NamedTuple):
-    """The figures of one seed, and its traceback if it has failed."""
+    """The stats of one seed, and its traceback if it has failed."""
 
-    figures: dict[str, int]
+    stats: dict[str, int]
     failure: str | None
 
 
@@ -42,7 +42,7 @@ def main(arguments: Sequence[str]) -> int:
             count = BATCH if options.seeds is None else min(BATCH, options.seeds - totals["seeds"])
             seeds = range(first, first + count)
             for result in pool.map(_run, seeds) if pool else map(_run, seeds):
-                totals.update(result.figures, seeds=1)
+                totals.update(result.stats, seeds=1)
                 if result.failure is not None:
                     totals["failed"] += 1
                     _print(result.failure)
@@ -79,12 +79,12 @@ def _run(seed: int) -> Result:
     except Exception:  # noqa: BLE001 - any error is a finding, and is reported with its seed
         repeat = f"{COMMAND} --first-seed {seed} --seeds 1 --jobs 1"
         failure = f"{traceback.format_exc()}repeat it: {repeat}"
-    figures = {
+    stats = {
         "committed entries": len(run.cluster.committed),
         "accepted changes of members": run.seen["change accepted"],
         "installed snapshots": run.seen["snapshot installed"],
     }
-    return Result(figures, failure)
+    return Result(stats, failure)
 
 
 def _print(text: str) -> None:

@@ -211,21 +211,21 @@ def test_deleting_all_dead_letters_leaves_other_jobs_and_other_queues(lab: Lab) 
 
 
 def test_the_status_has_the_size_and_the_retried_jobs_of_each_queue(lab: Lab) -> None:
-    def figures() -> tuple[int, int]:
+    def stats() -> tuple[int, int]:
         (found,) = (each for each in lab.stub.status() if each.counts.queue == "q")
         return found.retrying, found.attempts
 
     lab.stub.put("other", b"x" * 5000)
     job_id, _ = lab.stub.put("q", b"a", attempts=2)
     token = lab.take().token
-    assert (0, 1) == figures()
+    assert (0, 1) == stats()
     lab.stub.fail(job_id, token, "error")
-    assert (1, 1) == figures()
+    assert (1, 1) == stats()
     lab.clock.advance(2)
     token = lab.take().token
-    assert (1, 2) == figures()
+    assert (1, 2) == stats()
     lab.stub.fail(job_id, token, "error", "traceback")
-    assert (0, 2) == figures()
+    assert (0, 2) == stats()
     assert lab.stub.quota().used_bytes == sum(each.size_bytes for each in lab.stub.status())
 
     lab.stub.drop_dead("q")
@@ -246,7 +246,7 @@ def test_an_empty_queue_is_in_the_status_while_it_has_workers(lab: Lab) -> None:
     assert [2] == [each.workers for each in lab.stub.status()]
 
 
-def test_the_figures_of_empty_queues_need_limited_memory(lab: Lab) -> None:
+def test_the_stats_of_empty_queues_need_limited_memory(lab: Lab) -> None:
     for number in range(150):
         job_id, _ = lab.stub.put(str(number), b"")
         job = lab.stub.take(str(number), 10)

@@ -87,7 +87,7 @@ class LiveProgress:
     def show(self, state: RunState) -> None:
         """Update the live table."""
         self._live.start()
-        self._live.update(Group(_nodes(state), _figures(state)), refresh=True)
+        self._live.update(Group(_nodes(state), _stats(state)), refresh=True)
 
     def close(self) -> None:
         """Remove the live table and restore the terminal."""
@@ -109,7 +109,7 @@ def _cells(status: NodeStatus | None) -> tuple[Text | str, ...]:
     return (Text(status.role, style=style), str(status.current_term), str(status.commit_index))
 
 
-def _figures(state: RunState) -> Text:
+def _stats(state: RunState) -> Text:
     made = ", ".join(f"{count} {name}" for name, count in state.faults.items() if count)
     text = Text(f"{state.elapsed:.0f} of {state.seconds:.0f} s; faults: {made or 'none yet'}; ")
     style = "bold red" if state.problems else "green"

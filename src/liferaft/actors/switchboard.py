@@ -159,7 +159,7 @@ class Switchboard:
         host.driver.role_listeners.append(lambda _: self._give_up())
 
     def running(self) -> Iterator[RunningMethod]:
-        """See `DirectFigures`."""
+        """See `DirectStats`."""
         for query in self._queries.values():
             if query.desk is not None:
                 mail = query.mail
@@ -168,7 +168,7 @@ class Switchboard:
                 yield RunningMethod(name, key_of(mail.actor), mail.method, query.desk.name, seconds)
 
     def held_by(self, worker_id: int) -> int:
-        """See `DirectFigures`."""
+        """See `DirectStats`."""
         return len(desk.open) if (desk := self._desks.get(worker_id)) else 0
 
     def _serve(self, handler: Callable[..., None], request: Request) -> None:
@@ -198,13 +198,13 @@ class Switchboard:
             self._size_bytes += added_bytes
             if not call.wait(partial(self._abandon, query)):
                 self._forget(query)
-            elif self._has_room(0):
+            elif self._has_headroom(0):
                 call.push(encode(Working(call.call.number, is_waiting=True)))
             else:
                 self._end(query, UseLog())
             return
         query = _Query(call, mail, len(call.frame))
-        is_full = len(self._queries) >= OPEN_MAX or not self._has_room(query.size_bytes)
+        is_full = len(self._queries) >= OPEN_MAX or not self._has_headroom(query.size_bytes)
         # The client may have resent the call while the answer was on its way. That duplicate must
         # not run the method again.
         if is_full or key in self._answered:
@@ -214,7 +214,7 @@ class Switchboard:
             self._size_bytes += query.size_bytes
             self._host.driver.read(_Confirmation(partial(self._confirm, query)))
 
-    def _has_room(self, size_bytes: int) -> bool:
+    def _has_headroom(self, size_bytes: int) -> bool:
         return self._size_bytes + size_bytes <= OPEN_BYTES_MAX
 
     def _confirm(self, query: _Query, is_confirmed: bool) -> None:
@@ -245,10 +245,10 @@ class Switchboard:
         self._plan_lease_check()
 
     def _place(self, query: _Query, source: Source) -> _Desk | None:
-        """Give a query to the least busy worker that has room, if there is one."""
+        """Give a query to the least busy worker that has capacity, if there is one."""
         loads = {desk: load for each in source.workers for desk, load in self._load_of(each)}
         state_bytes = len(source.state or b"")
-        if not loads or not self._has_room(state_bytes):
+        if not loads or not self._has_headroom(state_bytes):
             return None
         desk = min(loads, key=loads.__getitem__)
         # Direct turns have negative numbers, to tell them from the turns in the log. A new leader
@@ -263,7 +263,9 @@ class Switchboard:
         )
         name = class_of(mail.actor)
         query.desk = desk
-        query.turn = Turn(number, mail.actor, source.state, row.version, (), (sent,), source.room)
+        query.turn = Turn(
+            number, mail.actor, source.state, row.version, (), (sent,), source.headroom
+        )
         query.given = self._loop.time()
         query.revision = row.revision
         query.has_other_code = len({each.classes[name] for each in source.workers}) > 1
@@ -292,7 +294,7 @@ class Switchboard:
         # The desk keeps the call in memory, so its size needs a limit.
         if len(call.frame) > CALL_BYTES_MAX:
             raise InvalidArgument(f"a request for offers may have only {CALL_BYTES_MAX} bytes")
-        worker = self._reader().placement.present(worker_id)
+        worker = self._reader().placement.require_live(worker_id)
         desk = self._desks.get(worker_id)
         if desk is None:
             prefix = DIRECT_PREFIX + public_name(worker_id)

@@ -88,7 +88,7 @@ class Threads:
         finally:
             bridge.release()
 
-    def has_room(self, method: Hashable) -> bool:
+    def has_capacity(self, method: Hashable) -> bool:
         """Return whether a thread may start without `admit`."""
         found = self._methods[method]
         if found.is_quick and self._gil_wait < GIL_WAIT_MAX:
@@ -102,7 +102,7 @@ class Threads:
         Methods that compute gain nothing from more threads. With dozens of them, the loop would
         get the GIL too seldom to renew the lease, and no method would ever be committed.
         """
-        if self.has_room(method):
+        if self.has_capacity(method):
             return
         found = self._methods[method]
         async with found.admission:

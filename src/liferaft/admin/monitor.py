@@ -38,7 +38,7 @@ _CLIENT_FAULTS: Final = (AddressError, ConfigurationError, NoSuchObject, Unauthe
 
 
 def status(cluster: str | Client = "") -> ClusterStatus:
-    """Return the health, the leader, the members and the figures of a cluster.
+    """Return the health, the leader, the members and the stats of a cluster.
 
     `cluster` is a `Client`, or the addresses of some nodes; by default the configured ones. If the
     cluster has no leader, this waits for one until the client's timeout, and then returns the

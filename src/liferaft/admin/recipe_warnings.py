@@ -164,31 +164,31 @@ def actor_warnings(status: ActorsStatus) -> Iterator[Problem]:
         _stuck_method,
         _large_actor,
     ):
-        for figures in status.classes:
-            yield from check(figures, status)
+        for stats in status.classes:
+            yield from check(stats, status)
 
 
-def _failing_calls(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
-    count = figures.recent_failures
-    calls = figures.recent_calls
+def _failing_calls(stats: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    count = stats.recent_failures
+    calls = stats.recent_calls
     if count >= FAILURES_MIN and count > calls / 2:
         yield Problem(
             "calls_failing",
-            facts={"class": figures.name, "count": count, "calls": calls},
-            text=f"calls of {figures.name} are failing: {count} of the last {calls}",
+            facts={"class": stats.name, "count": count, "calls": calls},
+            text=f"calls of {stats.name} are failing: {count} of the last {calls}",
             action=(
                 "read the error (--json adds its traceback), and correct its cause or undo the last"
                 " deployment. If callers expect the exception, declare it with @liferaft.raises."
                 " The warning can stay for a minute after the last failure"
             ),
-            command=_command("status", figures.name),
+            command=_command("status", stats.name),
             section="calls-of-actors-fail",
         )
 
 
-def _waiting_mail(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
-    name = figures.name
-    if not figures.workers and (figures.mails or figures.retrying):
+def _waiting_mail(stats: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    name = stats.name
+    if not stats.workers and (stats.mails or stats.retrying):
         yield Problem(
             "no_worker",
             facts={"class": name},
@@ -197,44 +197,44 @@ def _waiting_mail(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Proble
             command=shlex.join(["liferaft", "worker", f"MODULE:{name}"]),
             section="mail-of-actors-waits",
         )
-    elif figures.waiting_seconds >= STUCK_SECONDS:
+    elif stats.waiting_seconds >= STUCK_SECONDS:
         yield Problem(
             "mail_waits",
             facts={"class": name},
-            text=f"mail of {name} has waited for {figures.waiting_seconds:,.0f} s",
+            text=f"mail of {name} has waited for {stats.waiting_seconds:,.0f} s",
             action="check whether its workers or one actor are busy, or the workers are too old",
             command=_command("status", name),
             section="mail-of-actors-waits",
         )
 
 
-def _dead_letters(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
-    if count := figures.dead_letters:
+def _dead_letters(stats: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    if count := stats.dead_letters:
         yield Problem(
             "dead_letters",
-            facts={"class": figures.name, "count": count},
-            text=f"{figures.name} has {_letters(count)}",
+            facts={"class": stats.name, "count": count},
+            text=f"{stats.name} has {_letters(count)}",
             action="correct the cause, and then retry each letter. A dropped one never runs",
-            command=_command("dead", figures.name),
+            command=_command("dead", stats.name),
             section="actors-have-dead-letters",
         )
 
 
-def _failing_actors(figures: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
-    if count := figures.retrying:
+def _failing_actors(stats: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+    if count := stats.retrying:
         mails = "mail is" if count == 1 else "mails are"
         yield Problem(
             "actors_failing",
-            facts={"class": figures.name, "count": count},
-            text=f"actors of {figures.name} are failing: {count:,} {mails} being retried",
+            facts={"class": stats.name, "count": count},
+            text=f"actors of {stats.name} are failing: {count:,} {mails} being retried",
             action="read the errors, and correct their cause",
-            command=_command("status", figures.name),
+            command=_command("status", stats.name),
             section="actors-are-failing",
         )
 
 
-def _stuck_method(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[Problem]:
-    name = figures.name
+def _stuck_method(stats: ActorClassStatus, status: ActorsStatus) -> Iterator[Problem]:
+    name = stats.name
     longest = next((each for each in status.running if each.class_name == name), None)
     if longest is not None and longest.seconds >= STUCK_SECONDS:
         subject = f"{name}[{longest.key!r}].{longest.method}"
@@ -251,8 +251,8 @@ def _stuck_method(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[P
         )
 
 
-def _large_actor(figures: ActorClassStatus, status: ActorsStatus) -> Iterator[Problem]:
-    name = figures.name
+def _large_actor(stats: ActorClassStatus, status: ActorsStatus) -> Iterator[Problem]:
+    name = stats.name
     if largest := next((each for each in status.large if each.class_name == name), None):
         percent = 100 * largest.size_bytes // VALUE_BYTES_MAX
         yield Problem(

@@ -88,13 +88,13 @@ class Backups:
         # A cluster that still has its initial state gets no backup, so none is missing.
         is_missing = is_known and self._newest_wall is None and not self._node.machine.is_initial
         directory, problems = str(self._directory), status.problems
-        figures = BackupFigures(
+        stats = BackupFigures(
             directory, self._policy.interval, self._newest_wall, is_missing, self._deleted_for_space
         )
         if self._problem:
             failed = ProblemKind.BACKUP_FAILED
             problems += (failed.of(status.node_id, cause=self._problem, directory=directory),)
-        return replace(status, backups=figures, problems=problems)
+        return replace(status, backups=stats, problems=problems)
 
     @property
     def _prefix(self) -> str:

@@ -134,7 +134,7 @@ class Counts(Struct, frozen=True):
 
 
 class QueueStatus(Struct, frozen=True):
-    """The figures of a queue for operators.
+    """The stats of a queue for operators.
 
     A queue knows its `workers` only by the jobs that they run or wait for.
     `retrying` counts the jobs that have failed, and wait or run again. Only differences of

@@ -22,9 +22,9 @@ from liferaft.actors.state.histories import UnfitPage
 from liferaft.actors.store import ActorStore, report_check
 from liferaft.actors.store import pages as store_pages
 from liferaft.actors.threads import threads_for
+from liferaft.actors.worker.headroom import Headroom
 from liferaft.actors.worker.outbox import Outbox
 from liferaft.actors.worker.pages import PageCache
-from liferaft.actors.worker.room import Room as WorkerRoom
 from liferaft.client.client import default_clients
 from liferaft.replicated.blob import BlobMissing
 from liferaft.testing import LocalActors, SimulatedCluster
@@ -287,8 +287,8 @@ async def test_a_query_whose_page_was_dropped_runs_again(cluster: SimulatedClust
     await add("xyz")
 
     assert "xyz" == await query
-    (figures,) = (await rooms.astatus()).classes
-    assert (0, 0) == (figures.crashes, figures.failures)
+    (stats,) = (await rooms.astatus()).classes
+    assert (0, 0) == (stats.crashes, stats.failures)
 
 
 @simulated
@@ -685,7 +685,7 @@ async def test_the_pages_of_a_command_are_limited_and_need_memory(
         pytest.raises(LimitReached, match="the pages that"),
     ):
         await add("abcde")
-    with mock.patch.object(WorkerRoom, "claim", return_value=None) as claim:
+    with mock.patch.object(Headroom, "claim", return_value=None) as claim:
         await add("a" * 21)
 
     assert claim.call_args.args[1] >= 10 * 500

@@ -11,8 +11,8 @@ import liferaft
 from liferaft import InvalidState, LimitReached, NotYet, acall, asend
 from liferaft.actors.client.session import POLL_SECONDS
 from liferaft.actors.mail import Failed, NoState, StoreRoom
-from liferaft.actors.store import ActorStore, ledger, overview, placement
-from liferaft.actors.worker.room import Room
+from liferaft.actors.store import ActorStore, overview, placement, usage
+from liferaft.actors.worker.headroom import Headroom
 from liferaft.replicated.blob import LOADED, Blob, BlobMissing
 from liferaft.storage.blobs.values import id_of
 from liferaft.testing import SimulatedCluster
@@ -39,7 +39,7 @@ def reads_raising(error: type[Exception]) -> Iterator[mock.Mock]:
 
 @pytest.fixture
 def _with_blobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ledger, "store_blob", lambda data: Blob(id_of(data)))
+    monkeypatch.setattr(usage, "store_blob", lambda data: Blob(id_of(data)))
 
 
 def used(bench: Bench) -> tuple[int, int]:
@@ -81,9 +81,9 @@ async def test_a_full_disk_quota_fails_only_the_commands_that_add_to_it(
     assert 35 == (await acall(store.disk_quota)).used_bytes // 1000
 
 
-@mock.patch.object(ledger, "EXCESS_BYTES_MIN", 0)
+@mock.patch.object(usage, "EXCESS_BYTES_MIN", 0)
 @simulated
-async def test_a_large_state_needs_no_room_in_memory(cluster: SimulatedCluster) -> None:
+async def test_a_large_state_needs_no_space_in_memory(cluster: SimulatedCluster) -> None:
     await acall(cluster.stub(ActorStore).set_quota, 3000)
     cluster.worker([Probe])
     for _ in range(2):
@@ -199,8 +199,8 @@ def test_a_call_may_have_run_before_its_state_was_lost(bench: Bench) -> None:
     assert ["unknown"] == kinds(bench.answers())
 
 
-def test_freed_bytes_give_no_room_before_their_commit() -> None:
-    room = Room()
-    room.free = StoreRoom(100, 0, 0)
+def test_freed_bytes_give_no_headroom_before_their_commit() -> None:
+    headroom = Headroom()
+    headroom.free = StoreRoom(100, 0, 0)
 
-    assert [None, "disk"] == [room.claim("a", 1, -50), room.claim("b", 0, 1)]
+    assert [None, "disk"] == [headroom.claim("a", 1, -50), headroom.claim("b", 0, 1)]

@@ -38,8 +38,8 @@ def test_the_actors_of_a_class_add_up_to_its_size_and_to_the_quotas(filled: Benc
     on_disk = {"dead": 0, "history": 10_000, "mail": 0, "state": 10_000, "timer": 0}
     assert on_disk == {each.key: each.disk_bytes for each in sizes}
     assert used_bytes == sum(each.size_bytes for each in sizes)
-    assert used_bytes == filled.figures.size_bytes
-    assert 20_000 == filled.figures.disk_bytes
+    assert used_bytes == filled.stats.size_bytes
+    assert 20_000 == filled.stats.disk_bytes
 
 
 def test_each_class_has_its_own_metrics(filled: Bench) -> None:

@@ -212,7 +212,7 @@ def test_a_full_mailbox_refuses_only_its_own_mail(
     monkeypatch.setattr(admission, "MAILBOX_MAX", 2)
 
     assert ["overloaded"] == bench.submit(mail(), mail(), mail(), mail("b"), mail(kind="query"))
-    assert 4 == bench.figures.mails
+    assert 4 == bench.stats.mails
 
 
 def test_a_full_quota_admits_queries_deletions_and_commits(bench: Bench) -> None:
@@ -316,7 +316,7 @@ def test_a_deletion_in_progress_spares_the_failed_mail_of_a_new_actor(bench: Ben
     bench.store.delete("A/a")
     bench.submit(mail(kind="message", method="new"))
     worker.commit(report(worker.turn(), Declined))
-    assert bench.figures.retrying, "the deletion is in progress"
+    assert bench.stats.retrying, "the deletion is in progress"
 
     bench.store.remove_dead("A", 0, None, is_retried=True)
 
@@ -386,7 +386,7 @@ def test_a_deletion_does_not_report_a_crashed_call_as_never_begun(bench: Bench) 
     Hand(bench).die()
     bench.store.delete("A/a")
 
-    assert (["unknown"], 0) == (kinds(bench.answers()), bench.figures.mails)
+    assert (["unknown"], 0) == (kinds(bench.answers()), bench.stats.mails)
 
 
 def test_a_crashed_call_that_fits_no_other_worker_may_have_run(bench: Bench) -> None:
@@ -413,7 +413,7 @@ def test_the_status_names_a_method_that_does_not_return(bench: Bench) -> None:
 
     (running,) = bench.store.status().running
     assert ("ann", "hang", 60) == (running.key, running.method, running.seconds)
-    assert 60 == bench.figures.waiting_seconds
+    assert 60 == bench.stats.waiting_seconds
 
 
 @pytest.mark.parametrize(
@@ -427,7 +427,7 @@ def test_a_bad_request_changes_nothing(bench: Bench, bad: MailRequest) -> None:
     assert 0 == bench.store.quota().used_bytes
 
 
-def test_unused_classes_make_room_for_new_ones(bench: Bench) -> None:
+def test_unused_classes_make_space_for_new_ones(bench: Bench) -> None:
     requests = [MailRequest(n, "message", f"C{n}/a", "m") for n in range(81)]
     assert ["limit"] == bench.submit(*requests)
     assert len(bench.clock.gauges()) < GAUGES_MAX
@@ -481,9 +481,9 @@ def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) ->
                 *(report(each, place=n) for each in turns for n in range(len(each.mails)))
             )
 
-    store, figures = bench.instance, bench.figures
+    store, stats = bench.instance, bench.stats
     assert {} == unfinished_work(store)
-    assert (0, 0) == (figures.mails, figures.retrying)
+    assert (0, 0) == (stats.mails, stats.retrying)
     answered = Counter(each.number for each in store._clients.by_id[bench.client].unread)
     mails = [each for each in requests if isinstance(each, MailRequest)]
     assert {1} == {answered[each.number] for each in mails if each.kind != "message"}

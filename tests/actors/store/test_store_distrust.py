@@ -237,9 +237,9 @@ def test_unread_replies_are_limited_and_fail_only_their_own_client(
     assert [] == bench.submit(mail())
 
 
-def test_fewer_replies_wait_without_room(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("liferaft.actors.store.ledger.FULL_VOLUME_MAIL_BYTES", 7500)
-    monkeypatch.setattr("liferaft.actors.store.ledger.volume_headroom", lambda: 0)
+def test_fewer_replies_wait_without_headroom(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.actors.store.usage.FULL_VOLUME_MAIL_BYTES", 7500)
+    monkeypatch.setattr("liferaft.actors.store.usage.volume_headroom", lambda: 0)
     large = Result(bytes(10_000))
     worker = Hand(bench)
     bench.submit(*map(mail, "abc"))
@@ -257,7 +257,7 @@ def test_a_client_that_leaves_is_forgotten_at_once(bench: Bench) -> None:
     assert 0 == bench.clock.pending_timers
 
 
-def test_queries_and_waits_take_no_room_from_commands(bench: Bench) -> None:
+def test_queries_and_waits_take_no_space_from_commands(bench: Bench) -> None:
     bench.store.set_quota(1000)
     bench.submit(wait(), mail(kind="query", arguments=bytes(5000)))
 

@@ -99,7 +99,7 @@ def test_a_message_cannot_be_withdrawn(bench: Bench) -> None:
     bench.submit(message := mail(kind="message"))
     bench.withdraw(message)
 
-    assert 1 == bench.figures.mails
+    assert 1 == bench.stats.mails
 
 
 def test_a_deletion_from_outside_counts_what_it_drops(bench: Bench) -> None:

@@ -250,7 +250,7 @@ def test_among_deadly_messages_no_healthy_one_becomes_a_dead_letter(bench: Bench
         worker.die()
 
     assert ["deadly"] * 4 == [each.mail.method for each in bench.store.dead_letters("A")]
-    assert 8 == bench.figures.completed
+    assert 8 == bench.stats.completed
 
 
 def test_a_dead_call_is_retried_as_a_message(bench: Bench) -> None:

@@ -265,7 +265,7 @@ async def test_a_flood_of_messages_ends_beyond_the_quota(cluster: SimulatedClust
     await acall(store.set_quota, 50_000)
     cluster.worker([Probe])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.store.ledger.EXCESS_BYTES_MIN", 50_000)
+        patch.setattr("liferaft.actors.store.usage.EXCESS_BYTES_MIN", 50_000)
         await do(flood)
         await asyncio.sleep(5)
 
@@ -282,7 +282,7 @@ async def test_states_do_not_grow_beyond_the_excess_but_can_shrink(
     await acall(store.set_quota, 50_000)
     await asyncio.gather(*(asend(probes[str(key)].do, grow) for key in range(30)))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("liferaft.actors.store.ledger.EXCESS_BYTES_MIN", 50_000)
+        patch.setattr("liferaft.actors.store.usage.EXCESS_BYTES_MIN", 50_000)
         cluster.worker([Probe])
         await asyncio.sleep(2)
         assert 85_000 < (await acall(store.quota)).used_bytes < 105_000

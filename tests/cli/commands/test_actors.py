@@ -195,7 +195,7 @@ def test_a_class_that_no_worker_has_described_can_be_managed(run: Command) -> No
 
 def test_the_status_has_the_last_failed_call_of_a_class() -> None:
     failure = FailedCall("ann", "pay", 0, "KeyError: 'tax'", "")
-    status = ActorsStatus([replace(Bench().figures, last_failure=failure)], [], [], [], [])
+    status = ActorsStatus([replace(Bench().stats, last_failure=failure)], [], [], [], [])
     text = status_text(status, Quota(100), Quota(100))
 
     assert "A ann pay KeyError: 'tax'" in " ".join(text.split())
@@ -206,7 +206,7 @@ def test_the_status_warns_of_a_stuck_method() -> None:
         RunningMethod("Cart", "ann", "pay", "w1", 90),
         RunningMethod("Cart", "bo", "add", "w2", 1),
     ]
-    status = ActorsStatus([replace(Bench().figures, name="Cart")], [], running, [], [])
+    status = ActorsStatus([replace(Bench().stats, name="Cart")], [], running, [], [])
     tables, warning = status_text(status, Quota(100), Quota(100)).split("warning: ")
 
     assert "1.0 s Cart bo add w2" in " ".join(tables.split())

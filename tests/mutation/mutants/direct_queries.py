@@ -122,7 +122,7 @@ MUTANTS = (
     rule(
         9,
         "keep_any_size",
-        Edit("Switchboard._place", "not self._has_room(state_bytes)", "False"),
+        Edit("Switchboard._place", "not self._has_headroom(state_bytes)", "False"),
         test="test_beyond_a_limit_of_the_leader_a_query_uses_the_log",
     ),
     rule(

@@ -28,13 +28,13 @@ MUTANTS = (
         test="test_pages_commit_and_are_undone_with_their_command",
     ),
     Mutant(
-        "history_rule_2_claim_no_room_for_pages",
-        Edit("RunningTurn._claim_room", "disk_bytes += on_disk", "pass"),
+        "history_rule_2_claim_no_headroom_for_pages",
+        Edit("RunningTurn._claim_headroom", "disk_bytes += on_disk", "pass"),
         test="test_a_full_disk_quota_refuses_pages_but_no_drop",
     ),
     Mutant(
         "history_rule_2_refuse_a_drop_at_a_full_quota",
-        Edit("RunningTurn._claim_room", "_INDEXES_BYTES", "0"),
+        Edit("RunningTurn._claim_headroom", "_INDEXES_BYTES", "0"),
         test="test_a_full_disk_quota_refuses_pages_but_no_drop",
     ),
     Mutant(
@@ -82,7 +82,7 @@ MUTANTS = (
     ),
     Mutant(
         "history_rule_5_delete_the_pages_of_the_next_actor",
-        Edit("Pages.drop_all", "self._ledger.last_id", "2**63"),
+        Edit("Pages.drop_all", "self._usage.last_id", "2**63"),
         test="test_a_deletion_takes_slices_and_spares_the_pages_of_a_new_actor",
     ),
     Mutant(

@@ -2,6 +2,6 @@
 
 - `releases`: tracks which code and environment each machine has, and checks their use.
 - `quotas`: recounts the memory of the recipes.
-- `actors`: recounts the figures of `ActorStore`, and finds mail that has not finished.
+- `actors`: recounts the stats of `ActorStore`, and finds mail that has not finished.
 - `blobs`: compares the blobs on stable storage with the snapshots and the state.
 """

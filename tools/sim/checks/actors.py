@@ -9,8 +9,8 @@ from liferaft.actors.mail import DeadMail, class_of
 from liferaft.actors.store.alarms import RetryAlarm, TimerAlarm
 from liferaft.actors.store.clients import response_bytes
 from liferaft.actors.store.failed import Retry
-from liferaft.actors.store.ledger import Space, mail_bytes
 from liferaft.actors.store.mailboxes import MailboxKey
+from liferaft.actors.store.usage import Space, mail_bytes
 from liferaft.replicated.state.parts import parts_of, state_attributes
 from liferaft.testing.sim.checks.violation import PropertyViolated
 
@@ -62,9 +62,11 @@ def _comparisons(store: object) -> Iterator[tuple[str, object, object]]:
     yield "the waiting bytes", state["_ledger.waiting_bytes"], waiting_bytes
     turns = state["_placement.assignments"].values()
     workers = state["_placement.workers"].values()
-    places = [(key, line, None) for line, keys in state["_mailboxes.lines"].items() for key in keys]
+    places = [
+        (key, queue, None) for queue, keys in state["_mailboxes.lines"].items() for key in keys
+    ]
     places += [(each.mailbox, None, each.number) for each in turns]
-    named = {(each.key, each.line, each.turn) for each in mailboxes.values()}
+    named = {(each.key, each.queue, each.turn) for each in mailboxes.values()}
     yield "the places of the mailboxes", named, set(places)
     held = {(worker.id, number) for worker in workers for number in worker.turns}
     yield "the turns of the workers", held, {(each.worker, each.number) for each in turns}

@@ -17,7 +17,7 @@ forwards each request to the leader. The README describes the command; no Python
     members    MemberList, Status and Alarm
     joining    one call of the cluster for the requests of one iteration of the event loop
     backend    the stubs of the cluster, and its last known state
-    metrics    the figures of /metrics
+    metrics    the stats of /metrics
     messages   the message types of etcd, and their JSON form
     errors     etcd's errors, whose texts clients compare
 """

@@ -21,11 +21,11 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.store.clients import BEHIND, Clients, StoredClient
 from liferaft.actors.store.idempotency import KEY_BYTES_MAX, IdempotencyKeys, digest_of
-from liferaft.actors.store.ledger import CLASSES_MAX, Ledger, mail_bytes
 from liferaft.actors.store.mailboxes import Mailboxes
 from liferaft.actors.store.placement import Placement
 from liferaft.actors.store.reports import Reports
 from liferaft.actors.store.rows import Rows
+from liferaft.actors.store.usage import CLASSES_MAX, Usage, mail_bytes
 from liferaft.errors import QuotaExceeded
 from liferaft.recipes.quota import MIB
 from liferaft.replicated.object_api import monotonic, now
@@ -45,7 +45,7 @@ class MailAdmission(StatePart):
 
     def __init__(
         self,
-        ledger: Ledger,
+        usage: Usage,
         keys: IdempotencyKeys,
         clients: Clients,
         rows: Rows,
@@ -53,7 +53,7 @@ class MailAdmission(StatePart):
         placement: Placement,
         reports: Reports,
     ) -> None:
-        self._ledger = ledger
+        self._usage = usage
         self._keys = keys
         self._clients = clients
         self._rows = rows
@@ -112,7 +112,7 @@ class MailAdmission(StatePart):
             request.method,
             request.arguments,
             client.call_id(batch, request.number),
-            self._ledger.next_id(),
+            self._usage.next_id(),
             arrival,
             arrival_wall,
             deadline,
@@ -132,22 +132,22 @@ class MailAdmission(StatePart):
     def _add_mail(self, mail: Mail, key_bytes: int) -> MailError | None:
         """Put a mail into its mailbox, or return an error if that would exceed a limit."""
         name = class_of(mail.actor)
-        if name not in self._ledger.classes and not self._ledger.make_room_for([name]):
+        if name not in self._usage.classes and not self._usage.make_space_for([name]):
             text = f"there are {CLASSES_MAX} classes of actors. Nothing was executed"
             return MailError("limit", text)
         size_bytes = mail_bytes(mail)
         if mail.kind == "query":
-            is_full = self._ledger.figures(name).query_bytes >= QUERY_BYTES_MAX
+            is_full = self._usage.stats(name).query_bytes >= QUERY_BYTES_MAX
         else:
             mailbox = self._mailboxes.of_actor(mail.actor)
             is_full = mailbox is not None and len(mailbox.mails) >= MAILBOX_MAX
             added_bytes = size_bytes + key_bytes
             advice = "delete actors or dead letters that you no longer need"
             try:
-                self._ledger.quota.check("ActorStore", added_bytes, advice)
+                self._usage.quota.check("ActorStore", added_bytes, advice)
             except QuotaExceeded as error:
                 return MailError("quota", f"{error}. {SIZE_ADVICE}")
-        if not self._ledger.has_volume_for_mail(mail, size_bytes + key_bytes):
+        if not self._usage.has_volume_for_mail(mail, size_bytes + key_bytes):
             text = f"{VOLUME_IS_FULL}, and too much mail waits. Nothing was stored or executed"
             return MailError("quota", f"{text}. Start the missing workers. {VOLUME_ADVICE}")
         if is_full:

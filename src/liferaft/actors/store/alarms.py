@@ -82,7 +82,7 @@ class Alarms(StatePart):
         return table.count(self._table, (class_name,), (class_name, log_time))
 
     def release(self, class_name: str) -> None:
-        """Plan a sweep if a class is held, because it may have room for more due timers now."""
+        """Plan a sweep if a class is held, because it may have capacity for more due timers now."""
         if class_name in self._held_classes:
             self._sweep.plan_now()
 

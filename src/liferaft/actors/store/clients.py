@@ -17,8 +17,8 @@ from liferaft.actors.mail import (
     answer_bytes,
 )
 from liferaft.actors.store.leases import HolderLease, new_lease, public_name
-from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.sweep import SLICE, Sweep
+from liferaft.actors.store.usage import Usage
 from liferaft.recipes.errors import Lost
 from liferaft.recipes.quota import MIB
 from liferaft.replicated.object_api import changed
@@ -74,8 +74,8 @@ class Clients(StatePart):
     Invariant: `_waiting` lists a client for an actor exactly if the client's `waits` has the actor.
     """
 
-    def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
-        self._ledger = ledger
+    def __init__(self, usage: Usage, sweep: Sweep) -> None:
+        self._usage = usage
         self._sweep = sweep
         self.by_id: dict[int, StoredClient] = {}
         self._waiting: dict[str, dict[int, None]] = {}
@@ -86,7 +86,7 @@ class Clients(StatePart):
         """Add a client with a new lease."""
         self.by_id[client_id] = StoredClient(client_id, public_name(client_id), new_lease())
 
-    def present(self, client_id: int) -> StoredClient:
+    def require_live(self, client_id: int) -> StoredClient:
         """Return a client; raises `Lost` if its lease has ended."""
         client = self.by_id.get(client_id)
         if client is None or client.lease.has_ended:
@@ -108,7 +108,7 @@ class Clients(StatePart):
 
     def is_behind(self, client: StoredClient) -> bool:
         """Return whether a client has to read its responses before it gets more."""
-        return client.unread_bytes >= min(UNREAD_BYTES_MAX, 2 * self._ledger.mail_room_bytes())
+        return client.unread_bytes >= min(UNREAD_BYTES_MAX, 2 * self._usage.mail_headroom_bytes())
 
     def confirm(self, client: StoredClient, received: int) -> None:
         """Forget the first `received` responses of a client."""

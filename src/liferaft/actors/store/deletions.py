@@ -67,9 +67,9 @@ class Deletions(StatePart):
 
     def delete_slice(self, class_name: str) -> Deleted:
         """Delete some actors and waiting queries of a class that has no worker."""
-        lines = self._mailboxes.lines
-        own = [each for each in lines if each.class_name == class_name and each.kind == "query"]
-        queries = list(islice((key for each in own for key in lines[each]), SLICE))
+        queues = self._mailboxes.lines
+        own = [each for each in queues if each.class_name == class_name and each.kind == "query"]
+        queries = list(islice((key for each in own for key in queues[each]), SLICE))
         for key in queries:
             assert key.query_id is not None
             query = self._mailboxes.take(self._mailboxes.by_key[key], key.query_id)

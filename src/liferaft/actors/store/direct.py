@@ -1,4 +1,4 @@
-"""Reads the store for direct queries, and adds their figures to its status.
+"""Reads the store for direct queries, and adds their stats to its status.
 
 A *direct query* is a query that the leader passes to a worker from memory, without a log entry. It
 changes nothing in the store; see `actors.switchboard`.
@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from liferaft.actors.mail import StoreRoom, class_of
 from liferaft.actors.status import ActorClassStatus, RunningMethod
-from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.mailboxes import Mailboxes
 from liferaft.actors.store.placement import Placement, StoredWorker, load_state
 from liferaft.actors.store.recent import RecentCalls
 from liferaft.actors.store.rows import Row, Rows
+from liferaft.actors.store.usage import Usage
 from liferaft.replicated.object_api import QueryContext, running
 
 
@@ -25,14 +25,14 @@ class Source(Struct, frozen=True):
 
     row: Row
     state: bytes | None
-    room: StoreRoom
+    headroom: StoreRoom
     workers: list[StoredWorker]
 
 
 class DirectReader(Struct, frozen=True):
     """Reads the parts of one store."""
 
-    ledger: Ledger
+    usage: Usage
     rows: Rows
     mailboxes: Mailboxes
     placement: Placement
@@ -49,7 +49,7 @@ class DirectReader(Struct, frozen=True):
         if state is not None and not isinstance(state, bytes):
             return None
         workers = self.placement.able_workers(name, row.version)
-        return Source(row, state, self.ledger.room(), workers)
+        return Source(row, state, self.usage.headroom(), workers)
 
 
 class DirectCounts(Struct):
@@ -62,7 +62,7 @@ class DirectCounts(Struct):
     recent: RecentCalls = field(default_factory=RecentCalls)
 
 
-class DirectFigures(Protocol):
+class DirectStats(Protocol):
     """The part of `Switchboard` that the status and the metrics read."""
 
     counts: dict[str, DirectCounts]
@@ -74,18 +74,18 @@ class DirectFigures(Protocol):
         """Return the number of direct queries that a worker has."""
 
 
-def direct_figures() -> DirectFigures | None:
-    """Return the figures of the node that runs this query or gauge; None without a node."""
+def direct_stats() -> DirectStats | None:
+    """Return the stats of the node that runs this query or gauge; None without a node."""
     context = running.context
     part = context.leader_part if isinstance(context, QueryContext) else None
     # The cast is safe, because `ActorStore._LIFERAFT_LEADER_PART` names `Switchboard`.
-    return cast("DirectFigures | None", part)
+    return cast("DirectStats | None", part)
 
 
 def with_direct(status: ActorClassStatus) -> ActorClassStatus:
-    """Add the direct queries to the replicated figures of a class."""
-    figures = direct_figures()
-    if figures is None or (counts := figures.counts.get(status.name)) is None:
+    """Add the direct queries to the replicated stats of a class."""
+    stats = direct_stats()
+    if stats is None or (counts := stats.counts.get(status.name)) is None:
         return status
     return replace(
         status,

@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from liferaft.actors.store.ledger import Ledger
 from liferaft.actors.store.sweep import SLICE, Sweep, due_after
+from liferaft.actors.store.usage import Usage
 from liferaft.recipes import table
 from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.state.parts import StatePart
@@ -50,8 +50,8 @@ class IdempotencyKeys(StatePart):
     oldest first. So the digest that expires next is always at the start of its bucket.
     """
 
-    def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
-        self._ledger = ledger
+    def __init__(self, usage: Usage, sweep: Sweep) -> None:
+        self._usage = usage
         self._sweep = sweep
         self._buckets: dict[int, bytes] = {}
         self._groups: table.Table[_Group] = []
@@ -71,10 +71,10 @@ class IdempotencyKeys(StatePart):
         if group is None or is_full or group.due < due_after(KEY_SECONDS):
             self._newest_group += 1
             group = _Group(self._newest_group, due_after(KEY_SECONDS + _GROUP_SECONDS), b"")
-            self._ledger.quota.used_bytes += _GROUP_BYTES
+            self._usage.quota.used_bytes += _GROUP_BYTES
             self._sweep.plan(group.due)
         table.store(self._groups, _Group(group.key, group.due, group.digests + digest))
-        self._ledger.quota.used_bytes += 2 * _DIGEST_BYTES
+        self._usage.quota.used_bytes += 2 * _DIGEST_BYTES
 
     def sweep(self) -> None:
         """Forget a slice of the expired digests."""
@@ -84,7 +84,7 @@ class IdempotencyKeys(StatePart):
                 self._sweep.plan(group.due)
                 return
             table.remove(self._groups, group.key)
-            self._ledger.quota.used_bytes -= _group_bytes(group)
+            self._usage.quota.used_bytes -= _group_bytes(group)
             for start in range(0, len(group.digests), _DIGEST_BYTES):
                 bucket = _bucket_of(group.digests[start : start + _DIGEST_BYTES])
                 if newer := self._buckets.pop(bucket)[_DIGEST_BYTES:]:

@@ -7,8 +7,8 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from liferaft.actors.mail import BATCH_ITEMS_MAX, HistoryId, MailEffects, Page, page_row_bytes
-from liferaft.actors.store.ledger import Ledger, Space
 from liferaft.actors.store.sweep import SLICE, Sweep
+from liferaft.actors.store.usage import Space, Usage
 from liferaft.errors import BadInput, InvalidState, NotYet
 from liferaft.recipes import table
 from liferaft.replicated.blob import Blob, BlobMissing, load_blob
@@ -24,7 +24,7 @@ end before an index also form one range of keys."""
 
 
 class PageRow(Struct, frozen=True, gc=False, array_like=True):
-    """A stored `Page`. Its `body` comes from `Ledger.keep`, which makes a large one a `Blob`."""
+    """A stored `Page`. Its `body` comes from `Usage.allocate`, which makes a large one a `Blob`."""
 
     actor: str
     history: HistoryId
@@ -45,8 +45,8 @@ class Pages(StatePart):
     page is in a range of `_dropped`.
     """
 
-    def __init__(self, ledger: Ledger, sweep: Sweep) -> None:
-        self._ledger = ledger
+    def __init__(self, usage: Usage, sweep: Sweep) -> None:
+        self._usage = usage
         self._sweep = sweep
         self._table: table.Table[PageRow] = []
         # The ranges of keys that the sweep still has to delete, as a map from start to end.
@@ -67,11 +67,11 @@ class Pages(StatePart):
             self.drop_all(actor)
             return
         for page in effects.pages:
-            body = self._ledger.keep(actor, page.body)
+            body = self._usage.allocate(actor, page.body)
             row = PageRow(actor, page.history, page.first, page.last, body)
             table.store(self._table, row)
-            self._ledger.add_to_sum(self._space(row), 1)
-            self._ledger.count(actor, page_row_bytes(actor))
+            self._usage.add_to_sum(self._space(row), 1)
+            self._usage.count(actor, page_row_bytes(actor))
         for drop in effects.drops:
             self._drop((actor, drop.history, 0), (actor, drop.history, drop.before))
 
@@ -80,7 +80,7 @@ class Pages(StatePart):
         # The actor may be created again before the sweep has finished. Its new pages are outside of
         # this range, because the id of a history begins with the number of a turn, and later turns
         # have greater numbers.
-        self._drop((actor, (0, 0), 0), (actor, (self._ledger.last_id + 1, 0), 0))
+        self._drop((actor, (0, 0), 0), (actor, (self._usage.last_id + 1, 0), 0))
 
     def sweep(self) -> None:
         """Delete a slice of the dropped pages."""
@@ -90,9 +90,9 @@ class Pages(StatePart):
             rows = list(islice(table.rows(self._table, start, end), SLICE - work))
             for row in rows:
                 table.remove(self._table, row.key)
-                self._ledger.add_to_sum(self._space(row), -1)
-                self._ledger.release(row.actor, row.body)
-                self._ledger.count(row.actor, -page_row_bytes(row.actor))
+                self._usage.add_to_sum(self._space(row), -1)
+                self._usage.release(row.actor, row.body)
+                self._usage.count(row.actor, -page_row_bytes(row.actor))
             self._drop(start, end)
             work += 1 + len(rows)
         if self._dropped:
@@ -127,11 +127,11 @@ class Pages(StatePart):
         return pages
 
     def spaces(self) -> Iterator[Space]:
-        """Yield the space of each page, so that tests can check the ledger's totals."""
+        """Yield the space of each page, so that tests can check the totals in `Usage`."""
         return map(self._space, table.rows(self._table, ()))
 
     def _space(self, row: PageRow) -> Space:
-        return self._ledger.space(row.actor, page_row_bytes(row.actor), row.body)
+        return self._usage.space(row.actor, page_row_bytes(row.actor), row.body)
 
     def _batch(self, actor: str, history: HistoryId, start: int, stop: int) -> Iterator[PageRow]:
         size_bytes = 0

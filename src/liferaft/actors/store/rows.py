@@ -13,7 +13,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.store.alarms import Alarms, TimerAlarm
 from liferaft.actors.store.clients import Clients
-from liferaft.actors.store.ledger import Ledger, Space, mail_bytes
+from liferaft.actors.store.usage import Space, Usage, mail_bytes
 from liferaft.recipes import table
 from liferaft.recipes.quota import text_bytes
 from liferaft.replicated.blob import Blob
@@ -33,8 +33,8 @@ class Row(Struct, frozen=True, gc=False, array_like=True):
     """The stored data of one actor, whose `key` is "Class/key".
 
     For an actor that does not exist, all other fields have their defaults. Each new state comes
-    from `Ledger.keep`, and gets a new `revision`. To read the state, a worker needs at least this
-    `version` of the class.
+    from `Usage.allocate`, and gets a new `revision`. To read the state, a worker needs at least
+    this `version` of the class.
     """
 
     key: str
@@ -65,8 +65,8 @@ class Rows(StatePart):
     `_sizes` has each actor whose state or whose timers have at least `_TRACKED_BYTES`.
     """
 
-    def __init__(self, ledger: Ledger, alarms: Alarms, clients: Clients) -> None:
-        self._ledger = ledger
+    def __init__(self, usage: Usage, alarms: Alarms, clients: Clients) -> None:
+        self._usage = usage
         self._alarms = alarms
         self._clients = clients
         self._table: table.Table[Row] = []
@@ -103,7 +103,7 @@ class Rows(StatePart):
             self._track_size(new)
         if old.revision != new.revision:
             if old.state is not None:
-                self._ledger.release(new.key, old.state)
+                self._usage.release(new.key, old.state)
             self._clients.wake(new.key)
 
     def names_from(self, first: str) -> Iterator[str]:
@@ -117,10 +117,10 @@ class Rows(StatePart):
 
     def space(self, row: Row) -> Space:
         """Return the bytes that a row counts for the quotas, with its state and its timers."""
-        return self._ledger.space(row.key, _row_bytes(row) if row.exists else 0, row.state or b"")
+        return self._usage.space(row.key, _row_bytes(row) if row.exists else 0, row.state or b"")
 
     def spaces(self) -> Iterator[Space]:
-        """Yield the space of each row, so that tests can check the ledger's totals."""
+        """Yield the space of each row, so that tests can check the totals in `Usage`."""
         return map(self.space, table.rows(self._table, ""))
 
     def _track_size(self, row: Row) -> None:
@@ -133,17 +133,17 @@ class Rows(StatePart):
 
     def _note_change(self, old: Row, new: Row) -> None:
         actor = new.key
-        figures = self._ledger.classes[class_of(actor)]
+        stats = self._usage.classes[class_of(actor)]
         if old.exists:
-            figures.actors -= 1
-            self._ledger.count(actor, -_row_bytes(old))
+            stats.actors -= 1
+            self._usage.count(actor, -_row_bytes(old))
         if new.exists:
-            figures.actors += 1
-            self._ledger.count(actor, _row_bytes(new))
+            stats.actors += 1
+            self._usage.count(actor, _row_bytes(new))
         if not (old.timers or new.timers):
             return
         if change := len(new.failed_timers()) - len(old.failed_timers()):
-            figures.count_retrying(actor, change)
+            stats.count_retrying(actor, change)
         if old.timers:
             self._alarms.cancel(TimerAlarm(old.timers[0].ready, actor))
         if new.timers:

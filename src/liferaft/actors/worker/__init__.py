@@ -17,7 +17,7 @@ worker keeps its turns only while it renews its *lease*.
     turn         loads the actor, calls each method, and undoes those that fail
     pages        reads and caches the pages of histories
     outbox       the reports that wait to be sent to the store
-    room         the bytes that commands may still add to the store
+    headroom     the bytes that commands may still add to the store
 
 Apart from the methods themselves, all of this runs on liferaft's background loop.
 """

@@ -33,9 +33,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from liferaft.actors.mail import GivenBack, Receipt, Report, Slots, Turn, class_of
+from liferaft.actors.worker.headroom import Headroom
 from liferaft.actors.worker.outbox import Outbox
 from liferaft.actors.worker.pages import PageCache
-from liferaft.actors.worker.room import Room
 from liferaft.actors.worker.runner import TurnRunner, WorkerSetup
 from liferaft.actors.worker.turn import Host, RunningTurn, log
 from liferaft.errors import DeadlineExceeded
@@ -73,12 +73,12 @@ class HeldTurns:
         self._outbox = outbox
         self.relays: Final = Outbox()
         """The reports of direct queries, which need no commit."""
-        self._room = Room()
+        self._headroom = Headroom()
         self._host = Host(
             setup.client,
             setup.threads,
             setup.background,
-            self._room,
+            self._headroom,
             PageCache(),
             self._report_from_method,
             partial(setup.background.post, self._note_waiting),
@@ -143,7 +143,7 @@ class HeldTurns:
 
         `received` is the time at which the turn arrived.
         """
-        self._room.free = given.room
+        self._headroom.free = given.room
         turn = RunningTurn(given, self._setup.classes[class_of(given.actor)], self._host, received)
         is_stopping = not self._takes_turns and not (turn.is_query and self._slots().queries)
         if is_stopping or self._lacks_query_slot(turn):
@@ -196,7 +196,7 @@ class HeldTurns:
 
     def note_commit(self, reports: list[Report], receipt: Receipt) -> None:
         """Act on the store's answer to a commit."""
-        self._room.note_commit(reports, receipt.room)
+        self._headroom.note_commit(reports, receipt.room)
         if receipt.void:
             self.cancel_void(receipt.void)
         if withdrawn := set(receipt.withdrawn):
@@ -228,7 +228,7 @@ class HeldTurns:
         self.relays.clear()
         self._direct.clear()
         self._queries = 0
-        self._room.clear()
+        self._headroom.clear()
         # Replace the cache instead of clearing it, because a method that still runs could add a
         # page from the old lease.
         self._host = replace(self._host, cache=PageCache())

@@ -133,7 +133,7 @@ class TurnRunner:
         """Return whether a mail is a `def` command that can begin now, and has no time limit."""
         if self._setup.time_limit is not None or turn.is_query or turn.actor in self._lost:
             return False
-        return not turn.is_async(mail) and self._setup.threads.has_room(
+        return not turn.is_async(mail) and self._setup.threads.has_capacity(
             (turn.code.name, mail.method)
         )
 

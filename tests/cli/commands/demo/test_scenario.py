@@ -64,7 +64,7 @@ def test_the_result_contains_the_digest_of_the_nodes() -> None:
     assert "Their state after log index 20 has the digest abc." == SUMMARY.lines()[-1]
 
 
-def test_a_failed_run_has_the_same_figures_and_lists_its_problems() -> None:
+def test_a_failed_run_has_the_same_stats_and_lists_its_problems() -> None:
     failed = msgspec.structs.replace(SUMMARY, is_ok=False, problems=("n1 lost an item", "n2 too"))
 
     assert SUMMARY.lines()[:4] == failed.lines()[:4]

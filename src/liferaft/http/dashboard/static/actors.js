@@ -34,13 +34,13 @@ export function Actors({ name }) {
     `}
     ${chosen && html`
       <${Classes} classes=${status.classes} name=${name} />
-      ${chosen.last_failure && html`<${LastFailure} figures=${chosen} />`}
+      ${chosen.last_failure && html`<${LastFailure} stats=${chosen} />`}
       ${status.failing.length > 0 && html`
         <${Card} title="Failing actors">
           <${Failing} mails=${status.failing} of=${name ?? "all classes"} />
           <//>
       `}
-      ${chosen.dead_letters > 0 && html`<${DeadLetters} figures=${chosen} />`}
+      ${chosen.dead_letters > 0 && html`<${DeadLetters} stats=${chosen} />`}
       <${Instances} key=${chosen.name} name=${chosen.name} />
       <div class="columns even">
         <${Workers} workers=${status.workers} />
@@ -77,7 +77,7 @@ function Classes({ classes, name }) {
   `;
 }
 
-function LastFailure({ figures: { name, last_failure: failed } }) {
+function LastFailure({ stats: { name, last_failure: failed } }) {
   return html`
     <${Card} title="Last failed call of ${name}">
       <${Table} label="Table of the last failed call" head=${["Call", "Failed", "Error"]}>
@@ -186,7 +186,7 @@ function Failing({ mails, of }) {
   return html`<${Table} label="Table of the failures of ${of}" head=${head}>${mails.map(row)}<//>`;
 }
 
-function DeadLetters({ figures: { name, dead_letters } }) {
+function DeadLetters({ stats: { name, dead_letters } }) {
   const { allowChanges } = useContext(Permissions);
   const buttons = (id) =>
     ["Retry", "Drop"].map((verb) => {

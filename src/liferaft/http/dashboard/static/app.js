@@ -132,7 +132,7 @@ function Health({ moment: { status, sample, nodes }, isLive }) {
       ? "The cluster cannot execute commands."
       : "The cluster is not reachable.",
   };
-  const figure = (label, value, isLow) =>
+  const stat = (label, value, isLow) =>
     html`
       <div>
         <dt>${label}</dt>
@@ -150,10 +150,10 @@ function Health({ moment: { status, sample, nodes }, isLive }) {
           </div>
         </div>
         <dl>
-          ${figure("Voters that may fail", spare == null ? null : Math.max(0, spare), spare <= 0)}
-          ${figure("Nodes answering", `${answering} of ${nodes.length}`, answering < nodes.length)}
-          ${figure("Leader", status.leader ?? "none", !status.leader)}
-          ${figure("Commands/s", number(sample.commands))}
+          ${stat("Voters that may fail", spare == null ? null : Math.max(0, spare), spare <= 0)}
+          ${stat("Nodes answering", `${answering} of ${nodes.length}`, answering < nodes.length)}
+          ${stat("Leader", status.leader ?? "none", !status.leader)}
+          ${stat("Commands/s", number(sample.commands))}
         </dl>
       </div>
       <${parts.Problems} problems=${status.problems} />

@@ -69,7 +69,7 @@ export function Application({ isPast }) {
   const error = [actors.error, queues.error].find((each) => each && each.status !== 404);
   const isRead = [actors, queues].every((each) => each.data || each.error?.status === 404);
   const tools = html`
-    ${isPast && html`<mark>These figures are from now</mark>`}
+    ${isPast && html`<mark>These stats are from now</mark>`}
     ${rows.length > ROWS_VISIBLE &&
       html`<span class="muted">${rows.length} rows; those with trouble come first</span>`}
     ${queues.data?.length === QUEUES_MAX && html`<a href="#queues">All queues</a>`}
@@ -93,19 +93,19 @@ const EMPTY = html`
   There are none. A class appears with <code>liferaft worker MODULE:CLASS</code>, and a queue with its first job.
 `;
 
-function classRow(figures) {
-  const { name, workers, retrying, recent_calls, recent_failures } = figures;
+function classRow(stats) {
+  const { name, workers, retrying, recent_calls, recent_failures } = stats;
   return {
     name,
     kind: "actors",
     link: linkTo("actors", name),
     workers,
-    total: figures.completed + figures.failures,
-    waiting: figures.mails,
+    total: stats.completed + stats.failures,
+    waiting: stats.mails,
     retrying,
     failedCalls: recent_failures > 0 && `${recent_failures} of ${recent_calls} calls`,
-    dead: figures.dead_letters,
-    sizeBytes: figures.size_bytes,
+    dead: stats.dead_letters,
+    sizeBytes: stats.size_bytes,
   };
 }
 

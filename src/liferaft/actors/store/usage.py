@@ -1,8 +1,8 @@
-"""`Ledger`: the totals to which all parts of the store contribute.
+"""`Usage`: the totals to which all parts of the store contribute.
 
 Besides the quotas for memory and disk, the free space on the nodes' *volumes* (the file systems of
 their data directories) limits the store. The leader writes into the log by how many bytes the state
-may still grow, so that all replicas use the same number. That is the volumes' *room*; see
+may still grow, so that all replicas use the same number. That is the volumes' *headroom*; see
 `cluster.space`.
 """
 
@@ -20,8 +20,8 @@ from liferaft.actors.mail import (
     class_of,
     space_of,
 )
-from liferaft.actors.store.known_code import KnownCode
 from liferaft.actors.store.recent import RecentCalls
+from liferaft.actors.store.schema_history import SchemaHistory
 from liferaft.recipes import table
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.blob import Blob, store_blob, volume_headroom
@@ -37,18 +37,19 @@ may report only a limited number of gauges."""
 EXCESS_BYTES_MIN: Final = 16 * MIB
 """The commands of mail that is already stored may exceed the memory quota by a quarter of the
 quota, or by this many bytes if that is more. So when the quota fills up, the store refuses new mail
-first, and the stored mail still has room to finish."""
+first, and the stored mail still has headroom to finish."""
 
 FULL_VOLUME_MAIL_BYTES: Final = 4 * MIB
-"""The bytes of messages that clients may still add while the volumes have no room. Mail needs this
-limit because each snapshot writes all of it to disk. Calls, queries and the commands of stored mail
-may exceed the limit by the same amount again."""
+"""The bytes of messages that clients may still add while the volumes have no headroom. Mail needs
+this limit because each snapshot writes all of it to disk. Calls, queries and the commands of stored
+mail may exceed the limit by the same amount again."""
 
 
-class ClassFigures(Struct, gc=False):
+class ClassStats(Struct, gc=False):
     """The counts of one class, as in `ActorClassStatus`, and its newest worker's description.
 
     `workers` includes those that are being removed, because they may still have turns.
+    `known_code` is the schema history; snapshots store it under that name.
     """
 
     description: bytes | None = None
@@ -65,7 +66,7 @@ class ClassFigures(Struct, gc=False):
     size_bytes: int = 0
     disk_bytes: int = 0
     recent: RecentCalls = field(default_factory=RecentCalls)
-    known_code: KnownCode = field(default_factory=KnownCode)
+    known_code: SchemaHistory = field(default_factory=SchemaHistory)
 
     @property
     def is_used(self) -> bool:
@@ -77,7 +78,7 @@ class ClassFigures(Struct, gc=False):
         """Remember the code of a new worker."""
         if not self.actors and not self.workers:
             # No actor has a value of the earlier code, and no worker can still write one.
-            self.known_code = KnownCode()
+            self.known_code = SchemaHistory()
         self.known_code.note(new)
 
     def count_retrying(self, actor: str, change: int) -> None:
@@ -98,8 +99,8 @@ class Space(Struct, frozen=True, gc=False, array_like=True):
     disk_bytes: int = 0
 
 
-class Ledger(StatePart):
-    """The quotas for memory and disk, the figures of each class, and the source of ids.
+class Usage(StatePart):
+    """The quotas for memory and disk, the stats of each class, and the source of ids.
 
     Invariant: the used bytes and the counts equal a recount of the items in the other parts.
     `tools.sim.checks.actors` checks that.
@@ -109,14 +110,14 @@ class Ledger(StatePart):
         self.inline_bytes_max: int = inline_bytes_max
         self.quota: Quota = Quota(QUOTA_BYTES)
         self.disk_quota: Quota = Quota(DISK_QUOTA_BYTES)
-        self.classes: dict[str, ClassFigures] = {}
+        self.classes: dict[str, ClassStats] = {}
         # For each actor with pages or failed mail, the total space of those items. An actor can
         # have any number of them, so adding them up in a query could take too long.
         self.sums: table.Table[Space] = []
         self.last_id: int = 0
         self.volume_bytes: int | None = None
-        # While the volumes have no room, new messages are refused if they would raise the used
-        # memory above this value. It is None while the volumes have room.
+        # While the volumes have no headroom, new messages are refused if they would raise the used
+        # memory above this value. It is None while the volumes have headroom.
         self.mail_limit_bytes: int | None = None
         self.waiting_bytes: int = 0  # the mail in all mailboxes
 
@@ -125,8 +126,8 @@ class Ledger(StatePart):
         """Whether the free space on the volumes has fallen to the nodes' reserve, or below it."""
         return self.volume_bytes is not None and self.volume_bytes <= 0
 
-    def note_volume_room(self) -> None:
-        """Store the volumes' room, which the leader has written into this command's log entry.
+    def note_volume_headroom(self) -> None:
+        """Store the volumes' headroom, which the leader has written into this command's log entry.
 
         A query has no log entry, so it needs this stored copy.
         """
@@ -136,10 +137,10 @@ class Ledger(StatePart):
         elif self.mail_limit_bytes is None:
             self.mail_limit_bytes = self.quota.used_bytes + FULL_VOLUME_MAIL_BYTES
 
-    def mail_room_bytes(self) -> float:
+    def mail_headroom_bytes(self) -> float:
         """Return how many bytes of mail may wait in all mailboxes together.
 
-        Mail gets only a fraction of the volumes' room. It takes its disk space later, when
+        Mail gets only a fraction of the volumes' headroom. It takes its disk space later, when
         snapshots are written, and can then be in three snapshots at once.
         """
         if self.volume_bytes is None:
@@ -153,10 +154,10 @@ class Ledger(StatePart):
                 # Always accept a small call or query. A call may be needed to free space, and a
                 # caller waits for its answer before it sends more.
                 return True
-            # Calls and queries get an extra allowance, so that messages cannot use up their room.
+            # Calls and queries get an extra allowance, so that messages cannot use up their space.
             size_bytes -= FULL_VOLUME_MAIL_BYTES
         if self.mail_limit_bytes is None:
-            return self.waiting_bytes + size_bytes <= self.mail_room_bytes()
+            return self.waiting_bytes + size_bytes <= self.mail_headroom_bytes()
         # The volumes are full, so messages that need space fail and become dead letters. These
         # still use memory, but are not in `waiting_bytes`. So compare the whole used quota instead.
         query_bytes = sum(each.query_bytes for each in self.classes.values())
@@ -176,9 +177,9 @@ class Ledger(StatePart):
         """Add bytes of an actor to the quotas and to its class. They may be negative."""
         self.quota.used_bytes += memory_bytes
         self.disk_quota.used_bytes += disk_bytes
-        figures = self.figures(class_of(actor))
-        figures.size_bytes += memory_bytes + disk_bytes
-        figures.disk_bytes += disk_bytes
+        stats = self.stats(class_of(actor))
+        stats.size_bytes += memory_bytes + disk_bytes
+        stats.disk_bytes += disk_bytes
 
     def sum_of(self, actor: str) -> Space:
         """Return the bytes of an actor's pages and failed mail."""
@@ -194,11 +195,11 @@ class Ledger(StatePart):
             table.remove(self.sums, item.key)
 
     def space(self, actor: str, row_bytes: int, value: bytes | Blob) -> Space:
-        """Return the space of a row together with its value from `keep`."""
+        """Return the space of a row together with its value from `allocate`."""
         memory_bytes, disk_bytes = space_of(len(value), self.inline_bytes_max)
         return Space(actor, row_bytes + memory_bytes, disk_bytes)
 
-    def keep(self, actor: str, data: bytes) -> bytes | Blob:
+    def allocate(self, actor: str, data: bytes) -> bytes | Blob:
         """Count a state or a page for the quotas, and return the bytes or the `Blob` to store.
 
         The part of the store that holds the value must include it in its `spaces`, and must call
@@ -209,13 +210,13 @@ class Ledger(StatePart):
         return store_blob(data) if disk_bytes else data
 
     def release(self, actor: str, value: bytes | Blob) -> None:
-        """Stop counting a value that `keep` has returned."""
+        """Stop counting a value that `allocate` has returned."""
         # Choose the quota by the size of the value, and not by its type. If the store runs without
-        # a node, `keep` returns plain bytes for a large value too.
+        # a node, `allocate` returns plain bytes for a large value too.
         memory_bytes, disk_bytes = space_of(len(value), self.inline_bytes_max)
         self.count(actor, -memory_bytes, -disk_bytes)
 
-    def room(self) -> StoreRoom:
+    def headroom(self) -> StoreRoom:
         """Return the bytes that the commands of actors may still add."""
         excess_bytes = max(self.quota.limit_bytes // 4, EXCESS_BYTES_MIN)
         memory_bytes = self.quota.limit_bytes + excess_bytes - self.quota.used_bytes
@@ -227,14 +228,14 @@ class Ledger(StatePart):
         disk_bytes = self.disk_quota.limit_bytes - self.disk_quota.used_bytes
         return StoreRoom(memory_bytes, disk_bytes, self.inline_bytes_max, self.volume_bytes)
 
-    def figures(self, class_name: str) -> ClassFigures:
-        """Return the figures of a class, and add the class if it is new."""
-        return self.classes.get(class_name) or self.classes.setdefault(class_name, ClassFigures())
+    def stats(self, class_name: str) -> ClassStats:
+        """Return the stats of a class, and add the class if it is new."""
+        return self.classes.get(class_name) or self.classes.setdefault(class_name, ClassStats())
 
-    def make_room_for(self, names: Collection[str]) -> bool:
+    def make_space_for(self, names: Collection[str]) -> bool:
         """Return whether these classes can be added without exceeding `CLASSES_MAX`.
 
-        If they do not fit at first, the ledger forgets all unused classes to make room.
+        If they do not fit at first, all unused classes are forgotten to make space.
         """
         if len({*self.classes, *names}) > CLASSES_MAX:
             self.classes = {name: each for name, each in self.classes.items() if each.is_used}
@@ -245,7 +246,7 @@ class Ledger(StatePart):
 def mail_bytes(mail: Mail) -> int:
     """Return the memory that a mail counts for the quota."""
     # The actor's name counts three times. After a snapshot is loaded, the mail, its mailbox and the
-    # mailbox's entry in a line each have their own copy of the string.
+    # mailbox's entry in a ready queue each have their own copy of the string.
     actor = mail.actor
     text = f"{actor}{actor}{actor}{mail.method}{mail.error}{mail.trace or ''}"
     return MAIL_BYTES + len(mail.arguments) + (len(text) if text.isascii() else text_bytes(text))

@@ -1,4 +1,4 @@
-"""`Room`: the bytes that a worker's commands may still add to the store.
+"""`Headroom`: the bytes that a worker's commands may still add to the store.
 
 The store never refuses a commit for lack of space, because later commands of the turn have already
 built on the reported state. So the worker enforces the quotas: a command that does not fit fails,
@@ -23,7 +23,7 @@ reserve remains available for deletions.
 """
 
 
-class Room:
+class Headroom:
     """Reserves space in the store for the commands that have run, but are not yet committed.
 
     Invariant: these commands together fit into the free space that the store has reported last.
@@ -31,7 +31,7 @@ class Room:
 
     def __init__(self) -> None:
         self.free = StoreRoom(0, 0, 0)
-        """The room that the store has reported last."""
+        """The headroom that the store has reported last."""
         self._lock = threading.Lock()
         self._claims: dict[str, list[tuple[int, int, int, int]]] = {}
         self._memory_bytes = 0
@@ -61,15 +61,15 @@ class Room:
         disk_bytes = max(disk_bytes, 0)
         volume_bytes = max(volume_bytes, 0)
         with self._lock:
-            room = math.inf if self.free.volume_bytes is None else self.free.volume_bytes
-            if volume_bytes and self._volume_bytes + volume_bytes > room:
+            headroom = math.inf if self.free.volume_bytes is None else self.free.volume_bytes
+            if volume_bytes and self._volume_bytes + volume_bytes > headroom:
                 return "volume"
-            if written_bytes and self._written_bytes + written_bytes > room + REPLACED_BYTES:
+            if written_bytes and self._written_bytes + written_bytes > headroom + REPLACED_BYTES:
                 return "volume"
             if memory_bytes and self._memory_bytes + memory_bytes > self.free.memory_bytes:
                 # The store also reports less free memory when the disks are full, to limit new
                 # mail. In that case, name the disks as the cause.
-                return "volume" if room <= 0 else "memory"
+                return "volume" if headroom <= 0 else "memory"
             if disk_bytes and self._disk_bytes + disk_bytes > self.free.disk_bytes:
                 return "disk"
             claim = (memory_bytes, disk_bytes, volume_bytes, written_bytes)

@@ -1,4 +1,4 @@
-"""`KnownCode`: what the workers of a class have registered, and the check of new code against it.
+"""`SchemaHistory`: the code that the workers of a class have registered, and the check of new code.
 
 The store does not decode states, so it cannot tell which names its actors really store. It assumes
 that they may store each name of each worker that it has accepted.
@@ -17,7 +17,7 @@ ATTRIBUTES_MAX: Final = 1000
 """The store remembers this many stored names, and as many fingerprints, for each class."""
 
 
-class KnownCode(Struct, gc=False):
+class SchemaHistory(Struct, gc=False):
     """The stored names and the fingerprints of a class, oldest first, and its highest version."""
 
     names: tuple[str, ...] = ()
