@@ -1,6 +1,7 @@
 """Unfinished requests end and give way to other clients; honest slow ones do not."""
 
 import asyncio
+import contextlib
 import errno
 import socket
 import ssl
@@ -192,16 +193,17 @@ async def test_a_long_call_has_no_time_limit(site: Site) -> None:
     assert "answered" == peer.state()
 
 
-@pytest.mark.parametrize(("ahead_bytes", "state"), [(100, "open"), (70_000, "closed")])
-async def test_a_long_call_has_a_time_limit_only_if_its_client_sends_far_ahead(
+@pytest.mark.parametrize(("ahead_bytes", "state"), [(100, "open"), (300_000, "closed")])
+async def test_a_long_call_is_closed_only_if_its_client_sends_far_ahead(
     site: Site, ahead_bytes: int, state: str
 ) -> None:
     site.listen()
     peer = await site.connect(LONG_CALL)
     await peer.send(post(ahead_bytes))
-    for _ in range(ahead_bytes // 100):
-        peer.socket.sendall(bytes(100))
-        await asyncio.sleep(0)
+    with contextlib.suppress(ConnectionError):
+        for _ in range(ahead_bytes // 100):
+            peer.socket.sendall(bytes(100))
+            await asyncio.sleep(0)
     await settle()
     await site.advance(REQUEST_TIMEOUT)
 

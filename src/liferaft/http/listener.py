@@ -33,9 +33,9 @@ from liferaft.rpc.transport.tls_stream import TlsStream
 REQUEST_TIMEOUT: Final = 10.0
 """Seconds for the TLS handshake, for the headers, and for each `PROGRESS_BYTES` of a body."""
 PROGRESS_BYTES: Final = 10 * 1024
-AHEAD_BYTES_MAX: Final = 64 * 1024
-"""Bytes of further requests that are read while the app works on a request. Beyond them, the server
-cannot notice that the client has left, so the present request must end within `REQUEST_TIMEOUT`."""
+AHEAD_BYTES_MAX: Final = 256 * 1024
+"""Bytes of further requests that a client may send while the app works on a request. The server
+must keep reading to notice that a client has left, so it closes a connection that sends more."""
 
 NEW_MAX: Final = 1024
 """An unfinished TLS handshake takes about 55 KiB."""
@@ -182,7 +182,6 @@ class _Connection(asyncio.Protocol):
         self._first = b""
         self._chosen: Any = None
         self._body_bytes = 0
-        self._working_on: object = None
         self._lost = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._task = asyncio.create_task(self._run(accepted))
@@ -250,17 +249,14 @@ class _Connection(asyncio.Protocol):
         # A client that sends requests ahead could otherwise stay busy for ever.
         if not http.is_working or http.flow.write_paused or ahead_bytes:
             self._connections.waiting[self] = None
+        if http.is_working and ahead_bytes > AHEAD_BYTES_MAX:
+            self.drop()
+            return
         if http.is_working:
-            if self._working_on is not http.cycle:
-                self._working_on = http.cycle
-                self._stop_clock()
-            is_timed = ahead_bytes > AHEAD_BYTES_MAX
-            if not is_timed:
-                # uvicorn pauses at the first byte of the next request, and would miss a reset.
-                http.flow.resume_reading()
-        else:
-            # Between two requests uvicorn's own timer runs, but the first byte stops that one.
-            is_timed = http.timeout_keep_alive_task is None
+            # uvicorn pauses at the first byte of the next request, and would miss a reset.
+            http.flow.resume_reading()
+        # Between two requests uvicorn's own timer runs, but the first byte stops that one.
+        is_timed = not http.is_working and http.timeout_keep_alive_task is None
         if not is_timed or self._body_bytes >= PROGRESS_BYTES:
             self._stop_clock()
         if is_timed:
