@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import make_dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 from unittest import mock
 
 import pydantic
@@ -547,6 +547,20 @@ async def test_a_class_that_cannot_read_the_pages_can_only_drop_them(
     await do(lambda room: room.lines.drop_before(6))
     await do(lambda room: setattr(room, "lines", History()), "b")
     await do(lambda _: liferaft.delete_actor(), "c")
+
+
+KeyT = TypeVar("KeyT")
+
+
+@simulated
+async def test_a_type_without_a_shape_is_checked_at_each_command(cluster: SimulatedCluster) -> None:
+    old, new = (tuple.__class_getitem__((KeyT, each)) for each in (str, int))
+
+    worker = cluster.worker([release(old)])
+    await do(lambda room: room.lines.append(("a", "x" * 20_000)))
+    await replace_worker(cluster, worker, release(new))
+    with pytest.raises(InvalidState, match="items 5 to 5"):
+        await do(lambda room: room.lines.append(("a", 1)))
 
 
 def make_model(name: str, fields: list[Any]) -> Any:

@@ -96,6 +96,11 @@ MUTANTS = (
         test="test_a_class_that_cannot_read_the_pages_can_only_drop_them",
     ),
     Mutant(
+        "history_rule_6_trust_an_empty_shape",
+        Edit("Histories.trial_reads", "not source.type.shape", "False"),
+        test="test_a_type_without_a_shape_is_checked_at_each_command",
+    ),
+    Mutant(
         "history_rule_6_forget_the_first_defaults",
         Edit("Histories._dump_one", "old.original_defaults", "{}"),
         test="test_a_page_without_a_field_needs_its_first_default",

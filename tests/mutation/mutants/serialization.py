@@ -130,7 +130,7 @@ STORED_STATE = (
     ),
     Mutant(
         "store_numbered_tags",
-        Edit("type_check:_check_names", "not is_plain_scalar", "False"),
+        Edit("type_check:_check_names", "not isinstance(member, ScalarConverter)", "False"),
         test="test_two_classes_of_one_name_are_refused",
     ),
     Mutant(

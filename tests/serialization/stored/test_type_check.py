@@ -3,8 +3,9 @@
 from collections import deque
 from dataclasses import dataclass, make_dataclass
 from pathlib import Path
-from typing import Any, ClassVar, NewType
+from typing import Annotated, Any, ClassVar, NewType
 
+import msgspec
 import pydantic
 import pytest
 
@@ -54,7 +55,7 @@ def reloaded(value: object, written_as: Any, read_as: Any, rules: StateRules) ->
         (dict[Lent | Returned, int], dict.fromkeys(EVENTS, 1)),
         (deque[Lent | Broken | None], deque([Broken(tool="saw"), None, Lent()])),
         (list[str | Path], ["a", Path("a")]),
-        (list[UserId | str], ["a"]),
+        (list[UserId | Annotated[str, msgspec.Meta(title="name")]], ["a"]),
         (list[list[float] | tuple[int]], [[1, 0.5], (1,)]),
     ],
 )

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from liferaft.serialization.advice import DEFAULTDICT_ADVICE, ITEMS_ADVICE
+from liferaft.serialization.constraints import CONSTRAINTS, has_constraint
 from liferaft.serialization.converters.arrays import ArrayConverter
 from liferaft.serialization.converters.base import Converter, reachable
 from liferaft.serialization.converters.collections import StandardContainerConverter
@@ -59,8 +60,8 @@ def _check_names(union: UnionConverter) -> None:
     for member in union.namesakes:
         # Scalars of one name, such as two `NewType`s of `str`, decode to the same values,
         # unless they have constraints.
-        is_plain_scalar = isinstance(member, ScalarConverter) and member.hint is member.cls
-        if not is_plain_scalar:
+        is_constrained = has_constraint(member.hint, CONSTRAINTS)
+        if is_constrained or not isinstance(member, ScalarConverter):
             raise UnsupportedType(
                 "a stored union tells its members apart by their names, and several are named"
                 f" `{member.name}`: use one attribute for each, or put the union inside, as in"
