@@ -89,14 +89,14 @@ def quota_warnings(
         level = "full" if used_bytes >= limit_bytes else "nearly full"
         option = " --disk" if kind == "disk" else ""
         cause = f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit"
-        action = "raise the quota if each node has room, or delete data that you no longer need"
+        action = "raise the quota if each node has free space, or delete data you no longer need"
         command = f"liferaft quota {recipe} SIZE{option}"
         if actors is not None and actors.classes:
             class_bytes, name = max((quota_bytes(each, kind), each.name) for each in actors.classes)
             cause += f"; {name} uses {class_bytes:,} bytes"
             action = (
-                f"if each node has room, raise the quota with `{command}`. Otherwise shrink or"
-                " delete large actors whose data you no longer need"
+                f"if each node has free space, raise the quota with `{command}`. Otherwise shrink"
+                " or delete large actors whose data you no longer need"
             )
             command = f"{_command('keys', name)} --largest --by {kind}"
         yield Problem(

@@ -51,6 +51,7 @@ class Unsure(msgspec.Struct):
         (list[int] | list[str], "several are named `list`"),
         (Annotated[int, msgspec.Meta(gt=0)] | Annotated[int, msgspec.Meta(lt=0)], "named `int`"),
         (pydantic.PositiveInt | tuple[int, int], "a limit cannot be checked"),
+        (Name | Annotated[str, msgspec.Meta(pattern="a")], "named `str`"),
         (npt.NDArray[Any], "does not know ndarray"),
     ],
 )
