@@ -35,6 +35,8 @@ class Layout(NamedTuple):
     """Whether msgspec encodes and decodes all fields."""
     runs_user_code: bool = False
     """Whether `create` runs code that may change the fields."""
+    reset: Callable[[Any, str, Any], None] | None = None
+    """Sets a field of an instance again; None without a hook such as `__post_init__`."""
 
 
 def factory_of(field: Any) -> object:
