@@ -361,6 +361,26 @@ async def test_a_hanging_copy_is_killed_and_the_next_one_gets_twice_the_time(
             os.kill(copy, 0)
 
 
+async def test_a_dry_run_has_a_fixed_timeout_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.storage.disk.STALL_TIMEOUT", 0.03)
+    monkeypatch.setattr("liferaft.storage.disk.DRY_RUN_TIMEOUT", 0.02)
+    monkeypatch.setattr(signal, "setitimer", lambda *_: None)  # only the parent ends the copies
+    disk = SystemDisk()
+
+    for _ in range(2):
+        with pytest.raises(DiskFailed, match=r"no progress for 0\.02 s"):
+            await disk.dry_run(hanging())
+    with pytest.raises(DiskFailed, match=r"no progress for 0\.03 s"):
+        await disk.write_in_background(hanging(), b"".join)
+
+
+async def test_a_dry_run_has_the_priority_of_its_node() -> None:
+    def niceness() -> Iterator[bytes]:
+        yield b"%d" % os.nice(0)
+
+    assert os.nice(0) == int(await SystemDisk().dry_run(niceness()))
+
+
 async def test_each_chunk_of_the_copy_counts_as_progress() -> None:
     progress = Progress()
 

@@ -2,6 +2,7 @@
 
 import math
 from random import Random
+from typing import ClassVar
 
 import pytest
 
@@ -56,6 +57,7 @@ def test_the_clock_advances_only_by_a_finite_time(seconds: float) -> None:
 
 class Second:
     liferaft_version = 2
+    liferaft_migrations: ClassVar[dict[int, object]] = {2: None}
 
     def touch(self) -> None: ...
 
@@ -66,8 +68,10 @@ class Third(Second):
     def __init__(self) -> None:
         self.upgrades: list[tuple[int, float]] = []
 
-    def liferaft_upgrade(self, version: int) -> None:
-        self.upgrades.append((version, liferaft.monotonic()))
+    liferaft_migrations: ClassVar = {
+        3: lambda self: self.upgrades.append((3, liferaft.monotonic())),
+        2: lambda self: self.upgrades.append((2, liferaft.monotonic())),
+    }
 
 
 @pytest.mark.parametrize(("version", "expected"), [(1, [(2, 5.0), (3, 5.0)]), (None, [])])

@@ -42,9 +42,11 @@ class Shop:
 _MIGRATION: Final = """
     liferaft_version = 2
 
-    def liferaft_upgrade(self, version: int) -> None:
+    def _to_cents(self) -> None:
         for order in self.orders.values():
             order.cents *= 100
+
+    liferaft_migrations = {2: _to_cents}
 """
 
 

@@ -24,16 +24,11 @@ START_ANEW: Final = "add --data FOLDER to use another folder, or --reset to dele
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """The addresses of the nodes, and the user's classes (`module:Class`) by object name.
-
-    `was_stuck` is True if a node did not react when `up` stopped it, until the cluster is ready
-    again. The log may then hold a command that never ends.
-    """
+    """The addresses of the nodes, and the user's classes (`module:Class`) by object name."""
 
     addresses: list[str] = []
     classes: dict[str, str] = {}
     has_recipes: bool = False
-    was_stuck: bool = False
 
     @property
     def objects(self) -> set[str]:
@@ -63,10 +58,6 @@ class UpData:
         new = self._note.with_suffix(".new")
         new.write_bytes(msgspec.json.encode(contents))
         new.replace(self._note)
-
-    def note_stuck(self, *, was_stuck: bool) -> None:
-        """Change `Contents.was_stuck`."""
-        self.write(msgspec.structs.replace(self.read(), was_stuck=was_stuck))
 
     def processes(self) -> dict[str, int]:
         """Return the process id of each node that runs."""

@@ -63,7 +63,9 @@ def test_a_misspelt_declaration_is_refused() -> None:
 
 
 def test_the_migration_of_a_replicated_class_is_refused() -> None:
-    with pytest.raises(liferaft.ConfigurationError, match="a conversion in `liferaft_migrations`"):
+    with pytest.raises(
+        liferaft.ConfigurationError, match=r"never run.*{2: {.stored_name.: function}}"
+    ):
         code_with(liferaft_version=2, liferaft_migrations={2: {}}, liferaft_upgrade=Till.touch)
 
 

@@ -2,6 +2,8 @@
 
 Each attribute holds one *quantity*, which keeps its number through renamings and conversions. A
 model counts what each actor has added to each quantity.
+
+A developer may also change a type and forget the migration. Such a release must not start.
 """
 
 import dataclasses
@@ -27,7 +29,7 @@ INITIAL = 7
 """The initial amount is not 0, so that a value which is converted twice is wrong."""
 
 NAMES = ("points", "score", "credit", "level", "stock", "bonus", "rank", "debt", "tax")
-CHANGES = ("add", "remove", "rename", "convert", "replace", "go back")
+CHANGES = ("add", "remove", "rename", "convert", "replace", "widen", "forget", "go back")
 
 
 @dataclasses.dataclass
@@ -35,20 +37,32 @@ class Money:
     amount: int
 
 
+@dataclasses.dataclass
+class Count:
+    number: int = 0
+
+
 class Form(NamedTuple):
-    """A way to store an amount."""
+    """A way to store an amount. `wider_hint` allows further values, which no release writes."""
 
     hint: Any
     write: Callable[[int], Any]
     read: Callable[[Any], int]
+    wider_hint: Any = None
 
 
 FORMS = (
-    Form(int, int, int),
-    Form(int, lambda amount: amount * 100, lambda cents: cents // 100),
-    Form(Decimal, Decimal, int),
-    Form(Money, Money, lambda money: money.amount),
-    Form(History[int], lambda amount: History([1] * amount), sum),
+    Form(int, int, int, int | None),
+    Form(int, lambda amount: amount * 100, lambda cents: cents // 100, int | None),
+    Form(Decimal, Decimal, int, Decimal | None),
+    Form(str, str, int, str | int),
+    Form(Money, Money, lambda money: money.amount, Money | None),
+    Form(Count, Count, lambda count: count.number, Count | None),
+    Form(set[int], lambda amount: set(range(amount)), len, set[int | str]),
+    Form(
+        dict[str, float], lambda amount: {"all": amount / 2}, lambda halves: int(2 * halves["all"])
+    ),
+    Form(History[int], lambda amount: History([1] * amount), sum, History[int | None]),
 )
 
 
@@ -92,6 +106,7 @@ class Developer:
         self._stored_names: list[str] = []
         self._migrations: dict[int, dict[str, object]] = {}
         self._releases: list[Any] = []
+        self._widest: dict[tuple[int, int], Form] = {}
         self._add()
 
     def release(self, change: str) -> type:
@@ -100,7 +115,11 @@ class Developer:
         version = len(self._migrations) + 1
         if change == "go back" and self._releases[1:]:
             if self._releases[-2].liferaft_version == version:
-                self._attributes = dict(self._releases[-2].ATTRIBUTES)
+                # Later code keeps a wider type, because actors may have stored its values.
+                self._attributes = {
+                    number: each._replace(form=self._widest.get((number, version), each.form))
+                    for number, each in self._releases[-2].ATTRIBUTES.items()
+                }
                 return self._publish(self._releases[-2])
         elif change == "add":
             self._add()
@@ -108,6 +127,9 @@ class Developer:
             del self._attributes[quantity]
         elif change == "rename":
             self._attributes[quantity] = old._replace(name=self._free_name())
+        elif change == "widen" and old.form.wider_hint is not None:
+            wider = self._widest[quantity, version] = old.form._replace(hint=old.form.wider_hint)
+            self._attributes[quantity] = old._replace(form=wider)
         elif change == "convert":
             new = self._attributes[quantity] = old._replace(form=self._random.choice(FORMS))
             self._migrations[version + 1] = {new.stored_name: conversion(old, new)}
@@ -116,6 +138,16 @@ class Developer:
             step = {new.stored_name: conversion(old, new), old.stored_name: None}
             self._migrations[version + 1] = dict(step)
         return self._publish(self._write_class())
+
+    def forgetful_release(self) -> type:
+        """Return a release in which an attribute has another type, without a migration."""
+        quantity = self._random.choice(sorted(self._attributes))
+        old = self._attributes[quantity]
+        others = [each for each in FORMS if type(each.write(1)) is not type(old.form.write(1))]
+        self._attributes[quantity] = old._replace(form=self._random.choice(others))
+        cls = self._write_class()
+        self._attributes[quantity] = old
+        return cls
 
     def _publish(self, cls: type) -> type:
         self._releases.append(cls)
@@ -171,6 +203,13 @@ def test_following_the_guide_gives_the_right_values(changes: list[str], seed: in
     async def run(cluster: SimulatedCluster) -> None:
         async with AsyncExitStack() as running:
             for number, change in enumerate(["add", *changes]):
+                if change == "forget":
+                    forgetful = liferaft.Worker(
+                        [developer.forgetful_release()], cluster=cluster.client()
+                    )
+                    with pytest.raises(liferaft.ConfigurationError, match="Restore the old type"):
+                        await running.enter_async_context(forgetful)
+                    continue
                 worker = liferaft.Worker([developer.release(change)], cluster=cluster.client())
                 async with running.pop_all():  # The previous worker runs until this block ends.
                     await running.enter_async_context(worker)

@@ -126,6 +126,14 @@ async def shown() -> Any:
     return state.attributes["lines"]
 
 
+async def after_earlier_worker(cluster: SimulatedCluster, earlier: type, cls: type) -> Any:
+    """Start a worker of `cls`. The store then accepts `earlier` as a rollback, without a check."""
+    async with liferaft.Worker([earlier], cluster=cluster.client()):
+        worker = cluster.worker([cls])
+        await asyncio.sleep(1)
+    return worker
+
+
 async def replace_worker(cluster: SimulatedCluster, worker: Any, cls: type) -> Any:
     worker.stop()
     await asyncio.sleep(1)
@@ -502,7 +510,7 @@ async def test_a_page_loses_no_field_unless_it_has_its_default(cluster: Simulate
         effects.append(f"{type(room).__name__} {liferaft.attempt()}")
         return room.lines[1].stars
 
-    worker = cluster.worker([New])
+    worker = await after_earlier_worker(cluster, Old, New)
     await do(lambda room: room.lines.extend([New.Line("a" * 20_000), New.Line("b" * 20_000, 5)]))
     await do(lambda room: room.lines.append(New.Line("c" * 20_000)))
     await replace_worker(cluster, worker, Old)
@@ -532,7 +540,7 @@ async def test_a_class_that_cannot_read_the_pages_can_only_drop_them(
     async def append(room: Any) -> None:
         room.lines.append(1)
 
-    worker = cluster.worker([release(str)])
+    worker = await after_earlier_worker(cluster, release(int), release(str))
     for key in "abc":
         await do(lambda room: room.lines.append("x" * 20_000), key)
     await replace_worker(cluster, worker, release(int))
@@ -556,7 +564,7 @@ KeyT = TypeVar("KeyT")
 async def test_a_type_without_a_shape_is_checked_at_each_command(cluster: SimulatedCluster) -> None:
     old, new = (tuple.__class_getitem__((KeyT, each)) for each in (str, int))
 
-    worker = cluster.worker([release(old)])
+    worker = await after_earlier_worker(cluster, release(new), release(old))
     await do(lambda room: room.lines.append(("a", "x" * 20_000)))
     await replace_worker(cluster, worker, release(new))
     with pytest.raises(InvalidState, match="items 5 to 5"):

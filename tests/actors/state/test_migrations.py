@@ -143,6 +143,40 @@ def test_a_migration_cannot_delete_a_snapshot() -> None:
         ActorClass(Emptied())
 
 
+def test_a_version_may_convert_nothing() -> None:
+    renumbered = release({"price": Decimal()}, version=2, migrations={2: None})
+
+    assert {"price": "1.5"} == values_after(PRICED, renumbered)
+
+
+def test_a_result_can_be_read_without_an_annotation_after_a_release_without_its_attribute() -> None:
+    def unique(tags: str) -> set[str]:
+        return set(tags)
+
+    class Untyped(Till):
+        liferaft_version = 2
+        liferaft_migrations: ClassVar = {2: {"tags": unique}}
+
+        def __init__(self) -> None:
+            vars(self)["tags"] = set()
+
+    without = release({}, version=2, migrations=Untyped.liferaft_migrations, removed=["tags"])
+    untyped = type("Till", (Untyped,), {})
+
+    assert {"tags": "{'a'}"} == values_after(release({"tags": "aa"}), without, untyped)
+
+
+def test_a_parameter_of_the_type_any_reads_values_with_and_without_an_annotation() -> None:
+    def total(price: Any) -> int:
+        return len(price)
+
+    untyped = type("Till", (Till,), {"__init__": lambda till: setattr(till, "price", {1, 2})})
+    typed = type("Till", (untyped,), {"__annotations__": {"price": set[int]}})
+
+    assert {"cents": "2"} == values_after(untyped, second(total))
+    assert {"cents": "2"} == values_after(untyped, typed, second(total))
+
+
 def test_a_new_actor_is_not_migrated() -> None:
     def converted() -> int:
         return 0
@@ -177,7 +211,7 @@ def unresolved(a: "Missing") -> int:  # type: ignore[name-defined]  # noqa: F821
         (2, {2: {"a": variable}}, "must be a plain function"),
         (2, {2: {"a": 0}}, "must be a plain function"),
         (2, {2: {"a": unresolved}}, "invalid annotation"),
-        (2, {2: total}, "must map each version"),
+        (2, {2: total}, 'Write `liferaft_migrations = {2: {"stored_name": function}}`'),
         (2, {"2": {}}, "must map each version"),
         (2, {1: {}, 2: {}}, "must map each version"),
         (2, [total], "must map each version"),

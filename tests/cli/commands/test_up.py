@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.cli.up_data import UpData
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until
@@ -159,7 +158,7 @@ def test_one_start_with_the_old_code_keeps_the_data_after_a_crash(tmp_path: Path
         assert "11\n" == up.run("call", "add").stdout
 
 
-def test_up_does_not_advise_the_old_code_after_a_command_that_never_ends(tmp_path: Path) -> None:
+def test_up_names_the_way_out_after_a_command_that_never_ends(tmp_path: Path) -> None:
     up, file = Up(tmp_path), tmp_path / "plan.py"
     source = (
         "class Plan:\n"
@@ -181,14 +180,37 @@ def test_up_does_not_advise_the_old_code_after_a_command_that_never_ends(tmp_pat
         assert 0 == process.wait(DEADLINE)
 
     file.write_text(source.replace("+= step", "+= step or 1"))
-    for _ in range(2):  # A refused start must not forget the cause.
-        refusal = up.run("up", "plan:Plan").stderr
-        assert "To keep the data, correct that method" in refusal
-        assert "once with the old code" not in refusal
+    refusal = up.run("up", "plan:Plan").stderr
+    assert "never ends one of these calls, start once with --accept-changed-code" in refusal
 
     with up.cluster("plan:Plan", "--accept-changed-code"):
         assert "41\n" == up.run("call", "advance", "1", "0").stdout
-    assert not UpData(tmp_path / "liferaft-data").read().was_stuck
+
+
+def second_version(source: str, migration: str) -> str:
+    lines = ["liferaft_version = 2", f"liferaft_migrations = {{2: lambda _: {migration}}}"]
+    return source + "".join(f"    {line}\n" for line in lines)
+
+
+def test_up_names_the_way_out_after_a_committed_migration_has_failed(tmp_path: Path) -> None:
+    up, file = Up(tmp_path), tmp_path / "shop.py"
+    old = (
+        "from liferaft.storage.fork import is_forked\nclass Shop:\n    def add(self) -> None: ...\n"
+    )
+    file.write_text(old)
+    with up.cluster("shop:Shop", "--nodes=1"):
+        assert 0 == up.run("call", "add").returncode
+    file.write_text(second_version(old, "1 / is_forked()"))  # It passes each dry run.
+    failed = up.run("up", "shop:Shop", "--nodes=1").stderr
+    file.write_text(old)
+    undone = up.run("up", "shop:Shop", "--nodes=1").stderr
+
+    assert re.search("ZeroDivisionError.*Correct the migration.*--accept-changed-code", failed)
+    assert "correct only that function" in undone
+    assert "old code" not in undone
+    file.write_text(second_version(old, "1"))
+    with up.cluster("shop:Shop", "--nodes=1", "--accept-changed-code"):
+        assert 0 == up.run("call", "add").returncode
 
 
 def test_up_is_not_ready_while_the_migration_fails(tmp_path: Path) -> None:
@@ -197,7 +219,7 @@ def test_up_is_not_ready_while_the_migration_fails(tmp_path: Path) -> None:
     file.write_text(old)
     with up.cluster("shop:Shop", "--nodes=1"):
         assert 0 == up.run("call", "add").returncode
-    file.write_text(f"{old}    liferaft_version = 2\n    def liferaft_upgrade(self, v): 1 / 0\n")
+    file.write_text(second_version(old, "1 / 0"))
     # The option skips the dry run at the start, so only the leader finds the mistake.
     refused = up.run("up", "shop:Shop", "--nodes=1", "--accept-changed-code")
 
@@ -220,7 +242,7 @@ def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) 
         lines = iter(output_of(process))
         assert next(lines).startswith("The cluster is ready at")
         assert "2\n" == up.run("call", "add").stdout
-        assert any(re.search(r"Shop\.rows\[1\] .* store a copy", line) for line in lines)
+        assert any(re.search(r"Shop\.rows\[1\] .* by a key$", line) for line in lines)
         backup = up.run("snapshot", "save", up.address, "backup")
         assert backup.stderr.startswith("liferaft: no snapshot was taken: the state cannot be")
         process.terminate()

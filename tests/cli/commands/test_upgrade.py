@@ -48,7 +48,7 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
         ("Reduced", "was removed\nthe new class loads and migrates the state"),
         ("Printing", "\nthe snapshot has Printing.sum"),
         ("Retyped", "the snapshot's Retyped.sum does not fit the class"),
-        ("Failing", "liferaft_upgrade(2) raised ZeroDivisionError"),
+        ("Failing", "liferaft_migrations[2] raised ZeroDivisionError"),
     ],
 )
 def test_the_first_problem_is_printed(

@@ -1,6 +1,6 @@
 """Good and bad releases of a bank, and helpers that deploy them in a simulated cluster."""
 
-from typing import Any
+from typing import Any, ClassVar
 
 import liferaft
 from liferaft.testing.simulated import SimulatedCluster
@@ -43,11 +43,13 @@ class Cents(Euros):
     liferaft_version = 2
     unit = 1
 
-    def liferaft_upgrade(self, version: int) -> None:
+    def _to_cents(self) -> None:
         liferaft.after(liferaft.random(), self.ring)
         liferaft.monotonic()
         for name in self.balances:
             self._convert(name)
+
+    liferaft_migrations: ClassVar = {2: _to_cents}
 
     def _convert(self, name: str) -> None:
         self.balances[name] *= 100

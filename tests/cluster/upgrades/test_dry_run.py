@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 from random import Random
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
@@ -43,13 +43,7 @@ def deploy_past_the_first_dry_runs(cluster: SimulatedCluster, cls: type) -> None
 
 def replace_dry_runs(monkeypatch: pytest.MonkeyPatch, dry_run: Any) -> None:
     """Let the disks await `dry_run()` instead of trying a migration."""
-    original = Mount.write_in_background
-
-    def write_in_background(disk: Mount, chunks: Any, write: Any) -> Any:
-        is_dry_run = getattr(chunks, "__name__", "") == "try_migrations"
-        return dry_run() if is_dry_run else original(disk, chunks, write)
-
-    monkeypatch.setattr(Mount, "write_in_background", write_in_background)
+    monkeypatch.setattr(Mount, "dry_run", lambda _disk, _steps: dry_run())
 
 
 @pytest.mark.parametrize(
@@ -108,8 +102,10 @@ class Checked(Euros):
 class Negating(Checked):
     liferaft_version = 2
 
-    def liferaft_upgrade(self, version: int) -> None:
+    def _negate(self) -> None:
         self.balances["1"] = -1
+
+    liferaft_migrations: ClassVar = {2: _negate}
 
 
 def test_a_migration_fails_if_the_class_cannot_restore_its_result() -> None:
@@ -135,6 +131,7 @@ def test_a_release_without_a_migration_has_no_dry_run(
 ) -> None:
     class Renumbered(Edited):
         liferaft_version = 2
+        liferaft_migrations: ClassVar = {2: None}
 
     monkeypatch.delattr(ReplicatedMachine, "try_migrations")
     roll(cluster, Edited)

@@ -58,7 +58,7 @@ COMPILER = (
     ),
     Mutant(
         "share_a_tag_between_wire_types",
-        Edit("_Tagged._wire_type", "struct.__annotations__ == annotations", "True"),
+        Edit("TaggedConverter._wire_type", "struct.__annotations__ == annotations", "True"),
         test=(
             "test_a_tagged_member_keeps_its_limit_beside_a_model_with_the_same_union",
             "test_a_tagged_record_arrives_as_its_class_inside_and_outside_of_a_model",

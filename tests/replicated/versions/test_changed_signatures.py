@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, ClassVar
 from unittest import mock
 
 import msgspec
@@ -43,6 +43,7 @@ class Till:
 
 class Newer:
     liferaft_version = 2
+    liferaft_migrations: ClassVar[dict[int, None]] = {2: None}
 
     def __init__(self) -> None:
         self.sales: list[tuple[int, int, int]] = []
@@ -61,6 +62,7 @@ class Newer:
 
 class Edited(Newer):
     liferaft_version = 1
+    liferaft_migrations: ClassVar = {}
 
 
 @pytest.fixture
@@ -166,6 +168,7 @@ def test_a_field_that_a_client_left_out_has_the_default_of_the_active_class() ->
             count: int = {0}
         class Till:
             liferaft_version = {0}
+            liferaft_migrations = dict.fromkeys(range(2, {0} + 1))
             def __init__(self) -> None:
                 self.sum = 0
             def sell(self, sale: Sale) -> None:

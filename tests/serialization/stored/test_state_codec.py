@@ -27,3 +27,10 @@ def test_only_an_actor_may_lose_the_name_of_an_offset() -> None:
     assert noon == of_actor.decode(of_actor.encode(noon, "start", EncodingCheck()))
     with pytest.raises(ConfigurationError, match=r"start is .*CET.*, and would become"):
         StateCodec(dt.datetime, REPLICATED).encode(noon, "start", EncodingCheck())
+
+
+def test_only_an_actor_is_advised_to_copy_an_object_that_is_in_two_places() -> None:
+    with pytest.raises(ConfigurationError, match=r"by a key, or store a copy$"):
+        StateCodec(list[list[int]], ACTOR).encode([[]] * 2, "rows", EncodingCheck())
+    with pytest.raises(ConfigurationError, match=r"by a key$"):
+        StateCodec(list[list[int]], REPLICATED).encode([[]] * 2, "rows", EncodingCheck())

@@ -25,7 +25,8 @@ changes only its own data and the totals in `usage`, and calls only parts below 
     clients         the clients, with their unread answers and their waits for a change
     alarms          the times at which timers and retries are due
     usage           the totals of all parts: the quotas, the stats of each class, and the last id
-    schema_history  the stored names and versions of a class; refuses code that would lose values
+    schema_history  the stored names, types and versions of a class; refuses code that lacks one
+    stored_types    finds out whether a new type can read the values of a stored one
     recent          how the last calls of a class have ended
 
 Clients and workers must renew their `leases`, or the store removes them. A command blocks its node

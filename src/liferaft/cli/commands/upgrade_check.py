@@ -1,7 +1,7 @@
 """Tries new classes on a copy of a node's data, before they are deployed.
 
-The check compares the interfaces, loads the present state into the new classes, and runs
-`liferaft_upgrade`. Then it finds out whether the active classes could take over again.
+The check compares the interfaces, loads the present state into the new classes, and runs their
+migrations. Then it finds out whether the active classes could take over again.
 
 Only the active classes can compute the present state from the newest snapshot and the log. An
 active class usually has the same module name as the new class. Therefore the active classes run in

@@ -44,7 +44,7 @@ class MigratingMachine(Protocol):
         """Return the versions to which each object is migrated when this node's code is active."""
 
     def try_migrations(self) -> Iterator[bytes]:
-        """Migrate a copy of the state, for `Disk.write_in_background`.
+        """Migrate a copy of the state, for `Disk.dry_run`.
 
         The work begins with the iteration. It raises `ConfigurationError` if a migration fails, or
         leaves a state that cannot be stored.
@@ -135,7 +135,7 @@ class MigrationDryRun:
     async def _try(self) -> _Outcome:
         index = self._machine.applied_index
         try:
-            await self._disk.write_in_background(self._machine.try_migrations(), b"".join)
+            await self._disk.dry_run(self._machine.try_migrations())
         except ConfigurationError as error:
             return _Outcome(index, f"the migration failed on a copy of the state: {error}")
         except ChildStalled as error:

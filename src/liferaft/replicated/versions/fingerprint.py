@@ -93,9 +93,13 @@ def _digest(text: str) -> str:
 
 
 class Walk:
-    """Finds the dependencies of a class, and describes each class, function and constant once."""
+    """Finds the dependencies of a class, and describes each class, function and constant once.
 
-    def __init__(self, root: type) -> None:
+    With `imports`, it also loads the application's modules that a function imports when it runs.
+    """
+
+    def __init__(self, root: type, *, imports: bool = True) -> None:
+        self._imports: Final = imports
         self._package: Final = root.__module__.partition(".")[0]
         self._shipped: Final = (
             _RECIPES if _is_inside(root.__module__, *_RECIPES) else (root.__module__,)
@@ -133,7 +137,7 @@ class Walk:
     def _load(self, module_name: str) -> None:
         """Import a module of the application that a function imports only when it is called."""
         package = module_name.partition(".")[0]
-        if module_name in sys.modules or package == "liferaft":
+        if module_name in sys.modules or package == "liferaft" or not self._imports:
             return
         try:
             spec = importlib.util.find_spec(package)
