@@ -21,6 +21,7 @@ from liferaft.actors.mail import Done, HistoryId, MailEffects, Page, PageDrop, R
 from liferaft.actors.state.histories import UnfitPage
 from liferaft.actors.store import ActorStore, report_check
 from liferaft.actors.store import pages as store_pages
+from liferaft.actors.store.schema_history import SchemaHistory
 from liferaft.actors.threads import threads_for
 from liferaft.actors.worker.headroom import Headroom
 from liferaft.actors.worker.outbox import Outbox
@@ -129,8 +130,10 @@ async def shown() -> Any:
 async def after_earlier_worker(cluster: SimulatedCluster, earlier: type, cls: type) -> Any:
     """Start a worker of `cls`. The store then accepts `earlier` as a rollback, without a check."""
     async with liferaft.Worker([earlier], cluster=cluster.client()):
-        worker = cluster.worker([cls])
-        await asyncio.sleep(1)
+        # In reality, only a wider type could follow. Some tests need pages that do not fit at all.
+        with mock.patch.object(SchemaHistory, "check_beside_workers"):
+            worker = cluster.worker([cls])
+            await asyncio.sleep(1)
     return worker
 
 

@@ -18,11 +18,14 @@ from msgspec.structs import replace
 
 from liferaft import ConfigurationError, History
 from liferaft.actors.classes import ActorClass
-from liferaft.actors.mail import StoredType, WorkerClass
+from liferaft.actors.mail import StepTypes, StoredType, WorkerClass
 from liferaft.actors.status import ActorCode
-from liferaft.actors.store import schema_history, stored_types
+from liferaft.actors.store import ActorStore, schema_history, stored_types
 from liferaft.actors.store.schema_history import SchemaHistory
+from liferaft.actors.store.stored_types import TypeComparison
+from liferaft.errors import BadInput
 from liferaft.serialization.stored.type_graph import Kind
+from liferaft.testing import ManualClock
 
 
 class Bare(NamedTuple):
@@ -53,10 +56,10 @@ def release(hint: Any, *steps: dict[str, object] | None, **members: object) -> W
 def deploy(*releases: WorkerClass) -> SchemaHistory:
     """Register the releases in turn, for a class that has actors from the first one on."""
     history = SchemaHistory()
-    history.note(releases[0])
+    history.note(releases[0], TypeComparison())
     for each in releases[1:]:
-        history.check("Box", each)
-        history.note(each)
+        history.check("Box", each, TypeComparison())
+        history.note(each, TypeComparison())
     return history
 
 
@@ -129,6 +132,8 @@ def of(origin: Any, *arguments: Any) -> Any:
         (Bare(0), Bare(None)),
         (Bare(None), Line | None),
         (Bare(""), Literal["", "a"]),
+        (Bare(""), str | Path),
+        (Bare(0), int | Decimal),
         (Bare([]), of(list, Line)),
         (Bare({}), Entry),
         (Bare(()), tuple[int, ...]),
@@ -206,15 +211,33 @@ def test_the_refusal_names_the_attribute_both_types_and_the_lines_to_write() -> 
 
 
 def test_a_migration_must_read_the_stored_type() -> None:
-    with pytest.raises(ConfigurationError, match=r"version 2 cannot .* parameter with `float`"):
+    with pytest.raises(
+        ConfigurationError, match=r"version 2 cannot .* parameter with the stored type"
+    ):
         deploy(release(float), release(int, converting(int, int)))
 
 
 def test_a_migration_must_return_the_type_that_follows_it() -> None:
-    with pytest.raises(ConfigurationError, match=r"a migration stores .* Let the function return"):
+    with pytest.raises(ConfigurationError, match=r"version 2 stores .* the same type"):
         deploy(release(str), release(int, converting(str, float)))
-    with pytest.raises(ConfigurationError, match=r"a migration stores .* version 3 cannot read"):
+    with pytest.raises(ConfigurationError, match=r"version 2 stores .* version 3 cannot read"):
         deploy(release(str), release(int, converting(str, float), converting(int, int)))
+
+
+def test_an_old_migration_must_still_return_the_type_that_follows_it() -> None:
+    newer = record("Line", amount=int)
+    second = release(Line, converting(str, Line))
+    # The old function names the class that was edited.
+    third = release(newer, converting(str, newer), converting(Line, newer))
+
+    with pytest.raises(ConfigurationError, match=r"version 2 stores .* version 3 cannot read"):
+        deploy(release(str), second, third)
+
+
+def test_an_old_migration_may_read_an_annotated_result_as_any() -> None:
+    steps = converting(str, Line), converting(Any, int)
+
+    assert 2 == len(deploy(release(int, *steps), release(float, *steps)).fingerprints)
 
 
 def test_a_result_with_records_needs_an_annotated_attribute() -> None:
@@ -248,7 +271,7 @@ def test_only_a_value_with_several_types_may_be_read_as_any() -> None:
     typed = of(list, Line)
     untyped_step = converting(Any, typed)
 
-    with pytest.raises(ConfigurationError, match=r"parameter with `list\[Line\]`"):
+    with pytest.raises(ConfigurationError, match="parameter with the stored type"):
         deploy(release(typed), release(typed, untyped_step))
     with pytest.raises(ConfigurationError, match="parameter with `Any`"):
         deploy(release(Bare([])), release(typed), release(typed, converting(list[str], typed)))
@@ -256,7 +279,7 @@ def test_only_a_value_with_several_types_may_be_read_as_any() -> None:
 
 
 def test_a_wider_type_replaces_the_one_before_it() -> None:
-    with pytest.raises(ConfigurationError, match="parameter with `Wider`"):
+    with pytest.raises(ConfigurationError, match="parameter with the stored type"):
         deploy(release(Status), release(Wider), release(str, converting(Any, str)))
 
 
@@ -268,11 +291,48 @@ def test_a_version_that_has_run_gets_no_further_function(later: list[None]) -> N
         deploy(release(int, None, *later), release(int, step, *later))
 
 
-def test_a_function_that_was_deleted_by_mistake_may_return() -> None:
-    step = converting(int, int)
-    restored = release(int, step, other=lambda _: None)
+@pytest.mark.parametrize("later", [[], [None]])
+def test_a_version_that_has_run_loses_no_function(later: list[None]) -> None:
+    with pytest.raises(ConfigurationError, match="an idle one may still need"):
+        deploy(release(int, converting(int, int)), release(int, None, *later))
 
-    assert 3 == len(deploy(release(int, step), release(int, None), restored).fingerprints)
+
+def test_a_lower_version_adds_no_type_to_a_higher_one() -> None:
+    step = converting(float, int)
+    history = deploy(release(int, step))
+    history.note(release(float), TypeComparison())  # The store accepts it before the first actor.
+
+    history.check("Box", release(int, step, other=lambda _: None), TypeComparison())
+
+
+def test_a_worker_with_another_type_waits_for_the_old_one_even_without_actors() -> None:
+    clock = ManualClock(ActorStore())
+    clock.stub.add_worker("old", {"Box": release(float)})
+    with pytest.raises(ConfigurationError, match="stop that worker first"):
+        clock.stub.add_worker("new", {"Box": release(int)})
+    clock.advance(60)
+
+    assert clock.stub.add_worker("new", {"Box": release(int)})
+
+
+def test_the_name_of_a_result_has_a_bounded_size() -> None:
+    steps = {2: StepTypes([], {"x" * 10_000: chain(0, "int")}, ())}
+
+    with pytest.raises(BadInput, match="the name of an attribute"):
+        ManualClock(ActorStore()).stub.add_worker("w", {"Box": replace(release(int), steps=steps)})
+
+
+def test_all_classes_of_a_worker_share_the_steps_of_the_comparison(
+    forged: Callable[..., WorkerClass], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stored_types, "STEPS_MAX", 1_500)
+    store = ManualClock(ActorStore()).stub
+    store.add_worker("old", {name: forged(value=chain(500, "int")) for name in "AB"})
+    other = forged(value=chain(500, "str"))
+    with pytest.raises(ConfigurationError):
+        store.add_worker("new", {"B": other})
+
+    assert store.add_worker("new", {"A": forged(value=chain(500, "int")), "B": other})
 
 
 def test_records_that_refer_to_each_other_need_few_bytes() -> None:
@@ -307,7 +367,10 @@ def test_the_types_of_a_class_have_a_bounded_size(
     monkeypatch.setattr(schema_history, "TYPES_BYTES_MAX", 2_000)
     history = SchemaHistory()
     for number in range(100):
-        history.note(forged(**{f"value{number}": chain(10, "int")}, kept=chain(0, str(number))))
+        history.note(
+            forged(**{f"value{number}": chain(10, "int")}, kept=chain(0, str(number))),
+            TypeComparison(),
+        )
 
     assert sum(map(len, history.types.values())) <= 2_000
     assert {"kept", "value99"} <= history.types.keys()

@@ -213,6 +213,13 @@ def test_up_names_the_way_out_after_a_committed_migration_has_failed(tmp_path: P
         assert 0 == up.run("call", "add").returncode
 
 
+def test_up_accepts_changed_code_only_without_reload(tmp_path: Path) -> None:
+    refused = Up(tmp_path).run("up", "--reload", "--accept-changed-code")
+
+    assert 2 == refused.returncode
+    assert "Start once without --reload" in refused.stderr
+
+
 def test_up_is_not_ready_while_the_migration_fails(tmp_path: Path) -> None:
     up, file = Up(tmp_path), tmp_path / "shop.py"
     old = "class Shop:\n    def add(self) -> None: ...\n"

@@ -140,7 +140,7 @@ def test_an_accepted_class_reads_the_entries_of_the_old_one_by_name(
     cluster: SimulatedCluster,
 ) -> None:
     cluster.run(by_name(stub_of(cluster, Till), price=200))
-    accept_after_a_crash(cluster, Newer)
+    accept_after_a_crash(cluster, Edited)
     cluster.run(stub_of(cluster, Till, timeout=30).sell(300))
 
     assert 3 * [[(100, 2, 0), (200, 1, 0), (300, 1, 0)]] == states(cluster)
@@ -167,8 +167,6 @@ def test_a_field_that_a_client_left_out_has_the_default_of_the_active_class() ->
         class Sale(msgspec.Struct, omit_defaults=True):
             count: int = {0}
         class Till:
-            liferaft_version = {0}
-            liferaft_migrations = dict.fromkeys(range(2, {0} + 1))
             def __init__(self) -> None:
                 self.sum = 0
             def sell(self, sale: Sale) -> None:

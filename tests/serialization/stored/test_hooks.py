@@ -128,5 +128,27 @@ def test_a_hook_still_sets_a_field_that_is_not_stored() -> None:
     assert 300 == StateCodec(FrozenSale, ACTOR).decode(encode(({"item": "tea"}, {}))).cents
 
 
+@dataclasses.dataclass
+class Spoiling:
+    counts: list[Any]
+    names: list[str]
+
+    def __post_init__(self) -> None:
+        self.names += self.counts
+
+
+def test_a_hook_that_adds_a_value_of_another_type_changes_nothing() -> None:
+    body = encode(({"counts": [1], "names": []}, {}))
+
+    assert [] == StateCodec(Spoiling, ACTOR).decode(body).names
+
+
+def test_a_model_gets_no_attribute_for_the_names_of_its_unset_fields() -> None:
+    class Noted(ModelSale):
+        note: str = ""
+
+    assert ["item", "cents", "note"] == list(vars(reloaded(Noted(item="tea"))))
+
+
 def test_a_hook_still_decides_in_a_call() -> None:
     assert 300 == ValueCodec(Sale).decode(encode({"item": "tea", "cents": 1})).cents

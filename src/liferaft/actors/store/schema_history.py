@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
-from liferaft.actors.mail import VALUE_BYTES_MAX, StepTypes, StoredType, WorkerClass
+from liferaft.actors.mail import StepTypes, StoredType, WorkerClass
 from liferaft.actors.store.stored_types import TypeComparison
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.state.encoding import CUSTOM_STATE
@@ -23,10 +23,14 @@ of migrations."""
 TYPES_MAX: Final = 4
 """The store remembers this many types for each stored name."""
 
-TYPES_BYTES_MAX: Final = VALUE_BYTES_MAX
+TYPES_BYTES_MAX: Final = 256 * 1024
 """The size of all remembered types of one class. A type that does not fit is not compared."""
 
 _GUIDE: Final = "docs/guides/actors/workers-and-class-changes.md"
+_OLD_CLASS: Final = (
+    "If a record or an enum has changed, keep a copy of its old class under another name, for each"
+    f" parameter and result that means the old one ({_GUIDE})"
+)
 
 _Types: TypeAlias = dict[str, tuple[StoredType, ...]]
 """The types that each stored name may have, newest first."""
@@ -47,20 +51,19 @@ class SchemaHistory(Struct, gc=False):
     types: dict[str, bytes] = {}
     functions: tuple[str, ...] = ()
 
-    def note(self, new: WorkerClass) -> None:
+    def note(self, new: WorkerClass, comparison: TypeComparison) -> None:
         """Remember the code of an accepted worker."""
         self.names = _with_newest(self.names, tuple(new.stored_names.values()))
         if new.code.fingerprint not in self.fingerprints and new.code.version >= self.version:
-            self._note_types(new)
+            self._note_types(new, comparison)
             self.functions = _with_newest(self.functions, tuple(_functions_of(new)))
             self.version = new.code.version
         self.fingerprints = _with_newest(self.fingerprints, (new.code.fingerprint,))
 
-    def _note_types(self, new: WorkerClass) -> None:
+    def _note_types(self, new: WorkerClass, comparison: TypeComparison) -> None:
         types = self._decoded_types()
-        for _, step in self._new_steps(new):
+        for _, step in _steps_after(self.version, new):
             _migrate(types, step)
-        comparison = TypeComparison()
         for name, newest in new.types.items():
             # The newest type stands for each one that it can read. But nothing has checked yet that
             # a first annotation fits the values that were stored without it.
@@ -81,20 +84,29 @@ class SchemaHistory(Struct, gc=False):
     def _decoded_types(self) -> _Types:
         return {name: _decode_types(encoded) for name, encoded in self.types.items()}
 
-    def _new_steps(self, new: WorkerClass) -> list[tuple[int, StepTypes]]:
-        return [(each, new.steps[each]) for each in sorted(new.steps) if each > self.version]
-
-    def check(self, class_name: str, new: WorkerClass) -> None:
+    def check(self, class_name: str, new: WorkerClass, comparison: TypeComparison) -> None:
         """Raise `ConfigurationError` if new code would lose or misread the values of actors."""
         if new.code.fingerprint in self.fingerprints:
             return  # This is a rollback, or an old worker that registers again.
-        if problem := self._problem_of(new):
+        if problem := self._problem_of(new, comparison):
             raise ConfigurationError(
                 f"{class_name} has actors, and this worker was not started, because {problem}. In"
                 " development, `liferaft up --reset` deletes all data"
             )
 
-    def _problem_of(self, new: WorkerClass) -> str | None:
+    def check_beside_workers(
+        self, class_name: str, new: WorkerClass, comparison: TypeComparison
+    ) -> None:
+        """Check a class without actors, whose other workers could create one at any moment."""
+        is_new = new.code.fingerprint not in self.fingerprints and new.code.version >= self.version
+        if is_new and _problem_after(self.version, self._decoded_types(), new, comparison):
+            raise ConfigurationError(
+                f"{class_name} has a worker that stores other types, so this one was not started."
+                " The class has no actors yet: stop that worker first. A killed worker still counts"
+                " for a few seconds"
+            )
+
+    def _problem_of(self, new: WorkerClass, comparison: TypeComparison) -> str | None:
         if new.code.version < self.version:
             return (
                 f"its code is new and has version {new.code.version}, but the class has had version"
@@ -114,49 +126,63 @@ class SchemaHistory(Struct, gc=False):
         if missing := [each for each in self.names if each not in declared]:
             added = [name for name, stored in new.stored_names.items() if stored not in self.names]
             return _advice_for(missing, added, new)
+        functions = _functions_of(new)
+        if deleted := [each for each in self.functions if each not in functions]:
+            return f"an idle one may still need `liferaft_migrations{deleted[0]}`. Restore it"
         known = set(self.functions)
-        for function, version in _functions_of(new).items():
+        for function, version in list(functions.items())[-ATTRIBUTES_MAX:]:
             if version <= self.version and function not in known:
                 return (
                     f"they may have version {version} already, and would skip its new function"
                     f" `liferaft_migrations{function}`. Move that function to the new version"
-                    f" {self.version + 1}"
+                    f" {self.version + 1}. It then also gets the values that were stored meanwhile,"
+                    " which may need no conversion"
                 )
-        return self._problem_of_types(new)
+        return self._problem_of_types(new, comparison)
 
-    def _problem_of_types(self, new: WorkerClass) -> str | None:
-        """Follow the stored types through the new migrations to the attributes of the class."""
-        comparison = TypeComparison()
-        types = self._decoded_types()
-        converted = set[str]()
+    def _problem_of_types(self, new: WorkerClass, comparison: TypeComparison) -> str | None:
+        of_newest = _problem_after(self.version, self._decoded_types(), new, comparison)
+        # An idle actor also passes the older migrations, whose results may name a changed class.
+        return of_newest or _problem_after(0, {}, new, comparison)
 
-        def mismatch(name: str, reader: str, wanted: StoredType) -> tuple[StoredType, str] | None:
-            for each in types.get(name, ()):
-                if obstacle := comparison.obstacle(name, each, wanted):
-                    writer = "a migration stores" if name in converted else "they may store"
-                    return each, (
-                        f"{writer} `{name}` as `{each.annotation}`, which {reader} cannot read as"
-                        f" `{wanted.annotation}` ({obstacle})"
-                    )
-            return None
 
-        for version, step in self._new_steps(new):
-            for name, wanted in step.reads:
-                is_mixed = len(types.get(name, ())) > 1
-                if is_mixed and not wanted.graph.get(0):
-                    continue  # No other annotation than `Any` may fit all stored values.
-                if found := mismatch(name, f"the migration to version {version}", wanted):
-                    needed = "Any" if is_mixed else found[0].annotation
-                    return f"{found[1]}. Annotate that parameter with `{needed}` ({_GUIDE})"
-            _migrate(types, step)
-            converted.update(step.writes)
-        for name, wanted in new.types.items():
-            if found := mismatch(name, "the class", wanted):
-                if name in converted:
-                    return f"{found[1]}. Let the function return the type of the attribute"
-                version = max(self.version + 1, new.code.version)
-                return f"{found[1]}. {_advice_to_convert(name, found[0], wanted, version)}"
+def _problem_after(
+    version: int, types: _Types, new: WorkerClass, comparison: TypeComparison
+) -> str | None:
+    """Follow the `types` of a version through the later migrations to the class's attributes."""
+    writers: dict[str, str] = {}
+
+    def mismatch(name: str, reader: str, wanted: StoredType) -> tuple[StoredType, str] | None:
+        for each in types.get(name, ()):
+            if obstacle := comparison.obstacle(name, each, wanted):
+                return each, (
+                    f"{writers.get(name, 'they may store')} `{name}` as `{each.annotation}`, which"
+                    f" {reader} cannot read as `{wanted.annotation}` ({obstacle})"
+                )
         return None
+
+    for number, step in _steps_after(version, new):
+        migration = f"the migration to version {number}"
+        for name, wanted in step.reads:
+            # Only `Any` may fit a value with several types. For version 0, these are not known.
+            is_mixed = len(types.get(name, ())) > 1
+            if (is_mixed or version == 0) and not wanted.graph.get(0):
+                continue
+            if found := mismatch(name, migration, wanted):
+                needed = "`Any`" if is_mixed else "the stored type"
+                return f"{found[1]}. Annotate that parameter with {needed}. {_OLD_CLASS}"
+        _migrate(types, step)
+        writers.update(dict.fromkeys(step.writes, f"{migration} stores"))
+    for name, wanted in new.types.items():
+        if found := mismatch(name, "the class", wanted):
+            if name in writers:
+                return f"{found[1]}. Give the function's result and the attribute the same type"
+            return f"{found[1]}. {_advice_to_convert(name, found[0], wanted, new.code.version + 1)}"
+    return None
+
+
+def _steps_after(version: int, new: WorkerClass) -> list[tuple[int, StepTypes]]:
+    return [(each, new.steps[each]) for each in sorted(new.steps) if each > version]
 
 
 def _migrate(types: _Types, step: StepTypes) -> None:
@@ -166,23 +192,23 @@ def _migrate(types: _Types, step: StepTypes) -> None:
 
 
 def _functions_of(new: WorkerClass) -> dict[str, int]:
-    """Return the newest functions of migrations, such as `[2]["price"]`, with their versions."""
-    found = [
-        (f"[{version}][{_literal(name)}]", version)
+    """Return the functions of the migrations, such as `[2]["price"]`, with their versions."""
+    return {
+        f"[{version}][{_literal(name)}]": version
         for version in sorted(new.steps)
         for name in new.steps[version].writes
-    ]
-    return dict(found[-ATTRIBUTES_MAX:])
+    }
 
 
 def _advice_to_convert(name: str, stored: StoredType, wanted: StoredType, version: int) -> str:
     parameter = "snapshot" if name == CUSTOM_STATE else name
     function = f"convert_{parameter}"
+    # Without an annotation, only the initial value is known to have the stored type.
+    old = "Any" if stored.form is Form.ANY else stored.annotation
     return (
-        f"Restore the old type. Or write `def {function}({parameter}: {stored.annotation}) ->"
+        f"Restore the old type. Or write `def {function}({parameter}: {old}) ->"
         f" {wanted.annotation}`, set `liferaft_version = {version}`, and add"
-        f" `{version}: {{{_literal(name)}: {function}}}` to `liferaft_migrations`. For a changed"
-        f" record or enum, that parameter needs a copy of the old class ({_GUIDE})"
+        f" `{version}: {{{_literal(name)}: {function}}}` to `liferaft_migrations`. {_OLD_CLASS}"
     )
 
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from liferaft.actors.mail import StoredType
 from liferaft.serialization.stored.forms import Form, forms_differ
-from liferaft.serialization.stored.type_graph import Kind
+from liferaft.serialization.stored.type_graph import NAMED, Kind
 
 STEPS_MAX: Final = 200_000
 """The number of parts that one `TypeComparison` visits. It runs inside a command, so a worker must
@@ -20,7 +20,7 @@ _PLACE_CHARACTERS_MAX: Final = 200
 
 
 class TypeComparison:
-    """Compares the types of one worker with the stored ones."""
+    """Compares the types of all classes of one worker with the stored ones."""
 
     def __init__(self) -> None:
         self._steps = 0
@@ -36,7 +36,9 @@ class TypeComparison:
                     return None
                 kind = new_kinds.get(kind_name, Kind())
                 self._steps += 1 + len(old.parts or ()) + len(kind.required)
-                if kind_name not in new_kinds:
+                # A value that was stored as `Any` is converted, so it needs no name in a union.
+                is_converted = stored.form is Form.ANY and kind_name + NAMED in new_kinds
+                if kind_name not in new_kinds and not is_converted:
                     return f"`{place}` may be {kind_name}"
                 if old.parts is None or kind.parts is None:
                     continue

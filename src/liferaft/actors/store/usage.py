@@ -22,6 +22,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.store.recent import RecentCalls
 from liferaft.actors.store.schema_history import SchemaHistory
+from liferaft.actors.store.stored_types import TypeComparison
 from liferaft.recipes import table
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.blob import Blob, store_blob, volume_headroom
@@ -74,12 +75,12 @@ class ClassStats(Struct, gc=False):
         counts = self.workers, self.actors, self.mails, self.retrying, self.dead_letters
         return any(counts) or self.size_bytes != 0
 
-    def note_code(self, new: WorkerClass) -> None:
+    def note_code(self, new: WorkerClass, comparison: TypeComparison) -> None:
         """Remember the code of a new worker."""
         if not self.actors and not self.workers:
             # No actor has a value of the earlier code, and no worker can still write one.
             self.known_code = SchemaHistory()
-        self.known_code.note(new)
+        self.known_code.note(new, comparison)
 
     def count_retrying(self, actor: str, change: int) -> None:
         """Add `change` to the count of an actor's mails that have failed and are being retried."""

@@ -32,6 +32,9 @@ from liferaft.serialization.converters.unions import TaggedConverter, UnionConve
 from liferaft.serialization.converters.untyped import AnyConverter
 from liferaft.serialization.standard_types import STANDARD_CODECS
 
+NAMED: Final = " with the name of its class"
+"""Follows the name of a kind that a union stores with a tag."""
+
 _WRAPPERS: Final = (TaggedConverter, CustomConverter)
 """These have the annotation of their value, but another encoding."""
 
@@ -126,7 +129,7 @@ def _kinds_of(converter: Converter, children: list[int]) -> Iterator[tuple[str, 
         case AnyConverter():
             return
         case TaggedConverter():
-            yield f"{converter.name} with the name of its class", Kind({"": children[0]})
+            yield converter.name + NAMED, Kind({"": children[0]})
         case RecordConverter():
             yield _record_kind(converter, children)
         case ItemsConverter() | DictConverter() if all(
