@@ -160,6 +160,7 @@ def test_a_type_that_allows_more_needs_no_migration(old: Any, new: Any) -> None:
     [
         (float, int, "`value` may be float"),
         (int | None, int, "`value` may be None"),
+        (str, str | Path, "`value` may be str"),
         (Decimal, str, "`value` may be Decimal"),
         (Path, IPv4Address, "`value` may be Path"),
         (list[int], set[int], "`value` may be list"),
@@ -273,7 +274,7 @@ def test_only_a_value_with_several_types_may_be_read_as_any() -> None:
 
     with pytest.raises(ConfigurationError, match="parameter with the stored type"):
         deploy(release(typed), release(typed, untyped_step))
-    with pytest.raises(ConfigurationError, match="parameter with `Any`"):
+    with pytest.raises(ConfigurationError, match="parameter with the stored type"):
         deploy(release(Bare([])), release(typed), release(typed, converting(list[str], typed)))
     assert 2 == deploy(release(Bare([])), release(typed), release(typed, untyped_step)).version
 
@@ -313,6 +314,19 @@ def test_a_worker_with_another_type_waits_for_the_old_one_even_without_actors() 
     clock.advance(60)
 
     assert clock.stub.add_worker("new", {"Box": release(int)})
+
+
+def test_earlier_code_and_lower_versions_may_run_beside_a_worker_without_actors() -> None:
+    store = ManualClock(ActorStore()).stub
+    for each in release(int), release(float), release(int), release(str, converting(float, str)):
+        store.add_worker("w", {"Box": each})
+
+    assert store.add_worker("w", {"Box": release(int, other=lambda _: None)})
+
+
+def test_the_advice_for_a_value_without_an_annotation_assumes_no_type() -> None:
+    with pytest.raises(ConfigurationError, match=re.escape("(value: Any) -> Decimal")):
+        deploy(release(Bare(0)), release(Decimal))
 
 
 def test_the_name_of_a_result_has_a_bounded_size() -> None:

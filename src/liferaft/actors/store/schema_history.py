@@ -28,8 +28,8 @@ TYPES_BYTES_MAX: Final = 256 * 1024
 
 _GUIDE: Final = "docs/guides/actors/workers-and-class-changes.md"
 _OLD_CLASS: Final = (
-    "If a record or an enum has changed, keep a copy of its old class under another name, for each"
-    f" parameter and result that means the old one ({_GUIDE})"
+    "If a record or an enum has changed, the migrations need a copy of its old class. See"
+    f" Migrations in {_GUIDE}"
 )
 
 _Types: TypeAlias = dict[str, tuple[StoredType, ...]]
@@ -99,11 +99,11 @@ class SchemaHistory(Struct, gc=False):
     ) -> None:
         """Check a class without actors, whose other workers could create one at any moment."""
         is_new = new.code.fingerprint not in self.fingerprints and new.code.version >= self.version
-        if is_new and _problem_after(self.version, self._decoded_types(), new, comparison):
+        if is_new and (problem := self._problem_of_types(new, comparison)):
             raise ConfigurationError(
-                f"{class_name} has a worker that stores other types, so this one was not started."
-                " The class has no actors yet: stop that worker first. A killed worker still counts"
-                " for a few seconds"
+                f"{class_name} has a worker with other types, so this one was not started. It has"
+                " no actors yet: stop that worker first, or wait a moment if it was killed."
+                f" With actors, this code would be refused, because {problem}"
             )
 
     def _problem_of(self, new: WorkerClass, comparison: TypeComparison) -> str | None:
@@ -128,7 +128,10 @@ class SchemaHistory(Struct, gc=False):
             return _advice_for(missing, added, new)
         functions = _functions_of(new)
         if deleted := [each for each in self.functions if each not in functions]:
-            return f"an idle one may still need `liferaft_migrations{deleted[0]}`. Restore it"
+            return (
+                f"an idle one may still need `liferaft_migrations{deleted[0]}`. Restore it. If that"
+                " function was a mistake, keep its key, and let it return that value unchanged"
+            )
         known = set(self.functions)
         for function, version in list(functions.items())[-ATTRIBUTES_MAX:]:
             if version <= self.version and function not in known:
@@ -169,8 +172,7 @@ def _problem_after(
             if (is_mixed or version == 0) and not wanted.graph.get(0):
                 continue
             if found := mismatch(name, migration, wanted):
-                needed = "`Any`" if is_mixed else "the stored type"
-                return f"{found[1]}. Annotate that parameter with {needed}. {_OLD_CLASS}"
+                return f"{found[1]}. Annotate that parameter with the stored type. {_OLD_CLASS}"
         _migrate(types, step)
         writers.update(dict.fromkeys(step.writes, f"{migration} stores"))
     for name, wanted in new.types.items():
