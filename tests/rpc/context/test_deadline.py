@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from liferaft.rpc.context.deadline import clear, deadline, set_time_left, time_left
+from liferaft.rpc.context.deadline import clear, deadline, lift, set_deadline, time_left
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -45,12 +45,27 @@ async def test_tasks_inherit_the_deadline() -> None:
 
 
 async def test_a_timeout_of_none_keeps_the_outer_deadline() -> None:
-    with deadline(5.0):
-        set_time_left(None)
+    with deadline(5.0), deadline(None):  # type: ignore[arg-type]  # as from an untyped caller
         kept = time_left()
         clear()
 
         assert [5.0, None] == [kept, time_left()]
+
+
+async def test_a_deadline_that_has_passed_is_not_lifted() -> None:
+    loop = asyncio.get_running_loop()
+    set_deadline(loop.time, loop.time() + 1.0)
+    await asyncio.sleep(3.0)
+    lift()
+
+    assert pytest.approx(-2.0) == time_left()
+
+
+async def test_a_block_cannot_extend_the_deadline_of_its_call() -> None:
+    loop = asyncio.get_running_loop()
+    set_deadline(loop.time, loop.time() + 1.0)
+    with deadline(5.0):
+        assert pytest.approx(1.0) == time_left()
 
 
 def test_outside_an_event_loop_a_deadline_uses_the_system_clock() -> None:

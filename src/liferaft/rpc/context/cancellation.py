@@ -8,6 +8,8 @@ import weakref
 from contextvars import ContextVar
 from typing import Protocol
 
+import msgspec
+
 from liferaft.rpc.context import deadline as ambient
 
 
@@ -17,20 +19,39 @@ class Interruptible(Protocol):
     interruption: BaseException | None
 
 
-_current: ContextVar[weakref.ref[Interruptible] | None] = ContextVar("liferaft_call", default=None)
-"""The call that runs in this context. The reference is weak, because timers and tasks can keep the
-context alive after the call has ended."""
+class _Running(msgspec.Struct):
+    """The call of a context, until `end` removes it from all copies of that context.
+
+    The reference is weak, because timers and tasks can keep the context of a cancelled call alive.
+    """
+
+    call: weakref.ref[Interruptible] | None
+
+
+_current: ContextVar[_Running | None] = ContextVar("liferaft_call", default=None)
 
 
 def executing(call: Interruptible | None) -> None:
     """Set the call that is executed in this context."""
-    _current.set(None if call is None else weakref.ref(call))
+    _current.set(None if call is None else _Running(weakref.ref(call)))
 
 
 def current_call() -> Interruptible | None:
     """Return the call that is executed in this context."""
-    current = _current.get()
-    return None if current is None else current()
+    running = _current.get()
+    call = None if running is None else running.call
+    return None if call is None else call()
+
+
+def end(call: Interruptible) -> None:
+    """Note that the method of `call` has ended. Unless it was interrupted, its work may continue.
+
+    Tasks and threads with a copy of this context then lose the call's deadline. They also do not
+    see a later interruption, which may be meant for the next call that uses the same object.
+    """
+    if call.interruption is None and (running := _current.get()) is not None:
+        running.call = None
+        ambient.lift()
 
 
 def cancelled() -> bool:

@@ -3,6 +3,9 @@
 The deadline is stored with the clock that measured it: the event loop's if there is one (the
 simulator replaces it), otherwise the system's monotonic clock. When a deadline passes to a process
 or thread with a different clock, only the remaining time is passed.
+
+The deadline of a served call is kept apart from those of `deadline` blocks. A task that the method
+starts gets a copy of its context, and must lose the call's deadline when the method has ended.
 """
 
 import asyncio
@@ -22,7 +25,15 @@ class _Deadline(msgspec.Struct, frozen=True):
     at: float
 
 
+class _CallDeadline(msgspec.Struct):
+    """The deadline of a served call. All copies of its context see when `lift` removes `at`."""
+
+    clock: Callable[[], float]
+    at: float | None
+
+
 _current: ContextVar[_Deadline | None] = ContextVar("liferaft_deadline", default=None)
+_of_call: ContextVar[_CallDeadline | None] = ContextVar("liferaft_call_deadline", default=None)
 
 
 def deadline(seconds: float) -> "_Block":
@@ -52,7 +63,7 @@ class _Block(contextlib.ContextDecorator):
         self._seconds = seconds
 
     def __enter__(self) -> None:
-        self._token = set_time_left(checked_seconds("the deadline", self._seconds))
+        self._token = _set_time_left(checked_seconds("the deadline", self._seconds))
 
     def __exit__(self, *_: object) -> None:
         _current.reset(self._token)
@@ -89,27 +100,50 @@ def checked_seconds(subject: str, seconds: float | None) -> float | None:
 
 def time_left() -> float | None:
     """Return the seconds until the ambient deadline: negative if it passed, None without one."""
-    current = _current.get()
-    return None if current is None else current.at - current.clock()
+    block = _current.get()
+    left = None if block is None else block.at - block.clock()
+    call = _of_call.get()
+    if call is None or (at := call.at) is None:
+        return left
+    return at - call.clock() if left is None else min(left, at - call.clock())
 
 
-def set_time_left(seconds: float | None) -> Token[_Deadline | None]:
-    """Set the ambient deadline of this context, unless it already has an earlier one."""
-    outer = _current.get()
-    if outer is not None and (seconds is None or outer.at - outer.clock() <= seconds):
-        return _current.set(outer)
+def current_clock() -> Callable[[], float]:
+    """Return the clock for a deadline that is set on this thread."""
     try:
-        clock = asyncio.get_running_loop().time
+        return asyncio.get_running_loop().time
     except RuntimeError:
-        clock = time.monotonic  # without an event loop there is no other clock
-    return _current.set(None if seconds is None else _Deadline(clock, clock() + seconds))
+        return time.monotonic  # without an event loop there is no other clock
+
+
+def _set_time_left(seconds: float | None) -> Token[_Deadline | None]:
+    """Set the deadline of a block, unless an enclosing block has an earlier one."""
+    outer = _current.get()
+    if seconds is None or (outer is not None and outer.at - outer.clock() <= seconds):
+        return _current.set(outer)
+    clock = current_clock()
+    return _current.set(_Deadline(clock, clock() + seconds))
 
 
 def set_deadline(clock: Callable[[], float], at: float | None) -> None:
-    """Set the ambient deadline of this context to the time `at` of `clock`."""
-    _current.set(None if at is None else _Deadline(clock, at))
+    """Give the call that this context serves the deadline `at` of `clock`."""
+    known = _of_call.get()
+    # A blocking method that returns an awaitable continues as a task, with the same deadline.
+    if known is None or known.at != at:
+        _of_call.set(_CallDeadline(clock, at))
+
+
+def lift() -> None:
+    """Remove the deadline of this context's call from all work that its method has started.
+
+    Call this when the method has ended. A deadline that has passed stays.
+    """
+    call = _of_call.get()
+    if call is not None and call.at is not None and call.at > call.clock():
+        call.at = None
 
 
 def clear() -> None:
     """Remove the ambient deadline of this context."""
     _current.set(None)
+    _of_call.set(None)
