@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from liferaft.recipes.helpers.store import AsyncStore as AsyncStore
     from liferaft.recipes.helpers.store import Change as Change
     from liferaft.recipes.helpers.store import Store as Store
-    from liferaft.recipes.helpers.values import Duplicate as Duplicate
     from liferaft.recipes.kv import Compare as Compare
     from liferaft.recipes.kv import Delete as Delete
     from liferaft.recipes.kv import Entry as Entry
@@ -85,7 +84,6 @@ else:
         "liferaft.recipes.helpers.rate_limit": "AsyncRateLimit RateLimit",
         "liferaft.recipes.helpers.session": "AsyncSession Session",
         "liferaft.recipes.helpers.store": "AsyncStore Change Store",
-        "liferaft.recipes.helpers.values": "Duplicate",
         "liferaft.recipes.kv": """
             Compare Delete Entry KeyValue Operation Outcome Page Put Range Transaction end_of
         """,

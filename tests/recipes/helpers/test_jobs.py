@@ -271,13 +271,13 @@ async def test_after_a_crash_each_job_runs_alone(cluster: SimulatedCluster) -> N
 
 
 @job_queue
-async def test_the_result_of_put_is_an_id_and_false_if_nothing_was_added(
+async def test_the_result_of_put_is_the_earlier_id_if_nothing_was_added(
     cluster: SimulatedCluster,
 ) -> None:
     async with AsyncJobs("q", cluster=cluster.client()) as jobs:
         first, second = [await jobs.put("job", unique="u") for _ in range(2)]
 
-        assert (True, False) == (bool(first), bool(second))
+        assert type(second) is int
         assert (first, f"{first}") == (second, f"{second}")
         assert await jobs.job(second)
         assert [0, 0] == [await jobs.retry_dead(second), await jobs.drop_dead(second)]

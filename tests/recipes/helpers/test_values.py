@@ -16,7 +16,6 @@ import pydantic
 import pytest
 
 from liferaft.errors import BadInput
-from liferaft.recipes import Duplicate
 from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK, json_text
 
@@ -125,7 +124,6 @@ def nested(depth: int) -> object:
         (Any, {"a": "\udc80"}, "'utf-8' codec"),
         (Any, [10**100], "put(value): "),
         (Any, [Text("a")], "`Text`"),
-        (Any, [Duplicate(7)], "`Duplicate`"),
         (Any, nested(130), "nested more than 128 deep"),
         (Mail, UrgentMail("ann"), "a subclass that would arrive as `Mail`"),
         (Mail, {"to": "ann"}, "Expected `Mail`, got `dict`"),

@@ -34,7 +34,7 @@ from liferaft.recipes.helpers.blocking import (
 )
 from liferaft.recipes.helpers.grant import VALID_PART, Grant, Renewal, guarded_by
 from liferaft.recipes.helpers.outcome import as_failure, is_interruption
-from liferaft.recipes.helpers.values import Duplicate, Values, ValueT
+from liferaft.recipes.helpers.values import Values, ValueT
 from liferaft.recipes.helpers.worker import AsyncWorker, BlockingWorker, Pool
 from liferaft.recipes.queue import (
     TRACEBACK_CHARACTERS_MAX,
@@ -216,8 +216,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             backoff: seconds between the first failure and the next attempt. It doubles each time.
 
         Returns:
-            The id of the job. If `key` or `unique` has prevented it, the result is a `Duplicate`,
-            which equals the id of the earlier job, but is false.
+            The id of the job, or of the earlier job if `key` or `unique` has prevented this one.
 
         Raises:
             BadInput: if the value would not arrive unchanged, or an argument is out of range.
@@ -225,10 +224,10 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         """
         data = self._values.encode(value)
         stub = await self._connected()
-        job_id, is_added = await acall(
+        job_id, _ = await acall(
             stub.put, self._queue, data, priority, delay, key, attempts, backoff, unique
         )
-        return job_id if is_added else Duplicate(job_id)
+        return job_id
 
     @asynccontextmanager
     async def take(self, *, timeout: float | None = None) -> AsyncIterator[Task[ValueT]]:
@@ -315,7 +314,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         Returns:
             The job, or None if it is completed or deleted.
         """
-        return await acall((await self._connected()).job, self._queue, _plain(job_id))
+        return await acall((await self._connected()).job, self._queue, job_id)
 
     async def delete(self, job_id: int) -> bool:
         """Delete a job in any state. A worker that holds it loses it.
@@ -326,7 +325,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         Returns:
             Whether the queue had the job.
         """
-        return await acall((await self._connected()).delete, self._queue, _plain(job_id))
+        return await acall((await self._connected()).delete, self._queue, job_id)
 
     async def dead_letters(self) -> AsyncIterator[Job]:
         """List the jobs that have failed in each attempt. They are kept for 7 days.
@@ -352,7 +351,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         stub = await self._connected()
         if letter_id is None:
             return await self._change_dead(stub.retry_dead)
-        return int(await acall(stub.retry, self._queue, _plain(letter_id)))
+        return int(await acall(stub.retry, self._queue, letter_id))
 
     async def drop_dead(self, letter_id: int | None = None) -> int:
         """Delete one dead letter, or all.
@@ -369,7 +368,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         stub = await self._connected()
         if letter_id is None:
             return await self._change_dead(stub.drop_dead)
-        return int(await acall(stub.drop, self._queue, _plain(letter_id)))
+        return int(await acall(stub.drop, self._queue, letter_id))
 
     async def _change_dead(self, command: Callable[[str, int], tuple[int, int]]) -> int:
         total = 0
@@ -658,8 +657,7 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
             backoff: seconds between the first failure and the next attempt. It doubles each time.
 
         Returns:
-            The id of the job. If `key` or `unique` has prevented it, the result is a `Duplicate`,
-            which equals the id of the earlier job, but is false.
+            The id of the job, or of the earlier job if `key` or `unique` has prevented this one.
 
         Raises:
             BadInput: if the value would not arrive unchanged, or an argument is out of range.
@@ -717,8 +715,3 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
 def _check_value(task: Task) -> None:
     """Decode the value now: a handler could do half of its work first, or catch the error."""
     _ = task.value
-
-
-def _plain(job_id: int) -> int:
-    """Return an id that can be sent: a remote call refuses a subclass of int."""
-    return int(job_id) if isinstance(job_id, Duplicate) else job_id
