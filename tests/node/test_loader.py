@@ -89,7 +89,7 @@ def test_a_module_that_a_server_lacks_is_not_reported_as_missing_here(
     )
     monkeypatch.syspath_prepend(tmp_path)
 
-    with pytest.raises(ConfigurationError, match="raised RemoteError: ModuleNotFoundError: torch"):
+    with pytest.raises(ConfigurationError, match="raised ModuleNotFoundError: torch"):
         load_objects(["calls_a_server:Thing"])
 
 

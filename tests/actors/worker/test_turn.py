@@ -368,7 +368,7 @@ async def test_an_attempt_is_reported_although_its_error_cannot_be_formatted_or_
         await do(fail)
     with (
         mock.patch.object(turn.log, "handle", side_effect=OSError("the log is full")),
-        pytest.raises(liferaft.RemoteError, match="ZeroDivisionError"),
+        pytest.raises(ZeroDivisionError),
     ):
         await do(lambda _: 1 / 0)
 

@@ -38,6 +38,16 @@ MUTANTS = (
         test="test_a_forged_reply_imports_nothing",
     ),
     Mutant(
+        "show_the_default_of_an_attribute_that_stayed_in_the_server",
+        Edit("UndeclaredCodec.extend", "_note_unsent(error, details)", "pass"),
+        test="test_the_modules_outside_of_packages_are_one_application",
+    ),
+    Mutant(
+        "count_the_standard_library_as_the_application",
+        Edit("undeclared:_package_of", "name not in sys.stdlib_module_names", "True"),
+        test="test_a_module_of_the_standard_library_is_no_part_of_a_flat_application",
+    ),
+    Mutant(
         "let_a_server_set_private_attributes",
         Edit("UndeclaredCodec._recreate", "_is_public(name)", "True"),
         test="test_a_forged_reply_sets_only_public_attributes",

@@ -67,7 +67,8 @@ def test_the_traceback_is_printed_but_is_not_part_of_the_text(cls: type[Exceptio
     error = decode_failure(Failure(1, "remote", cls.__name__, "no tea", "shop.py\x1b", NOTHING))
     printed = "".join(traceback.format_exception(error))
 
-    assert f"{cls.__name__}: no tea" == str(error)
+    assert ("TimeoutError: no tea" if cls is TimeoutError else "no tea") == str(error)
+    assert printed.splitlines()[0].endswith(f"{cls.__name__}: no tea")
     assert "shop.py" not in repr(error)
     assert 1 == printed.count("Remote traceback:\nshop.py")
     assert "\x1b" not in printed

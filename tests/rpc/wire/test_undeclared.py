@@ -6,6 +6,7 @@ import copy
 import enum
 import pickle
 import queue
+import socket
 import subprocess
 import sys
 import traceback
@@ -159,6 +160,7 @@ def test_an_own_exception_keeps_its_class_text_and_public_attributes() -> None:
         (KeyError("z"), ("z",)),
         (ValueError(1, (2, 3)), (1, (2, 3))),
         (ValueError(), ()),
+        (Exception("no receipt", 7), ("no receipt", 7)),
         (ValueError(range), ("<class 'range'>",)),
         (KeyError("z" * 20_000), (repr("z" * 20_000),)),
         (UnicodeEncodeError("ascii", "secret", 0, 1, "no"), None),
@@ -170,7 +172,56 @@ def test_a_built_in_class_keeps_its_args_or_else_its_text(sent: Exception, args:
 
     for each in error, copy.copy(error), unpickled:
         assert ((str(sent),) if args is None else args) == each.args
-        assert f"{type(sent).__name__}: {sent}" == str(each)
+        # Only an error that has lost its class names it.
+        assert ("UnicodeEncodeError: " if args is None else "") + str(sent) == str(each)
+
+
+@pytest.mark.parametrize("sent", [FileNotFoundError(2, "no menu"), socket.gaierror(2, "no menu")])
+def test_an_os_error_keeps_its_errno(sent: OSError) -> None:
+    error = transfer(sent)
+
+    assert [2, 2, 2] == [each.errno for each in (error, copy.copy(error), transfer(error))]
+
+
+class Refusal(Exception):
+    status: object = 500
+
+    def __init__(self, status: object) -> None:
+        self.status = status
+
+
+def test_an_attribute_that_stayed_in_the_server_does_not_show_the_default_of_its_class() -> None:
+    error = transfer(Refusal(range))
+
+    for each in error, copy.copy(error), transfer(error):
+        with pytest.raises(AttributeError, match=r"status has stayed .* @liferaft\.raises"):
+            _ = each.status
+
+
+@pytest.mark.parametrize(("name", "is_sent"), [("errors", True), ("library.errors", False)])
+def test_the_modules_outside_of_packages_are_one_application(
+    name: str, is_sent: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, errors = ModuleType("app"), ModuleType(name)
+    cls = type("Gone", (Exception,), {"__module__": name, "status": 500})
+    vars(app)["Gone"] = vars(errors)["Gone"] = cls
+    monkeypatch.setitem(sys.modules, "app", app)
+    monkeypatch.setitem(sys.modules, name, errors)
+    codec, sent = UndeclaredCodec("app"), cls()
+    sent.status = 404
+    error = decode_failure(frame_of(sent, codec), (), codec)
+
+    assert isinstance(error, cls)
+    assert (404 if is_sent else None) == getattr(error, "status", None)
+
+
+def test_a_module_of_the_standard_library_is_no_part_of_a_flat_application(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(sys.modules, "app", ModuleType("app"))
+    sent = subprocess.CalledProcessError(1, "deploy", output="secret")
+
+    assert b"secret" not in bytes(frame_of(sent, UndeclaredCodec("app")).details)
 
 
 def test_a_built_in_class_passes_on_its_args_and_nothing_else() -> None:
@@ -538,7 +589,7 @@ if __name__ == "__main__":
     [
         (ERROR, "shop/main.py", "2"),
         ("from shop.errors import SoldOut", "-m shop.main", "2"),
-        ("from errors import SoldOut", "shop/main.py", "no days"),
+        ("from errors import SoldOut", "shop/main.py", "2"),
     ],
     ids=["script", "package", "modules"],
 )

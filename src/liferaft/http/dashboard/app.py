@@ -30,7 +30,7 @@ from starlette.types import Receive, Scope, Send
 from liferaft.admin.admin import AsyncAdmin
 from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client, with_only_nodes
-from liferaft.errors import LiferaftError, NoSuchObject, PermissionDenied, Refused
+from liferaft.errors import LiferaftError, NoSuchObject, PermissionDenied, Refused, RemoteError
 from liferaft.http.dashboard.history import History, key_of
 from liferaft.http.dashboard.objects import Objects
 from liferaft.http.guard import OriginGuard
@@ -305,7 +305,9 @@ async def _refuse(_: Request, error: Any) -> Response:
         return _encoded({"detail": error.detail}, error.status_code)
     statuses = {PermissionDenied: 403, NoSuchObject: 404, Refused: 409}
     status = next((each for kind, each in statuses.items() if isinstance(error, kind)), 502)
-    return _encoded({"detail": str(error)}, status)
+    # Only the text of `RemoteError` itself always names the class.
+    text = RemoteError.__str__(error) if isinstance(error, RemoteError) else str(error)
+    return _encoded({"detail": text}, status)
 
 
 def _html(page: str) -> Response:
