@@ -142,7 +142,7 @@ async def test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote() -
 
     assert isinstance(failure, DataDirectoryError)
     assert "was set back to an older copy" in str(failure)
-    assert f"liferaft member replace ADDRESSES {lost}" in str(failure)
+    assert f"replace {lost} by a node with a new name" in str(failure)
     assert lines <= 3
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import IO
 
 WAIT_NOTICE = re.compile(
-    r"^.*waiting for .*; check that it runs, and that the address is right\n", re.MULTILINE
+    r"^.*waiting for .*; (check that it runs|it is connected), .*\n", re.MULTILINE
 )
 
 

@@ -120,7 +120,7 @@ class AsyncMonitor:
             await self._connections.pop(address).close()
         names = self._routes()
         unreachable = {
-            name: failures.get(at) or ConnectionStatus("network", f"another node answers at {at}")
+            name: failures.get(at) or self._stranger(at, answers[at])
             for name, at in (names or {at: at for at in errors}).items()
             if name not in reports and at in answers
         }
@@ -142,6 +142,13 @@ class AsyncMonitor:
             if is_known or loop.time() >= until:
                 return found
             await asyncio.sleep(POLL_INTERVAL)
+
+    def _stranger(self, address: str, answer: object) -> ConnectionStatus:
+        """Describe the address of a member at which another node has answered."""
+        if isinstance(answer, NodeStatus) and answer.cluster_id not in ("", self._cluster):
+            cause = f"node {answer.node_id} of cluster {answer.cluster_id} answers at {address}"
+            return ConnectionStatus("cluster", cause)
+        return ConnectionStatus("network", f"another node answers at {address}")
 
     def _routes(self) -> dict[str, str]:
         """Return the address at which this client reaches each member."""

@@ -4,12 +4,18 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 from cyclopts import Parameter
 
 from liferaft.cli.streams import unescaped
+
+if TYPE_CHECKING:
+    from liferaft.cluster.status.report import Problem
+
+_GUIDE: Final = "docs/guides/operations/troubleshooting.md"
+
 
 Json = Annotated[bool, Parameter(help="Print JSON, one value on each line.")]
 
@@ -63,6 +69,24 @@ def details(facts: Mapping[str, object], traceback: str) -> str:
     text = table([(f"{name}:", fact) for name, fact in facts.items() if fact != ""])
     # A traceback can quote any input, so only its line breaks may reach the terminal unescaped.
     return "\n".join([text, "", *map(printable, traceback.rstrip().split("\n"))]).rstrip()
+
+
+def problem_lines(label: str, problems: Iterable["Problem"]) -> Iterator[str]:
+    """Yield the lines of problems or warnings, with their remedies. Equal ones appear once."""
+    groups: dict[tuple[str, str, bool], list[Problem]] = {}
+    for each in problems:
+        groups.setdefault((each.kind, each.text, bool(each.node)), []).append(each)
+    for (_, text, has_node), group in groups.items():
+        nodes = ", ".join(dict.fromkeys(each.node for each in group))
+        yield printable(f"{label}: {nodes}: {text}" if has_node else f"{label}: {text}")
+        parts = {
+            "cause": [each.cause for each in group],
+            "advice": [each.action for each in group],
+            "command": [each.command for each in group],
+            "guide": [each.section and f"{_GUIDE}#{each.section}" for each in group],
+        }
+        for name, texts in parts.items():
+            yield from (f"  {name}: {printable(each)}" for each in dict.fromkeys(texts) if each)
 
 
 def joined(lines: Iterable[str]) -> str:

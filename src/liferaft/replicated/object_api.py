@@ -261,10 +261,9 @@ def _timer_context(function: str) -> CommandContext:
             " timer was changed. Call it in a command"
         )
     raise UsageError(
-        f"liferaft.{function}() was called outside of a command of a replicated object. No timer"
-        " was changed. Call it in a command or a timer, not in __init__, and host the object with"
-        " `liferaft node` or liferaft.Node, or as an actor with `liferaft worker`. In a unit test,"
-        " use liferaft.testing.clock.ManualClock, or for an actor the fixture `local_actors`"
+        f"liferaft.{function}() was called outside of a command of a replicated object or an actor."
+        " No timer was changed. Call it in a command, not in __init__. In a unit test, use"
+        " ManualClock or `local_actors`: see docs/guides/replicated/timers-and-leases.md"
     )
 
 

@@ -381,7 +381,7 @@ async def test_a_missing_page_fails_only_its_reads(cluster: SimulatedCluster) ->
     await add("abc")
     with mock.patch.object(store_pages, "load_blob", side_effect=BlobMissing("lost")):
         await add("d")
-        with pytest.raises(InvalidState, match=r"items 0 to 1 .* drop_before\(2\)"):
+        with pytest.raises(InvalidState, match=r"items 0 to 1 .* Large values are missing"):
             await read()
 
     assert "abcd" == await read()

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.cli.commands.up import _Copies
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until
@@ -181,7 +182,7 @@ def test_up_names_the_way_out_after_a_command_that_never_ends(tmp_path: Path) ->
 
     file.write_text(source.replace("+= step", "+= step or 1"))
     refusal = up.run("up", "plan:Plan").stderr
-    assert "never ends one of these calls, start once with --accept-changed-code" in refusal
+    assert "is stuck or cannot store its state, see --accept-changed-code" in refusal
 
     with up.cluster("plan:Plan", "--accept-changed-code"):
         assert "41\n" == up.run("call", "advance", "1", "0").stdout
@@ -220,6 +221,30 @@ def test_up_accepts_changed_code_only_without_reload(tmp_path: Path) -> None:
     assert "Start once without --reload" in refused.stderr
 
 
+def test_up_shows_a_traceback_of_all_nodes_once_for_each_call(tmp_path: Path) -> None:
+    up = Up(tmp_path)
+    (tmp_path / "shop.py").write_text("class Shop:\n    def sell(self) -> None: 1 / 0\n")
+    command = (*LIFERAFT, "up", "shop:Shop")
+    with running(*command, stderr=subprocess.STDOUT, env=up.env, cwd=tmp_path) as process:
+        lines = iter(output_of(process))
+        assert next(lines).startswith("The cluster is ready at")
+        assert 1 == up.run("call", "sell").returncode
+        assert 0 == up.run("status").returncode
+        process.terminate()
+
+        assert 1 == "".join(lines).count("ZeroDivisionError: division by zero")
+
+
+def test_a_record_is_a_copy_only_if_another_node_has_just_logged_it() -> None:
+    copies = _Copies()
+    records = [("n1", 0.0), ("n2", 0.1), ("n1", 0.2), ("n2", 0.3), ("n3", 0.4), ("n3", 60.0)]
+
+    found = [copies.is_copy(node, "Shop.sell raised KeyError", at) for node, at in records]
+
+    assert [False, True, False, True, True, False] == found
+    assert not copies.is_copy("n1", "Shop.sell raised ValueError", 60.0)
+
+
 def test_up_is_not_ready_while_the_migration_fails(tmp_path: Path) -> None:
     up, file = Up(tmp_path), tmp_path / "shop.py"
     old = "class Shop:\n    def add(self) -> None: ...\n"
@@ -256,7 +281,7 @@ def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) 
         assert 0 == process.wait(DEADLINE)
 
     file.write_text(file.read_text().replace("rows[0]", "rows[0].copy()"))
-    assert "once with --accept-changed-code" in up.run("up", "shop:Shop").stderr
+    assert "store its state, see --accept-changed-code" in up.run("up", "shop:Shop").stderr
     with up.cluster("shop:Shop", "--accept-changed-code"):
         assert "3\n" == up.run("call", "add").stdout
         assert 0 == up.run("snapshot", "save", up.address, "backup").returncode

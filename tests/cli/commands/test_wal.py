@@ -361,7 +361,7 @@ def test_repair_without_yes_prints_what_would_be_lost(data: Path, run: Run) -> N
     assert "may have voted in terms that it does not remember" in out
     assert "(the last one found: term 3, vote for n3)" in out
     assert f"would be kept in {data}/damaged-1. Nothing was changed.\n" in out
-    assert f"move {data} away, and let the node rejoin from its peers as a new member" in out
+    assert f"move {data} away, and let the node rejoin from its peers under a new name" in out
     assert "Give --yes only if" in out
     assert without_lock(before) == without_lock(contents(data))
 
@@ -377,7 +377,7 @@ def test_repair_with_yes_cuts_the_log_and_keeps_the_original_files(data: Path, r
     assert f"The original files are in {data}/damaged-1.\n" in out
     assert "Entries 3 to 6, and perhaps more, are lost and may have been acknowledged" in out
     assert "can vote twice in a term" in out
-    assert "rejoin from its peers as a new member" in out
+    assert "rejoin from its peers under a new name" in out
     assert (0, f"The log in {data} is intact: entries 1 to 2, term 1, vote for n2.\n", "") == run(
         "verify", data
     )

@@ -151,7 +151,7 @@ async def test_a_node_with_a_replaced_disk_stops_with_advice_when_its_peers_retu
 
     assert alone is None
     assert isinstance(failure, DataDirectoryError)
-    assert "liferaft member replace ADDRESSES n2" in str(failure)
+    assert "replace n2 by a node with a new name" in str(failure)
 
 
 async def test_a_disk_that_is_replaced_before_the_bootstrap_does_not_hinder_it() -> None:

@@ -71,7 +71,7 @@ async def test_an_initial_member_that_meets_a_cluster_with_the_same_names() -> N
     await new.stop()
 
     assert "memory:n3 belongs to another cluster: correct --peers" in str(failure)
-    assert "liferaft recover" in str(failure)
+    assert "Lost data directories" in str(failure)
 
 
 @pytest.mark.parametrize("is_bootstrapped", [False, True])

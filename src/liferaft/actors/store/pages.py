@@ -117,10 +117,8 @@ class Pages(StatePart):
                     break  # The method may never need this page.
                 raise InvalidState(
                     f"the items {row.first} to {row.last} of a history are damaged or missing on"
-                    " each node that can be reached. Start the nodes that are down, or follow the"
-                    " advice of `liferaft status` to take the items from a backup. Otherwise let"
-                    f" the actor call drop_before({row.last + 1}), which also deletes all earlier"
-                    " items"
+                    " each node that can be reached. Start the nodes that are down, or see Large"
+                    " values are missing in docs/guides/operations/troubleshooting.md"
                 ) from error
         if is_cold:
             raise NotYet

@@ -233,8 +233,7 @@ def _advice_for(missing: list[str], added: list[str], new: WorkerClass) -> str:
         f"{problem}. If you have renamed an attribute, write"
         f" `liferaft_stored_as = {_literal(renamed)}` in the class. If you have removed one, write"
         f" {removal}: with that line, the new `{', '.join(added)}` starts empty, with its value"
-        " from __init__. If the type or the unit changes too, also write a migration in the same"
-        f" release ({_GUIDE})"
+        f" from __init__. For another type or unit, see {_GUIDE}"
     )
 
 

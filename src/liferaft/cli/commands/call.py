@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeAlias
 
 from cyclopts import Parameter
 
@@ -30,6 +30,9 @@ from liferaft.rpc.schema.description import StreamType
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.serialization.values import JsonCodec
 
+Typed: TypeAlias = Annotated[Sequence[str], Parameter(parse=False)]
+"""The words of the command line, including liferaft's own options. `cli.main` passes them."""
+
 
 def call(
     method: str,
@@ -37,6 +40,7 @@ def call(
     *arguments: Annotated[str, Parameter(allow_leading_hyphen=True)],
     connection: ConnectionOptions = UNSET,
     reads: Reads = "linearizable",
+    typed: Typed = (),
 ) -> int:
     """Call a method and print its result as JSON.
 
@@ -45,6 +49,8 @@ def call(
 
     For an actor, add its key: `liferaft call Cart.add --key ann milk 2`. If the server itself has
     such a method with a parameter `key`, then --key is that argument.
+
+    If a parameter has the name of an option below, write it after `--`, as in `-- --timeout 60`.
 
     Parameters
     ----------
@@ -57,15 +63,17 @@ def call(
     reads
         How to read a replicated object.
     """
-    asyncio.run(_call(RemoteServer(connection, reads), method, arguments))
+    asyncio.run(_call(RemoteServer(connection, reads), method, arguments, typed))
     return ExitStatus.OK
 
 
-async def _call(server: RemoteServer, path: str, arguments: Sequence[str]) -> None:
+async def _call(
+    server: RemoteServer, path: str, arguments: Sequence[str], typed: Sequence[str]
+) -> None:
     async with server:
         remote, name, arguments = await _find(server, path, arguments)
         method = remote.method(name)
-        positional, named = read_arguments(method, arguments)
+        positional, named = read_arguments(method, arguments, typed)
         try:
             # A stream may run for as long as the user wants, so it gets no deadline.
             if method.has_streams:
@@ -124,9 +132,11 @@ async def _print(results: AsyncIterator[Any]) -> None:
 
 
 def read_arguments(
-    method: MethodSignature, arguments: Sequence[str]
+    method: MethodSignature, arguments: Sequence[str], typed: Sequence[str]
 ) -> tuple[list[Any], dict[str, Any]]:
     """Return the positional and the named arguments of a command line.
+
+    `typed` is the whole command line, from which the parser has taken its options.
 
     Raises `InvalidArgument` with the name of the parameter, and `ConfigurationError` for an option
     without a value.
@@ -151,7 +161,23 @@ def read_arguments(
         if name in named:
             raise InvalidArgument(f"{method.name}: {name} is given twice")
         named[name] = _read(value, hint, f"{method.name}({name})")
+    unset = [
+        each for each in list(method.signature.parameters)[len(positional) :] if each not in named
+    ]
+    _refuse_taken_options(method.name, unset, typed)
     return positional, named
+
+
+def _refuse_taken_options(method: str, unset: Sequence[str], typed: Sequence[str]) -> None:
+    """Refuse an option of liferaft that may be meant for one of the `unset` parameters."""
+    options = {word.partition("=")[0].replace("_", "-") for word in typed}
+    for name in unset:
+        option = f"--{name.replace('_', '-')}"
+        if option in options and option != "--key":  # --key always selects the actor.
+            raise InvalidArgument(
+                f"{option} is an option of liferaft, and also a parameter of {method}. Nothing was"
+                f" called. Give the parameter a value at the end, as in `-- {option} VALUE`"
+            )
 
 
 def _read(text: str, hint: Any, where: str) -> Any:

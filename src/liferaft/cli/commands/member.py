@@ -10,7 +10,7 @@ from cyclopts import App
 from liferaft.admin.admin import Admin
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, printable, report, table
+from liferaft.cli.output import Json, problem_lines, report, table
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import Member, Membership
 
@@ -27,7 +27,9 @@ def show(*, connection: ConnectionOptions = UNSET, json: bool = False) -> int:
         Print one line of JSON.
     """
     membership = Admin(connection.client()).members()
-    report(json, membership, member_table(membership))
+    problems = [each.problem for each in membership.members if each.problem is not None]
+    lines = [member_table(membership), *problem_lines("problem", problems)]
+    report(json, membership, "\n".join(lines))
     return ExitStatus.OK
 
 
@@ -181,9 +183,6 @@ def _state_text(member: Member, membership: Membership) -> str:
             return f"unreachable for {member.silence:.0f} s, last reached {last}"
         # A leader knows nothing about the time before its election.
         return f"unreachable for at least {member.silence:.0f} s, last reached before {last}"
-    # The state alone already says what a problem `BEHIND` says.
-    if member.problem is not None and not ProblemKind.BEHIND.among([member.problem]):
-        return f"{member.state}: {printable(member.problem.text)}"
     if member.state == "behind":
         return f"behind by {membership.commit_index - member.match_index} entries"
     return member.state

@@ -312,9 +312,8 @@ class ClusterDiscovery:
                 f"{directory.path} was restored from a backup, but {report.node_id} at {address}"
                 f" belongs to cluster {founding.cluster}, which was bootstrapped without this"
                 f" directory. To keep the data of that cluster, move {directory.path} away, and add"
-                " this node under a new name. To use the backup instead, stop that node, and"
-                " restore the same backup there. That loses all writes that the backup does not"
-                " contain"
+                " this node under a new name. To use the backup instead, see Restore in"
+                " docs/guides/operations/backups.md"
             )
         elif own in report.retired:
             self._on_failure(
@@ -425,13 +424,8 @@ def wrong_directory_error(path: str, node_id: NodeId, cluster: str) -> OutdatedD
 def replacement_advice(node_id: NodeId) -> str:
     """Return the instructions for replacing a node that lost its data, as the end of a sentence."""
     return (
-        "if other members of the cluster have the data, replace the node. With the folders of"
-        f" `liferaft init`, run `liferaft init NEW_NAME=HOST --replaces {node_id}`, and start the"
-        " node from the new folder. Otherwise start it under a new name with `--join`, a new data"
-        f" directory and no certificate or token named {node_id}, and run"
-        f" `liferaft member replace ADDRESSES {node_id} NEW_NAME NEW_ADDRESS`. If a majority has"
-        " lost its data, use `liferaft recover` on a remaining member instead. That loses the"
-        " writes that this member has not received"
+        f"if a majority still has the data, replace {node_id} by a node with a new name. See Lost"
+        " data directories in docs/guides/operations/membership.md"
     )
 
 

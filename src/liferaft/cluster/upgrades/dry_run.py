@@ -105,10 +105,8 @@ class MigrationDryRun:
         if self.failure is not None:
             raise ConfigurationError(
                 f"{self.failure}. The node did not start, and its data is unchanged. Start it with"
-                " a corrected class or with the old one, and give the same class to each node that"
-                " already runs the faulty one. Restart no other node until then. If the new version"
-                " is already active, or the migration is only slow, see Failed migrations in"
-                " docs/guides/operations/rolling-upgrades.md"
+                " a corrected class or with the old one, and restart no other node until then. See"
+                " Failed migrations in docs/guides/operations/rolling-upgrades.md"
             )
 
     def begin(self) -> None:

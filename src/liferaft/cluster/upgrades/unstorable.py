@@ -66,12 +66,8 @@ async def check_code_has_snapshot(
     except OSError as error:
         raise DiskFailed(f"{path} could not be read or deleted: {error}") from error
     raise ConfigurationError(
-        "the code or its environment has changed, but it cannot take over the state, because"
-        f" the old code could not store it: {record.reason}. The node did not start, and its"
-        " data is unchanged. Restart no other node. To lose nothing, start this one with the"
-        " old code, and call a command that replaces the value. If there is no such command,"
-        " correct the class so that all earlier commands keep their results, for example by"
-        " widening an annotation. Then stop all nodes, and start all of them once with"
-        " --accept-changed-code, which executes the recent commands again. See"
+        "the code or its environment has changed, but the old code could not store the state:"
+        f" {record.reason}. The node did not start, and its data is unchanged. Start it with the"
+        " old code, and restart no other node. Then see A state that cannot be stored in"
         " docs/guides/operations/stuck-commands.md"
     )

@@ -253,12 +253,10 @@ class AsyncSession(AsyncHelper[Coordination]):
             if is_own and not (held.is_lost or held.has_warned):
                 held.has_warned = True
                 log.warning(
-                    "this thread or task waits for the lock %r, which it has taken itself. If the"
-                    " thread took it for another request, as in a `def` dependency of FastAPI,"
-                    " use `async def` and AsyncSession there. Do not make such a lock reentrant:"
-                    " requests would hold it together, and lose updates. Only if one `with` block"
-                    " is nested in the other, use `session.lock(name, reentrant=True)` in both"
-                    " places",
+                    "this thread or task waits for the lock %r, which it has taken itself. If it"
+                    " took the lock for another request, use `async def` and AsyncSession: with"
+                    " `reentrant=True`, requests would lose updates. For nested blocks, see"
+                    " docs/guides/recipes/locks-elections-and-registries.md",
                     name,
                 )
 

@@ -260,6 +260,11 @@ class Router(Connection):
 
     @property
     @override
+    def has_reached_server(self) -> bool:
+        return any(each.has_reached_server for each in self.connections)
+
+    @property
+    @override
     def is_in_use(self) -> bool:
         is_busy = any(each.is_in_use for each in self.connections)
         return is_busy or bool(self._tasks) or bool(self._draining)

@@ -67,6 +67,11 @@ class Connection(ABC):
         """Whether a new call would be sent at once, as far as this connection knows."""
         return True
 
+    @property
+    def has_reached_server(self) -> bool:
+        """Whether a server is connected, or has just answered that its cluster has no leader."""
+        return self.is_bound
+
     def open(self) -> None:  # noqa: B027 - a reference uses a connection that is open
         """Begin to connect; called once."""
 

@@ -141,6 +141,11 @@ class InterceptedConnection(Connection):
 
     @property
     @override
+    def has_reached_server(self) -> bool:
+        return self.inner.has_reached_server
+
+    @property
+    @override
     def is_in_use(self) -> bool:
         return bool(self._tasks) or self.inner.is_in_use
 

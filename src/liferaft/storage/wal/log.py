@@ -510,8 +510,8 @@ def _no_space(directory: str, needed_bytes: int, free_bytes: int) -> DiskFull:
     return DiskFull(
         f"no space is left for the log in {directory}: the next write needs"
         f" {size_text(needed_bytes)}, and {size_text(free_bytes)} are free. Nothing is lost, and"
-        " writes continue by themselves as soon as there is enough space. Free space on the volume;"
-        " if it is too small for the log, restart the node with a smaller --segment-bytes"
+        " writes continue by themselves. Free space on the volume; see"
+        " docs/guides/operations/disk-space.md"
     )
 
 
