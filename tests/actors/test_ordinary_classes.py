@@ -4,7 +4,7 @@ import dataclasses
 import itertools
 import typing
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Self
 
 import pydantic
 import pytest
@@ -39,6 +39,22 @@ def test_a_loop_over_an_actor_gives_its_items() -> None:
 
         assert [Jar("plum")] == list(shelf)
         assert Jar("plum") in shelf
+
+
+class Node:
+    def size(self) -> int:
+        return 1
+
+
+@pytest.mark.parametrize("result", [Self, Node, Iterator[Node], Iterator[object]])
+def test_no_annotation_of_iter_makes_a_class_unusable(result: object) -> None:
+    class Pair:
+        def __iter__(self) -> Any:
+            return iter([1, 2])
+
+    Pair.__iter__.__annotations__["return"] = result
+    with LocalActors(Pair):
+        assert [1, 2] == list(liferaft.Actors(Pair)["a"])
 
 
 def test_an_endless_iterator_exceeds_the_limit_of_a_reply() -> None:

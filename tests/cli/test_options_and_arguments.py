@@ -5,12 +5,16 @@ from collections.abc import Iterator
 import pytest
 
 import liferaft
+from liferaft.cli.commands.call import read_arguments
 from liferaft.cli.main import run
+from liferaft.rpc.schema.interface import Interface
 
 
 class App:
     def deploy(self, version: int = 0, timeout: int = 0, address: int = 0) -> list[int]:
         return [version, timeout, address]
+
+    def tag(self, *words: str, timeout: int = 0) -> None: ...
 
     def sell(self) -> None:
         raise FileNotFoundError(2, "sold out")
@@ -39,21 +43,35 @@ def test_an_argument_reaches_its_parameter(
     assert f"{result}\n" == capsys.readouterr().out
 
 
-@pytest.mark.parametrize("words", ["--timeout 60", "--timeout=60", "1 --timeout 60"])
+@pytest.mark.parametrize(
+    "words",
+    ["deploy --timeout 60", "deploy --timeout=60", "deploy 1 --timeout 60", "tag a b --timeout 60"],
+)
 def test_an_option_with_the_name_of_an_unset_parameter_is_refused(
     call: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert 2 == run([*call, "deploy", *words.split()])
+    assert 2 == run([*call, *words.split()])
     assert "`-- --timeout VALUE`" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("words", ["status", "kv put key", "actors send App a"])
+@pytest.mark.parametrize(
+    "words", ["status", "kv put key", "actors send App a", "--timeout 3 call deploy"]
+)
 def test_only_the_bare_command_has_a_version(
     words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert 0 != run([*words.split(), "--version", "--address=127.0.0.1:1", "--timeout=0.1"])
     assert 0 == run(["--version"])
     assert capsys.readouterr().out.startswith("liferaft ")
+
+
+def test_the_key_selects_the_actor_even_if_the_method_has_such_a_parameter() -> None:
+    class Safe:
+        def open(self, key: int = 0) -> None: ...
+
+    method = Interface.of(Safe).methods["open"]
+
+    assert ([], {}) == read_arguments(method, [], ["call", "Safe.open", "--key", "a"])
 
 
 def test_the_help_is_shown_also_beside_an_address(capsys: pytest.CaptureFixture[str]) -> None:

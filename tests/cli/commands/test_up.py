@@ -222,17 +222,25 @@ def test_up_accepts_changed_code_only_without_reload(tmp_path: Path) -> None:
 
 
 def test_up_shows_a_traceback_of_all_nodes_once_for_each_call(tmp_path: Path) -> None:
-    up = Up(tmp_path)
-    (tmp_path / "shop.py").write_text("class Shop:\n    def sell(self) -> None: 1 / 0\n")
+    up = Up(tmp_path, nodes=3)
+    (tmp_path / "shop.py").write_text(
+        "import sys\n"
+        "class Shop:\n"
+        "    def sell(self) -> None: 1 / 0\n"
+        "    def say(self) -> None: print('hello', file=sys.stderr)\n"
+    )
     command = (*LIFERAFT, "up", "shop:Shop")
     with running(*command, stderr=subprocess.STDOUT, env=up.env, cwd=tmp_path) as process:
         lines = iter(output_of(process))
         assert next(lines).startswith("The cluster is ready at")
         assert 1 == up.run("call", "sell").returncode
-        assert 0 == up.run("status").returncode
+        assert 0 == up.run("call", "say").returncode
+        shown: list[str] = []
+        while sum(line.endswith("hello\n") for line in shown) < 3:  # Other lines are not hidden.
+            shown.append(next(lines))
         process.terminate()
 
-        assert 1 == "".join(lines).count("ZeroDivisionError: division by zero")
+    assert 1 == "".join(shown).count("ZeroDivisionError: division by zero")
 
 
 def test_a_record_is_a_copy_only_if_another_node_has_just_logged_it() -> None:

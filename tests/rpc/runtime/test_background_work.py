@@ -50,6 +50,10 @@ class Starter:
         start_work()
         raise KeyError
 
+    async def cancelling(self) -> None:
+        start_work()
+        raise asyncio.CancelledError
+
     async def limited(self) -> None:
         with liferaft.deadline(1000):
             start_work()
@@ -76,9 +80,9 @@ async def starter() -> AsyncIterator[Any]:
         yield stub
 
 
-@pytest.mark.parametrize("method", ["blocking", "awaited", "deferred", "failing"])
+@pytest.mark.parametrize("method", ["blocking", "awaited", "deferred", "failing", "cancelling"])
 async def test_a_method_that_ends_in_time_lifts_its_deadline(starter: Any, method: str) -> None:
-    with contextlib.suppress(KeyError):
+    with contextlib.suppress(KeyError, liferaft.LiferaftError):
         await getattr(starter, method)()
 
     assert {None} == set(times_left())
@@ -126,6 +130,26 @@ async def test_the_gateway_lifts_the_deadline_of_a_local_method(method: str) -> 
     gateway.close()
 
     assert [None] == times_left()
+
+
+async def test_the_gateway_keeps_the_deadline_of_a_cancelled_method() -> None:
+    class Plain:
+        async def endless(self) -> None:
+            start_work()
+            await asyncio.Event().wait()
+
+    gateway = Gateway()
+    gateway.host(Plain(), Plain, name="Starter")
+    transport = httpx.ASGITransport(gateway)
+    async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
+        request = asyncio.create_task(client.post("/Starter/endless"))
+        while not contexts:  # noqa: ASYNC110 - the test's timeout ends this
+            await asyncio.sleep(0.01)
+        request.cancel()
+        await asyncio.wait([request])
+    gateway.close()
+
+    assert [None] != times_left()
 
 
 @simulated

@@ -198,6 +198,51 @@ def test_an_attribute_that_stayed_in_the_server_does_not_show_the_default_of_its
             _ = each.status
 
 
+def test_a_base_class_does_not_show_a_default_that_the_raised_class_overrides() -> None:
+    error = transfer(type("Unknown", (Refusal,), {"status": 404, "__init__": Exception.__init__})())
+
+    assert isinstance(error, Refusal)
+    assert not hasattr(error, "status")
+
+
+def test_a_class_that_only_the_server_declares_does_not_show_its_default() -> None:
+    failure = decode_frame(encode_raised(1, Refusal(404), [ExceptionCodec(Refusal, {})], CODEC))
+    assert isinstance(failure, Failure)
+    error = decode_failure(failure, (), CODEC)
+
+    assert isinstance(error, Refusal)
+    assert not hasattr(error, "status")
+
+
+@pytest.mark.parametrize("errno", [2**70, "two"])
+def test_an_errno_that_cannot_be_sent_does_not_cost_the_class(errno: object) -> None:
+    assert isinstance(transfer(BadDisk(errno, "full")), BadDisk)
+
+
+class BadDisk(OSError):
+    pass
+
+
+def test_a_client_with_another_interface_reads_the_errno_of_an_imported_class(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    client = ModuleType("client")
+    vars(client)["BadDisk"] = BadDisk
+    monkeypatch.setitem(sys.modules, "client", client)
+    error: Any = decode_failure(frame_of(BadDisk(28, "full")), (), UndeclaredCodec("client"))
+
+    assert (True, 28) == (isinstance(error, BadDisk), error.errno)
+
+
+def test_a_declared_os_error_that_was_received_is_passed_on_with_its_errno() -> None:
+    declared = [ExceptionCodec(FileNotFoundError, {})]
+    failure = decode_frame(encode_raised(1, transfer(FileNotFoundError(2, "no")), declared, CODEC))
+    assert isinstance(failure, Failure)
+    error: Any = decode_failure(failure, declared, CODEC)
+
+    assert ((2, "no"), 2) == (error.args, error.errno)
+
+
 @pytest.mark.parametrize(("name", "is_sent"), [("errors", True), ("library.errors", False)])
 def test_the_modules_outside_of_packages_are_one_application(
     name: str, is_sent: bool, monkeypatch: pytest.MonkeyPatch

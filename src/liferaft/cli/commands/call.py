@@ -162,7 +162,9 @@ def read_arguments(
             raise InvalidArgument(f"{method.name}: {name} is given twice")
         named[name] = _read(value, hint, f"{method.name}({name})")
     unset = [
-        each for each in list(method.signature.parameters)[len(positional) :] if each not in named
+        each.name
+        for place, each in enumerate(method.python_signature.parameters.values())
+        if each.name not in named and (place >= len(positional) or each.kind is each.KEYWORD_ONLY)
     ]
     _refuse_taken_options(method.name, unset, typed)
     return positional, named
