@@ -73,13 +73,13 @@ def details(facts: Mapping[str, object], traceback: str) -> str:
 
 def problem_lines(label: str, problems: Iterable["Problem"]) -> Iterator[str]:
     """Yield the lines of problems or warnings, with their remedies. Equal ones appear once."""
-    groups: dict[tuple[str, str, bool], list[Problem]] = {}
+    groups: dict[tuple[str, str], list[Problem]] = {}
     for each in problems:
-        groups.setdefault((each.kind, each.text, bool(each.node)), []).append(each)
-    for (_, text, has_node), group in groups.items():
-        nodes = ", ".join(dict.fromkeys(each.node for each in group))
-        yield printable(f"{label}: {nodes}: {text}" if has_node else f"{label}: {text}")
+        groups.setdefault((each.kind, each.text), []).append(each)
+    for group in groups.values():
+        yield f"{label}: {printable(str(group[0]))}"
         parts = {
+            "also on": [", ".join(each.node for each in group[1:] if each.node)],
             "cause": [each.cause for each in group],
             "advice": [each.action for each in group],
             "command": [each.command for each in group],

@@ -1,4 +1,4 @@
-"""What a worker says about an ordinary class at its start."""
+"""The warnings and errors of a worker for an ordinary class, at its start."""
 
 import itertools
 import sys

@@ -1,4 +1,4 @@
-"""Loading a state never changes a stored field, whatever a hook such as `__post_init__` does."""
+"""Loading a state never changes a stored field, even if a hook such as `__post_init__` does."""
 
 import dataclasses
 from collections.abc import Iterator
