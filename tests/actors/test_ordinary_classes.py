@@ -41,13 +41,29 @@ def test_a_loop_over_an_actor_gives_its_items() -> None:
         assert Jar("plum") in shelf
 
 
+def test_a_loop_that_stops_early_loses_no_item() -> None:
+    class Queue:
+        def __init__(self) -> None:
+            self.items = [1, 2, 3]
+
+        def __iter__(self) -> Iterator[int]:
+            while self.items:
+                yield self.items.pop(0)
+
+    with LocalActors(Queue):
+        queue = liferaft.Actors(Queue)["a"]
+
+        assert 1 in queue
+        assert [1, 2, 3] == list(queue)
+
+
 class Node:
     def size(self) -> int:
         return 1
 
 
 @pytest.mark.parametrize("result", [Self, Node, Iterator[Node], Iterator[object]])
-def test_no_annotation_of_iter_makes_a_class_unusable(result: object) -> None:
+def test_an_iter_whose_result_cannot_be_sent_leaves_the_class_usable(result: object) -> None:
     class Pair:
         def __iter__(self) -> Any:
             return iter([1, 2])

@@ -184,7 +184,13 @@ def test_an_os_error_keeps_its_errno(sent: OSError) -> None:
 
 
 class Refusal(Exception):
+    GONE = 410
     status: object = 500
+    errno = -1
+
+    @property
+    def is_refused(self) -> bool:
+        return True
 
     def __init__(self, status: object) -> None:
         self.status = status
@@ -198,11 +204,19 @@ def test_an_attribute_that_stayed_in_the_server_does_not_show_the_default_of_its
             _ = each.status
 
 
-def test_a_base_class_does_not_show_a_default_that_the_raised_class_overrides() -> None:
-    error = transfer(type("Unknown", (Refusal,), {"status": 404, "__init__": Exception.__init__})())
+@pytest.mark.parametrize("name", ["Unknown", "Refusal"])
+def test_a_base_class_does_not_show_a_default_that_the_raised_class_overrides(name: str) -> None:
+    body = {"status": 404, "errno": 7, "__init__": Exception.__init__, "__module__": "server"}
+    error = transfer(type(name, (Refusal,), body)())
 
     assert isinstance(error, Refusal)
     assert not hasattr(error, "status")
+    assert not hasattr(error, "errno")
+    assert (410, True) == (error.GONE, error.is_refused)
+
+
+def test_the_raised_class_keeps_the_defaults_that_its_instance_has_not_replaced() -> None:
+    assert -1 == transfer(Refusal(404)).errno
 
 
 def test_a_class_that_only_the_server_declares_does_not_show_its_default() -> None:

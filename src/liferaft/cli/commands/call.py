@@ -28,6 +28,7 @@ from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.schema.description import StreamType
 from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.serialization.values import JsonCodec
 
 Typed: TypeAlias = Annotated[Sequence[str], Parameter(parse=False)]
@@ -164,7 +165,9 @@ def read_arguments(
     unset = [
         each.name
         for place, each in enumerate(method.python_signature.parameters.values())
-        if each.name not in named and (place >= len(positional) or each.kind is each.KEYWORD_ONLY)
+        if each.name not in named
+        and each.kind not in VARIABLE_KINDS
+        and (place >= len(positional) or each.kind is each.KEYWORD_ONLY)
     ]
     _refuse_taken_options(method.name, unset, typed)
     return positional, named
