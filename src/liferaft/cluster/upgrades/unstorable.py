@@ -68,6 +68,6 @@ async def check_code_has_snapshot(
     raise ConfigurationError(
         "the code or its environment has changed, but the old code could not store the state:"
         f" {record.reason}. The node did not start, and its data is unchanged. Start it with the"
-        " old code, and restart no other node. Then see A state that cannot be stored in"
-        " docs/guides/operations/stuck-commands.md"
+        " old code, and restart no other node. If no command can replace the value, see"
+        " --accept-changed-code in docs/guides/operations/stuck-commands.md, which can lose calls"
     )
