@@ -228,7 +228,7 @@ class Queue(Scenario):
         super().__init__(world, stack, outcomes)
         self._ids: dict[str, int] = {}
         self._last_unique: dict[str | None, int] = {}
-        self._added: set[int] = set()
+        self._keys: dict[int, str] = {}
         self._begun: set[int] = set()
         self._done: set[int] = set()
         self._running: list[Task] = []
@@ -252,11 +252,9 @@ class Queue(Scenario):
         # Without a delay, an idle worker frees a unique key before the next `put`.
         delay = self._random.choice((0, 0.5, 1) if unique else (0, 0, 0.5))
         priority = self._random.randrange(3)
-        begun, previous, calls = set(self._begun), self._last_unique.get(unique), 0
+        begun, previous = set(self._begun), self._last_unique.get(unique)
 
         async def put() -> int:
-            nonlocal calls
-            calls += 1
             return await jobs.put(
                 name,
                 key=name,
@@ -270,12 +268,13 @@ class Queue(Scenario):
         job_id = await persist(put)
         self._require(job_id not in begun, "lost job", f"{name} got job {job_id}, which had begun")
         self._note(name, job_id)
-        if not job_id:
-            self._require(unique or calls > 1, "lost job", f"{name} was not added")
+        is_known = job_id in self._keys
+        # Two calls may get the same job only if they have the same unique key.
+        key = self._keys.setdefault(job_id, unique or name)
+        self._require(key == (unique or name), "lost job", f"{name} got the job of {key}")
+        if is_known:
             self._outcomes["duplicates"] += 1
             return
-        self._require(job_id not in self._added, "job twice", f"job {job_id} was added twice")
-        self._added.add(job_id)
         if unique:
             self._last_unique[unique] = job_id
             earlier = await persist(lambda: jobs.job(previous)) if previous else None
