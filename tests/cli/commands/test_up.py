@@ -282,14 +282,14 @@ def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) 
         lines = iter(output_of(process))
         assert next(lines).startswith("The cluster is ready at")
         assert "2\n" == up.run("call", "add").stdout
-        assert any(re.search(r"Shop\.rows\[1\] .* by a key$", line) for line in lines)
+        assert any(re.search(r"Shop\.rows\[1\] .* by a key(?!, or)", line) for line in lines)
         backup = up.run("snapshot", "save", up.address, "backup")
         assert backup.stderr.startswith("liferaft: no snapshot was taken: the state cannot be")
         process.terminate()
         assert 0 == process.wait(DEADLINE)
 
     file.write_text(file.read_text().replace("rows[0]", "rows[0].copy()"))
-    assert "store its state, see --accept-changed-code" in up.run("up", "shop:Shop").stderr
+    assert "the value, see --accept-changed-code" in up.run("up", "shop:Shop").stderr
     with up.cluster("shop:Shop", "--accept-changed-code"):
         assert "3\n" == up.run("call", "add").stdout
         assert 0 == up.run("snapshot", "save", up.address, "backup").returncode
