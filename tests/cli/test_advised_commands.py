@@ -46,15 +46,12 @@ MENTIONS = {
     "call",
     "certs token --file",
     "member add",
-    "member replace",
     "node",
     "node --data",
-    "recover",
     "serve",
     "snapshot restore",
     "snapshot save",
     "snapshot status",
-    "wal repair",
 }
 """Sentences name these commands and options without their arguments."""
 
