@@ -23,7 +23,7 @@ demo: $(VENV)/.cli $(if $(DASHBOARD),$(VENV)/.http) ## Run three nodes and four 
 	  '  make demo DASHBOARD=1                          watch the same run in the browser' \
 	  '  liferaft demo --keep                           keep the cluster, and call it yourself' \
 	  '  python -m tools.sim --seed 1 --trace run.html  simulate faults; open run.html in a browser' \
-	  '  python examples/todo_rpc/server.py             share a to-do list (examples/todo_rpc/README.md)' \
+	  'A shared to-do list shows the RPC library: examples/todo/README.md' \
 	  'The tutorial takes five minutes: docs/tutorial/remote-object.md'
 
 playground: $(VENV)/.http ## Watch and break Raft in the browser: make playground [ARGS=module:Class]

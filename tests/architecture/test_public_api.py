@@ -33,18 +33,44 @@ def annotations_of(function: Any) -> dict[str, Any]:
         return typing.get_type_hints(function, localns=names)
 
 
-def test_the_pages_for_users_and_the_examples_import_only_public_modules() -> None:
+def private_imports(text: str) -> list[str]:
+    """Return what a program, or the programs on a page, import from liferaft's private parts."""
+    statements = re.findall(
+        r"^ *(import liferaft\S*|from liferaft\S* import (?:\([^)]*\)|.*))", text, re.MULTILINE
+    )
+    imported = []
+    for statement in ast.parse("\n".join(statements)).body:
+        assert isinstance(statement, ast.Import | ast.ImportFrom)
+        prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
+        imported += [prefix + alias.name for alias in statement.names]
+    public = {*surface.MODULES, *surface.exported()}
+    return [name for name in imported if name not in public]
+
+
+def test_a_private_module_and_a_private_name_of_a_public_module_are_found() -> None:
+    program = """
+import liferaft.rpc
+from liferaft import connect, raft, storage
+from liferaft.recipes.todo import (
+    TodoList,
+)
+"""
+
+    assert ["liferaft.rpc", "liferaft.storage", "liferaft.recipes.todo.TodoList"] == (
+        private_imports(program)
+    )
+
+
+def test_the_pages_for_users_and_the_examples_import_only_public_names() -> None:
     root = Path(__file__).parents[2]
     pages = set(root.glob("docs/**/*.md")) - set(root.glob("docs/development/*.md"))
-    pages.add(root / "docs/development/core.md")
-    allowed = {*surface.MODULES, "liferaft.recipes.todo"}  # The to-do list is an example itself.
-    statement = re.compile(r"^ *(?:from|import) (liferaft\.[\w.]+)", re.MULTILINE)
+    pages |= {root / "README.md", root / "docs/development/core.md"}
+    examples = [*root.glob("examples/**/*.py"), *root.glob("addons/*/examples/**/*.py")]
 
     assert [] == [
-        f"{file.name}: {module}"
-        for file in sorted([root / "README.md", *pages, *root.glob("examples/**/*.py")])
-        for module in statement.findall(file.read_text(encoding="utf-8"))
-        if module not in allowed
+        f"{file.name}: {name}"
+        for file in sorted([*pages, *examples])
+        for name in private_imports(file.read_text(encoding="utf-8"))
     ]
 
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+import liferaft
+from liferaft.recipes.todo import Todo
 from tests.support.running import output_of, running
 from tools.processes import children_of
 
@@ -85,13 +87,14 @@ def test_keep_leaves_the_cluster_running_until_ctrl_c() -> None:
     with running(*command, stderr=subprocess.PIPE) as process:
         assert process.stderr is not None
         address = process.stderr.readline().split()[-1]
-        client = (sys.executable, "examples/todo_rpc/client.py", address, "list")
-        listed = subprocess.run(
-            client, capture_output=True, text=True, timeout=TIMEOUT, check=False
-        )
+        todo = liferaft.connect(Todo, address, timeout=TIMEOUT)
+        try:
+            items = todo.items()
+        finally:
+            liferaft.close(todo)
         process.send_signal(signal.SIGINT)
         output, _ = process.communicate(timeout=TIMEOUT)
     verdict = json.loads(output)
 
-    assert (0, 0) == (listed.returncode, process.returncode)
-    assert listed.stdout.splitlines()[-1].startswith(f"{verdict['items']['n1']} items")
+    assert 0 == process.returncode
+    assert verdict["items"]["n1"] == len(items)

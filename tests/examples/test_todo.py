@@ -1,37 +1,38 @@
-"""One process serves the list; others use it over a connection that loses frames."""
+"""The to-do list works on a bad network, on one server and on three nodes."""
 
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from tests.docs.pages import ROOT, open_shell
 from tests.support.running import output_of, running, without_wait_notices
 
 pytestmark = pytest.mark.processes
 
-EXAMPLES = "examples/todo_rpc"
+EXAMPLE = ROOT / "examples" / "todo"
 TIMEOUT = 120.0
 
 
 @pytest.fixture
 def address() -> Iterator[str]:
-    """Run a server of the list that loses frames; yield its address."""
-    leak = ("--loss", "0.2", "--duplicate", "0.1", "--delay", "0.01")
-    command = (sys.executable, f"{EXAMPLES}/server.py", "--address", "127.0.0.1:0", *leak)
-    with running(*command) as server:
+    """Run a server of the list; yield its address."""
+    with running(sys.executable, f"{EXAMPLE}/server.py", "127.0.0.1:0") as server:
         line = output_of(server).readline()
         try:
-            yield line.removeprefix("the list is served at ").partition(";")[0]
+            yield line.removeprefix("the list is served at ").strip()
         finally:
             server.terminate()
-            last_log_line, _ = server.communicate(timeout=TIMEOUT)
-    assert (0, True) == (server.returncode, last_log_line.endswith("calls were served\n"))
+            server.communicate(timeout=TIMEOUT)
+    assert 0 == server.returncode
 
 
 def run(script: str, *words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
     done = subprocess.run(
-        [sys.executable, f"{EXAMPLES}/{script}", *words],
+        [sys.executable, f"{EXAMPLE}/{script}", *words],
         input=typed,
         capture_output=True,
         text=True,
@@ -43,15 +44,16 @@ def run(script: str, *words: str, typed: str = "") -> subprocess.CompletedProces
 
 
 @pytest.mark.slow
-def test_clients_share_the_list_by_commands(address: str) -> None:
-    outputs = [
-        run("client.py", address, *command.split()).stdout
-        for command in ("add buy milk", "add bake bread", "done 1", "list")
-    ]
+def test_the_steps_of_the_readme_print_what_it_shows(tmp_path: Path) -> None:
+    for program in EXAMPLE.glob("*.py"):
+        shutil.copy(program, tmp_path)
 
-    assert "added item 1: buy milk\n" == outputs[0]
-    assert "item 1 is done: buy milk\n" == outputs[2]
-    assert ["[ ] 2 bake bread", "2 items, 1 done"] == outputs[3].splitlines()[1:]
+    with open_shell(tmp_path) as shell:
+        shell.follow((EXAMPLE / "README.md").read_text(encoding="utf-8"))
+        shell.check(
+            "liferaft up todo:TodoList", "The cluster is ready", "own terminal, after Ctrl-C"
+        )
+        shell.check("python client.py $NODES list", "[ ] 1 bake bread ... 40 of 41 done")
 
 
 @pytest.mark.slow
@@ -61,24 +63,25 @@ def test_the_interactive_client_continues_after_an_invalid_command(address: str)
     assert 0 == result.returncode
     assert "'bogus' is not a command" in result.stdout
     assert "the list has no item 7" in result.stdout
-    assert "1 items, 0 done" in result.stdout
+    assert "0 of 1 done" in result.stdout
 
 
 @pytest.mark.slow
 def test_a_watching_client_sees_items_that_others_add(address: str) -> None:
-    with running(sys.executable, f"{EXAMPLES}/client.py", address, "watch") as watcher:
+    with running(sys.executable, f"{EXAMPLE}/client.py", address, "watch") as watcher:
         before = output_of(watcher).readline()
         run("client.py", address, "add", "buy", "milk")
         after = output_of(watcher).readline()
 
-    assert ("0 items, 0 done\n", "[ ] 1 buy milk\n") == (before, after)
+    assert ("0 of 0 done\n", "[ ] 1 buy milk\n") == (before, after)
 
 
 @pytest.mark.slow
-def test_several_processes_fill_the_list_exactly_once(address: str) -> None:
-    result = run("clients.py", address, "--clients", "3", "--items", "5")
+def test_many_clients_can_fill_the_same_list_twice(address: str) -> None:
+    command = ("many_clients.py", address, "--clients", "2", "--items", "2")
+    run(*command)
 
-    assert "all 15 items are there exactly once, and done\n" == result.stdout
+    assert "all 4 new items are there exactly once, and done\n" == run(*command).stdout
 
 
 def test_an_invalid_address_prints_one_line() -> None:

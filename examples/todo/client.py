@@ -9,12 +9,13 @@ The list may be on one server or on a cluster; only the address differs.
 
 import argparse
 import contextlib
-import getpass
 import time
 from collections.abc import Sequence
 
+from network import BadNetwork
+from todo import Item, NoSuchItem, TodoList
+
 import liferaft
-from liferaft.recipes.todo import Item, NoSuchItem, Todo
 
 COMMANDS = "add TEXT, done NUMBER, list, watch, quit"
 WATCH_INTERVAL = 0.5
@@ -23,12 +24,13 @@ WATCH_INTERVAL = 0.5
 def show(items: Sequence[Item]) -> None:
     """Print the list."""
     for item in items:
-        mark = f"[x] {item.id} {item.text} (done by {item.done_by})"
-        print(mark if item.done_by else f"[ ] {item.id} {item.text}", flush=True)
-    print(f"{len(items)} items, {sum(bool(item.done_by) for item in items)} done", flush=True)
+        mark = "x" if item.is_done else " "
+        print(f"[{mark}] {item.number} {item.text}", flush=True)
+    done = sum(item.is_done for item in items)
+    print(f"{done} of {len(items)} done", flush=True)
 
 
-def watch(todo: Todo) -> None:
+def watch(todo: TodoList) -> None:
     """Print the list whenever it has changed, until Ctrl-C."""
     shown: list[Item] | None = None
     with contextlib.suppress(KeyboardInterrupt):
@@ -40,15 +42,15 @@ def watch(todo: Todo) -> None:
             time.sleep(WATCH_INTERVAL)
 
 
-def execute(todo: Todo, words: Sequence[str]) -> None:
+def execute(todo: TodoList, words: Sequence[str]) -> None:
     """Execute one command; raises `ValueError` if it is unknown."""
     match words:
         case ["add", _, *_]:
-            item = todo.add(" ".join(words[1:]), by=getpass.getuser())
-            print(f"added item {item.id}: {item.text}", flush=True)
+            item = todo.add(" ".join(words[1:]))
+            print(f"added item {item.number}: {item.text}", flush=True)
         case ["done", number] if number.isdecimal():
-            item = todo.complete(int(number), by=getpass.getuser())
-            print(f"item {item.id} is done: {item.text}", flush=True)
+            item = todo.complete(int(number))
+            print(f"item {item.number} is done: {item.text}", flush=True)
         case ["list"]:
             show(todo.items())
         case ["watch"]:
@@ -57,7 +59,7 @@ def execute(todo: Todo, words: Sequence[str]) -> None:
             raise ValueError(f"{' '.join(words)!r} is not a command; use one of: {COMMANDS}")
 
 
-def interact(todo: Todo) -> None:
+def interact(todo: TodoList) -> None:
     """Execute the commands that the user types, until quit or the end of the input."""
     print(COMMANDS)
     while True:
@@ -81,8 +83,9 @@ def main() -> None:
     parser.add_argument("command", nargs=argparse.REMAINDER, help=f"one of: {COMMANDS}")
     options = parser.parse_args()
     address, words = options.address, options.command
+    creator = liferaft.CallerStubCreator(TodoList, network=BadNetwork(), timeout=30)
     try:
-        todo = liferaft.connect(Todo, address, name="Todo")
+        todo = creator.connect(address)
         try:
             if words:
                 execute(todo, words)
