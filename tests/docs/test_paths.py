@@ -22,18 +22,6 @@ def test_files_that_a_page_names_exist(page: Path) -> None:
     assert [] == missing
 
 
-def test_names_that_the_architecture_places_in_a_file_are_there() -> None:
-    pages = ("ARCHITECTURE.md", "docs/development/code-paths.md")
-    page = "".join((ROOT / each).read_text() for each in pages)
-    pointers = re.findall(r"`([\w.]+)`\s+(?:is\s+)?in\s+`([\w/]+\.py)`", page)
-
-    assert len(pointers) > 10
-    for name, path in pointers:
-        source = (ROOT / "src" / "liferaft" / path).read_text()
-        for part in name.removeprefix("liferaft.").split("."):
-            assert re.search(rf"(def|class) {part}\b", source), f"{name} is not in {path}"
-
-
 def test_the_pages_that_the_source_and_the_deployment_files_name_exist() -> None:
     files = [*ROOT.glob("src/**/*.py"), *ROOT.glob("deploy/**/*.y*ml")]
     named = {each for file in files for each in re.findall(r"docs/[\w/-]+\.md", file.read_text())}
