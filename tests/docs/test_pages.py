@@ -50,7 +50,7 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
 
     steps, _, rest = PAGES["README.md"].partition("## Also included")
     included = re.findall("`(liferaft .*?)`", rest.partition("\n## ")[0])
-    lock, dashboard, init = included
+    lock, dashboard = included
     (tutorial,) = re.findall(r"\$ (liferaft up.*)", PAGES["docs/tutorial/actors.md"])
     (tmp_path / "deploy.sh").write_text("#!/bin/sh\necho deployed\n")
     (tmp_path / "deploy.sh").chmod(0o755)
@@ -60,7 +60,7 @@ def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None
         shell.check("export BROWSER=true", "")
         shell.check(lock, "deployed")
         shell.check(f"{dashboard} --listen 127.0.0.1:0 &", "The dashboard is at")
-        shell.check(init, "... Check it with: ...")
+        shell.check("liferaft init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "... Check it with: ...")
         shell.check(
             "liferaft up # exit status 2", "liferaft: a cluster already runs ... Ctrl-C ..."
         )

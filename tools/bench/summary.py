@@ -51,6 +51,9 @@ TOPICS: Final = (
         answer a write only when it is on the disk of at least two nodes. A read always sees all
         writes that were answered before it began.
 
+        **etcd does more work.** liferaft's store is in memory, with a log on disk, while etcd also
+        keeps a database file. This holds for all comparisons with etcd on this page.
+
         liferaft's clients are async Python code. etcd is measured with two different clients:
 
         - The **Python client** uses `grpc.aio`. It shows the speed that a Python program gets.
