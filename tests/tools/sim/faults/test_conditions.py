@@ -1,0 +1,13 @@
+"""The simulator demands progress on slow networks and disks only with limits that allow it."""
+
+import pytest
+
+from tools.sim.faults.conditions import KIND
+from tools.sim.options import OwnOptions
+from tools.sim.run import simulate
+
+
+@pytest.mark.slow
+def test_a_run_that_draws_tiny_messages_passes_the_lasting_conditions() -> None:
+    """This seed draws a single message of 512 bytes in flight, and the slowest conditions."""
+    assert simulate(1081584, OwnOptions()).faults[KIND]
