@@ -66,3 +66,13 @@ def test_a_run_with_a_restore_repeats_in_another_process() -> None:
     )
 
     assert result.digest == output.strip()
+
+
+def test_a_checksum_in_a_snapshot_is_not_taken_for_a_blob() -> None:
+    """With this seed, a section's header ends with the three bytes that begin an encoded blob."""
+    assert simulate(1084003, OwnOptions(recipe="actors")).outcomes["actor calls: append"]
+
+
+def test_the_actors_get_time_for_their_mail_after_slow_fetches_of_snapshots() -> None:
+    """With this seed, two needed voters each fetch a snapshot for 11 s after the last fault."""
+    assert simulate(1084019, OwnOptions(recipe="actors")).outcomes["actor calls: append"]

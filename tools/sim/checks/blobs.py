@@ -17,6 +17,7 @@ from liferaft.cluster.status.observer import DriverCycle
 from liferaft.errors import StorageError
 from liferaft.raft.core import RaftCore
 from liferaft.raft.types import NodeId
+from liferaft.replicated.snapshot import read_sections
 from liferaft.storage.blobs.store import BLOBS_DIRECTORY
 from liferaft.storage.blobs.values import BlobId, verify
 from liferaft.storage.snapshots.file import read_state, verify_snapshot
@@ -153,7 +154,7 @@ class BlobChecker:
         self._require_durable(node_id, path, "renames")
         content = self._disks[node_id].content(path)
         manifest = _manifest_in(content)
-        named = set(_ENCODED_BLOB.findall(b"".join(read_state(_disk_with(content), _COPY))))
+        named = blobs_named_in(read_state(_disk_with(content), _COPY))
         self._forbid("manifest", f"{path} of {node_id} does not list", named - manifest)
         self._forbid("manifest", f"{path} of {node_id} needlessly lists", manifest - named)
         if manifest:
@@ -214,6 +215,14 @@ class BlobChecker:
     def _forbid(self, name: str, detail: str, blobs: Iterable[BlobId]) -> None:
         if shown := ", ".join(each.hex()[:8] for each in sorted(blobs)):
             self._violate(PropertyViolated(name, f"{detail} the blobs {shown}"))
+
+
+def blobs_named_in(state: Iterable[bytes]) -> set[BlobId]:
+    """Return the blobs that occur in the chunks of a snapshot's state.
+
+    Only the bodies of the sections count, because a checksum in a header can look like a blob.
+    """
+    return {blob for _, body in read_sections(state) for blob in _ENCODED_BLOB.findall(body)}
 
 
 @lru_cache(maxsize=1024)
