@@ -7,6 +7,7 @@ Every item must be in the list exactly once, and be done, although messages are 
 
 import argparse
 import multiprocessing
+import secrets
 from collections import Counter
 
 from network import BadNetwork
@@ -29,22 +30,22 @@ def fill(address: str, texts: list[str]) -> None:
 
 
 def fill_and_check(address: str, clients: int, items: int) -> None:
-    """Run the clients, and exit with an error if the list has not gained exactly their items."""
+    """Run the clients, and exit with an error unless each item is there once, and done."""
+    run = secrets.token_hex(4)  # Other runs of this program may use the same list.
     texts_of_clients = [
-        [f"item {item} of client {client}" for item in range(1, items + 1)]
+        [f"item {item} of client {client} in run {run}" for item in range(1, items + 1)]
         for client in range(1, clients + 1)
     ]
     todo = creator.connect(address)
     try:
-        count_before = len(todo.items())
         with multiprocessing.get_context("spawn").Pool(clients) as pool:
             pool.starmap(fill, [(address, texts) for texts in texts_of_clients])
-        added = todo.items()[count_before:]
+        found = todo.items()
     finally:
         liferaft.close(todo)
 
-    counts = Counter(item.text for item in added)
-    done = {item.text for item in added if item.is_done}
+    counts = Counter(item.text for item in found)
+    done = {item.text for item in found if item.is_done}
     wanted = [text for texts in texts_of_clients for text in texts]
     wrong = [text for text in wanted if counts[text] != 1 or text not in done]
     if wrong:

@@ -36,7 +36,9 @@ def annotations_of(function: Any) -> dict[str, Any]:
 def private_imports(text: str) -> list[str]:
     """Return what a program, or the programs on a page, import from liferaft's private parts."""
     statements = re.findall(
-        r"^ *(import liferaft\S*|from liferaft\S* import (?:\([^)]*\)|.*))", text, re.MULTILINE
+        r"^ *(import [\w., ]*liferaft[\w., ]*|from liferaft\S* import (?:\([^)]*\)|.*))",
+        text,
+        re.MULTILINE,
     )
     imported = []
     for statement in ast.parse("\n".join(statements)).body:
@@ -44,12 +46,12 @@ def private_imports(text: str) -> list[str]:
         prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
         imported += [prefix + alias.name for alias in statement.names]
     public = {*surface.MODULES, *surface.exported()}
-    return [name for name in imported if name not in public]
+    return [name for name in imported if name.startswith("liferaft.") and name not in public]
 
 
 def test_a_private_module_and_a_private_name_of_a_public_module_are_found() -> None:
     program = """
-import liferaft.rpc
+import os, liferaft.rpc
 from liferaft import connect, raft, storage
 from liferaft.recipes.todo import (
     TodoList,

@@ -1,5 +1,6 @@
 """The to-do list works on a bad network, on one server and on three nodes."""
 
+import runpy
 import shutil
 import subprocess
 import sys
@@ -8,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+import liferaft
+from liferaft.rpc.transport.address import parse_address
 from tests.docs.pages import ROOT, open_shell
 from tests.support.running import output_of, running, without_wait_notices
 
@@ -82,6 +85,27 @@ def test_many_clients_can_fill_the_same_list_twice(address: str) -> None:
     run(*command)
 
     assert "all 4 new items are there exactly once, and done\n" == run(*command).stdout
+
+
+@pytest.mark.slow
+def test_many_clients_reports_an_item_that_was_added_twice() -> None:
+    example = runpy.run_path(f"{EXAMPLE}/todo.py")
+    todo = example["TodoList"]()
+    items = todo.items
+    todo.items = lambda: items() * 2
+    with liferaft.serve(todo, example["TodoList"], "127.0.0.1:0") as server:
+        result = run("many_clients.py", server.address, "--clients", "1", "--items", "1")
+
+    assert 1 == result.returncode
+    assert "missing, repeated or not done: item 1 of client 1" in result.stderr
+
+
+async def test_the_connections_of_the_clients_are_leaky(address: str) -> None:
+    network = runpy.run_path(f"{EXAMPLE}/network.py")["BadNetwork"]()
+    connection = await network.connect(parse_address(address))
+    connection.close()
+
+    assert isinstance(connection, liferaft.LeakySocket)
 
 
 def test_an_invalid_address_prints_one_line() -> None:
