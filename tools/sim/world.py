@@ -15,7 +15,6 @@ from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.world import DATA, MakeMachine, World
 from tools.sim.checks.blobs import BlobChecker
 from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases
-from tools.sim.faults.conditions import with_sufficient_limits
 from tools.sim.tally import BrokenTally
 
 
@@ -23,8 +22,7 @@ class OwnWorld(World):
     """A `World` with two optional parts.
 
     With `has_releases`, the nodes also serve a `Tally`, whose class and environment change during
-    the run. With `has_blobs`, the values that the nodes keep on disk are checked. A run with
-    `has_lasting_conditions` ends with slow networks and disks, and needs higher limits.
+    the run. With `has_blobs`, the values that the nodes keep on disk are checked.
     """
 
     def __init__(
@@ -36,13 +34,10 @@ class OwnWorld(World):
         fault_log: FaultLog,
         *,
         timing: RaftConfig,
-        has_lasting_conditions: bool,
         has_releases: bool,
         has_blobs: bool,
     ) -> None:
         super().__init__(seed, node_count, objects, observers, fault_log, timing=timing)
-        if has_lasting_conditions:
-            self.settings = with_sufficient_limits(self.settings)
         if has_releases:
             self.settings = replace(self.settings, compare_interval=2.0)
         self.releases: Final = Releases(self.violate) if has_releases else None
