@@ -12,17 +12,39 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import NodeId
 from liferaft.testing.sim.environment.fault_log import FaultLog
 from liferaft.testing.sim.report.events import CycleObserver
-from liferaft.testing.sim.world import DATA, MakeMachine, World
+from liferaft.testing.sim.world import DATA, MakeMachine, Settings, World
 from tools.sim.checks.blobs import BlobChecker
 from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases
 from tools.sim.tally import BrokenTally
+
+SEGMENT_BYTES: Final = 512 * 1024
+"""The segment size of runs with lasting conditions. A new segment costs several syncs. With the
+small ones of other runs, each write may need one, and a leader with slow syncs rightly steps down.
+"""
+
+MESSAGE_BYTES_MIN: Final = 4096
+"""The lowest limit on a Raft message in runs with lasting conditions. Other runs may allow only 512
+bytes in flight. If a round trip and a sync then take a second, the clients write faster than the
+leader can replicate, and a command rightly times out."""
+
+
+def with_sufficient_limits(settings: Settings) -> Settings:
+    """Raise the drawn limits that are too small for slow networks and disks."""
+    raft = replace(
+        settings.raft,
+        append_bytes_max=max(settings.raft.append_bytes_max, MESSAGE_BYTES_MIN),
+        inflight_bytes_max=max(settings.raft.inflight_bytes_max, MESSAGE_BYTES_MIN),
+        uncommitted_bytes_max=max(settings.raft.uncommitted_bytes_max, MESSAGE_BYTES_MIN),
+    )
+    return replace(settings, raft=raft, segment_bytes=SEGMENT_BYTES)
 
 
 class OwnWorld(World):
     """A `World` with two optional parts.
 
     With `has_releases`, the nodes also serve a `Tally`, whose class and environment change during
-    the run. With `has_blobs`, the values that the nodes keep on disk are checked.
+    the run. With `has_blobs`, the values that the nodes keep on disk are checked. A run with
+    `has_lasting_conditions` ends with slow networks and disks, and needs higher limits.
     """
 
     def __init__(
@@ -34,10 +56,13 @@ class OwnWorld(World):
         fault_log: FaultLog,
         *,
         timing: RaftConfig,
+        has_lasting_conditions: bool,
         has_releases: bool,
         has_blobs: bool,
     ) -> None:
         super().__init__(seed, node_count, objects, observers, fault_log, timing=timing)
+        if has_lasting_conditions:
+            self.settings = with_sufficient_limits(self.settings)
         if has_releases:
             self.settings = replace(self.settings, compare_interval=2.0)
         self.releases: Final = Releases(self.violate) if has_releases else None

@@ -154,7 +154,7 @@ class BlobChecker:
         self._require_durable(node_id, path, "renames")
         content = self._disks[node_id].content(path)
         manifest = _manifest_in(content)
-        named = blobs_named_in(read_state(_disk_with(content), _COPY))
+        named = _blobs_named_in(read_state(_disk_with(content), _COPY))
         self._forbid("manifest", f"{path} of {node_id} does not list", named - manifest)
         self._forbid("manifest", f"{path} of {node_id} needlessly lists", manifest - named)
         if manifest:
@@ -217,7 +217,7 @@ class BlobChecker:
             self._violate(PropertyViolated(name, f"{detail} the blobs {shown}"))
 
 
-def blobs_named_in(state: Iterable[bytes]) -> set[BlobId]:
+def _blobs_named_in(state: Iterable[bytes]) -> set[BlobId]:
     """Return the blobs that occur in the chunks of a snapshot's state.
 
     Only the bodies of the sections count, because a checksum in a header can look like a blob.
