@@ -2,30 +2,20 @@
 
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.running import without_wait_notices
+from tests.support.running import run_python
 
 pytestmark = pytest.mark.processes
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"
-TIMEOUT = 60.0
 
 
 def liferaft(*arguments: str) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
-        [sys.executable, "-m", "liferaft", *arguments],
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-    )
-    done.stderr = without_wait_notices(done.stderr)
-    return done
+    return run_python("-m", "liferaft", *arguments)
 
 
 @pytest.fixture
@@ -140,12 +130,6 @@ def test_missing_packages_are_reported_with_advice(tmp_path: Path) -> None:
     """A module that raises ImportError takes the place of cyclopts."""
     (tmp_path / "cyclopts.py").write_text("raise ImportError(name='cyclopts')\n")
     code = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); import liferaft.__main__ as m"
-    result = subprocess.run(
-        [sys.executable, "-c", f"{code}; m.main()"],
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-    )
+    result = run_python("-c", f"{code}; m.main()")
 
     assert_one_line(result, 2, "pip install 'liferaft[cli]'")

@@ -12,7 +12,7 @@ import pytest
 import liferaft
 from liferaft.rpc.transport.address import parse_address
 from tests.docs.pages import ROOT, open_shell
-from tests.support.running import output_of, running, without_wait_notices
+from tests.support.running import output_of, run_python, running
 
 pytestmark = pytest.mark.processes
 
@@ -34,16 +34,7 @@ def address() -> Iterator[str]:
 
 
 def run(script: str, *words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
-        [sys.executable, f"{EXAMPLE}/{script}", *words],
-        input=typed,
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-    )
-    done.stderr = without_wait_notices(done.stderr)
-    return done
+    return run_python(f"{EXAMPLE}/{script}", *words, typed=typed)
 
 
 @pytest.mark.slow

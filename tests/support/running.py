@@ -2,10 +2,13 @@
 
 import re
 import subprocess
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
+
+RUN_TIMEOUT = 120.0
 
 WAIT_NOTICE = re.compile(
     r"^.*waiting for .*; (check that it runs|it is connected), .*\n", re.MULTILINE
@@ -15,6 +18,20 @@ WAIT_NOTICE = re.compile(
 def without_wait_notices(output: str) -> str:
     """Remove the line that any client prints if a slow machine delays its first connection."""
     return WAIT_NOTICE.sub("", output)
+
+
+def run_python(*arguments: str, typed: str = "") -> subprocess.CompletedProcess[str]:
+    """Run Python with `typed` as its input until it ends; return its output and its status."""
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        input=typed,
+        capture_output=True,
+        text=True,
+        timeout=RUN_TIMEOUT,
+        check=False,
+    )
+    done.stderr = without_wait_notices(done.stderr)
+    return done
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.node.local_cluster import free_addresses
 from liferaft.node.runner import check_directory
-from tests.support.running import output_of, running, without_wait_notices
+from tests.support.running import output_of, run_python, running
 
 pytestmark = pytest.mark.processes
 
@@ -25,15 +25,7 @@ TIMEOUT = 60.0
 
 
 def liferaft(*arguments: str) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
-        [sys.executable, "-m", "liferaft", *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=TIMEOUT,
-    )
-    done.stderr = without_wait_notices(done.stderr)
-    return done
+    return run_python("-m", "liferaft", *arguments)
 
 
 @contextmanager
