@@ -4,13 +4,14 @@ import runpy
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import liferaft
-from liferaft.rpc.transport.address import parse_address
 from tests.docs.pages import ROOT, open_shell
 from tests.support.running import output_of, run_python, running
 
@@ -18,6 +19,14 @@ pytestmark = pytest.mark.processes
 
 EXAMPLE = ROOT / "examples" / "todo"
 TIMEOUT = 120.0
+
+# In a copy of network.py, this function replaces the imported class.
+PRINT_LEAKS = """
+def LeakySocket(connection, random, **leaks):
+    for direction, leak in leaks.items():
+        print(f"{direction}: loss {leak.loss}, duplicate {leak.duplicate}", flush=True)
+    return connection
+"""
 
 
 @pytest.fixture
@@ -79,11 +88,16 @@ def test_many_clients_can_fill_the_same_list_twice(address: str) -> None:
 
 
 @pytest.mark.slow
-def test_many_clients_reports_an_item_that_was_added_twice() -> None:
+@pytest.mark.parametrize(
+    "falsify",
+    [lambda items: items * 2, lambda items: [replace(each, is_done=False) for each in items]],
+    ids=["repeated", "not done"],
+)
+def test_many_clients_reports_a_wrong_item(falsify: Callable[[list[Any]], list[Any]]) -> None:
     example = runpy.run_path(f"{EXAMPLE}/todo.py")
     todo = example["TodoList"]()
     items = todo.items
-    todo.items = lambda: items() * 2
+    todo.items = lambda: falsify(items())
     with liferaft.serve(todo, example["TodoList"], "127.0.0.1:0") as server:
         result = run("many_clients.py", server.address, "--clients", "1", "--items", "1")
 
@@ -91,12 +105,19 @@ def test_many_clients_reports_an_item_that_was_added_twice() -> None:
     assert "missing, repeated or not done: item 1 of client 1" in result.stderr
 
 
-async def test_the_connections_of_the_clients_are_leaky(address: str) -> None:
-    network = runpy.run_path(f"{EXAMPLE}/network.py")["BadNetwork"]()
-    connection = await network.connect(parse_address(address))
-    connection.close()
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["client.py list", "many_clients.py --clients 1 --items 1"])
+def test_the_clients_lose_and_repeat_messages(address: str, tmp_path: Path, command: str) -> None:
+    for program in EXAMPLE.glob("*.py"):
+        shutil.copy(program, tmp_path)
+    with (tmp_path / "network.py").open("a", encoding="utf-8") as network:
+        network.write(PRINT_LEAKS)
+    script, *words = command.split()
 
-    assert isinstance(connection, liferaft.LeakySocket)
+    result = run_python(f"{tmp_path}/{script}", address, *words)
+
+    assert "outgoing: loss 0.1, duplicate 0.1" in result.stdout
+    assert "incoming: loss 0.1, duplicate 0.1" in result.stdout
 
 
 def test_an_invalid_address_prints_one_line() -> None:
