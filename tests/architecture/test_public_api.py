@@ -35,32 +35,35 @@ def annotations_of(function: Any) -> dict[str, Any]:
 
 def private_imports(text: str) -> list[str]:
     """Return what a program, or the programs on a page, import from liferaft's private parts."""
-    statements = re.findall(
-        r"^ *(import [\w., ]*liferaft[\w., ]*|from liferaft\S* import (?:\([^)]*\)|.*))",
-        text,
-        re.MULTILINE,
-    )
+    of_modules = r"import (?:[\w.]+, )*liferaft[\w.]*(?:, [\w.]+)*"
+    of_names = r"from liferaft\S* import (?:\([^)]*\)|.*)"
+    statements = re.findall(rf"^ *({of_modules}|{of_names})", text, re.MULTILINE)
     imported = []
     for statement in ast.parse("\n".join(statements)).body:
         assert isinstance(statement, ast.Import | ast.ImportFrom)
         prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
         imported += [prefix + alias.name for alias in statement.names]
     public = {*surface.MODULES, *surface.exported()}
-    return [name for name in imported if name.startswith("liferaft.") and name not in public]
+    return [name for name in imported if name.startswith("liferaft") and name not in public]
 
 
 def test_a_private_module_and_a_private_name_of_a_public_module_are_found() -> None:
     program = """
 import os, liferaft.rpc
+import the class from liferaft, as this line of prose says.
+from liferaft_etcd import wire
 from liferaft import connect, raft, storage
 from liferaft.recipes.todo import (
     TodoList,
 )
 """
 
-    assert ["liferaft.rpc", "liferaft.storage", "liferaft.recipes.todo.TodoList"] == (
-        private_imports(program)
-    )
+    assert [
+        "liferaft.rpc",
+        "liferaft_etcd.wire",
+        "liferaft.storage",
+        "liferaft.recipes.todo.TodoList",
+    ] == private_imports(program)
 
 
 def test_the_pages_for_users_and_the_examples_import_only_public_names() -> None:
