@@ -35,22 +35,20 @@ def annotations_of(function: Any) -> dict[str, Any]:
 
 def private_imports(text: str) -> list[str]:
     """Return what a program, or the programs on a page, import from liferaft's private parts."""
-    of_modules = r"import (?:[\w.]+, )*liferaft[\w.]*(?:, [\w.]+)*"
-    of_names = r"from liferaft\S* import (?:\([^)]*\)|.*)"
-    statements = re.findall(rf"^ *({of_modules}|{of_names})", text, re.MULTILINE)
-    imported = []
+    module_lines = re.findall(r"^ *import .*", text, re.MULTILINE)
+    imported = re.findall(r"\bliferaft\w*(?:\.\w+)*", "\n".join(module_lines))
+    statements = re.findall(r"^ *(from liferaft\S* import (?:\([^)]*\)|.*))", text, re.MULTILINE)
     for statement in ast.parse("\n".join(statements)).body:
-        assert isinstance(statement, ast.Import | ast.ImportFrom)
-        prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
-        imported += [prefix + alias.name for alias in statement.names]
+        assert isinstance(statement, ast.ImportFrom)
+        imported += [f"{statement.module}.{alias.name}" for alias in statement.names]
     public = {*surface.MODULES, *surface.exported()}
-    return [name for name in imported if name.startswith("liferaft") and name not in public]
+    return [name for name in imported if name not in public]
 
 
 def test_a_private_module_and_a_private_name_of_a_public_module_are_found() -> None:
     program = """
-import os, liferaft.rpc
-import the class from liferaft, as this line of prose says.
+import numpy as np,liferaft.rpc
+import liferaft. This line is prose.
 from liferaft_etcd import wire
 from liferaft import connect, raft, storage
 from liferaft.recipes.todo import (
