@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.rpc.transport.address import parse_address
 from tests.docs.pages import ROOT, open_shell
 from tests.support.running import output_of, run_python, running
 
@@ -24,7 +25,7 @@ TIMEOUT = 120.0
 PRINT_LEAKS = """
 def LeakySocket(connection, random, **leaks):
     for direction, leak in leaks.items():
-        print(f"{direction}: loss {leak.loss}, duplicate {leak.duplicate}", flush=True)
+        print(f"{direction}:", leak.loss, leak.duplicate, leak.delay_max, flush=True)
     return connection
 """
 
@@ -107,7 +108,7 @@ def test_many_clients_reports_a_wrong_item(falsify: Callable[[list[Any]], list[A
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["client.py list", "many_clients.py --clients 1 --items 1"])
-def test_the_clients_lose_and_repeat_messages(address: str, tmp_path: Path, command: str) -> None:
+def test_the_clients_use_the_bad_network(address: str, tmp_path: Path, command: str) -> None:
     for program in EXAMPLE.glob("*.py"):
         shutil.copy(program, tmp_path)
     with (tmp_path / "network.py").open("a", encoding="utf-8") as network:
@@ -116,8 +117,16 @@ def test_the_clients_lose_and_repeat_messages(address: str, tmp_path: Path, comm
 
     result = run_python(f"{tmp_path}/{script}", address, *words)
 
-    assert "outgoing: loss 0.1, duplicate 0.1" in result.stdout
-    assert "incoming: loss 0.1, duplicate 0.1" in result.stdout
+    assert "outgoing: 0.1 0.1 0.01" in result.stdout
+    assert "incoming: 0.1 0.1 0.01" in result.stdout
+
+
+async def test_the_bad_network_returns_leaky_connections(address: str) -> None:
+    network = runpy.run_path(f"{EXAMPLE}/network.py")["BadNetwork"]()
+    connection = await network.connect(parse_address(address))
+    connection.close()
+
+    assert isinstance(connection, liferaft.LeakySocket)
 
 
 def test_an_invalid_address_prints_one_line() -> None:

@@ -3,9 +3,11 @@
 import pytest
 
 from liferaft.raft.config import RaftConfig
-from liferaft.testing.sim.environment.fault_log import FaultLog
 from liferaft.testing.sim.world import Settings
-from tools.sim.world import OwnWorld, with_sufficient_limits
+from tools.sim.builtin import BuiltinWorkload
+from tools.sim.options import OwnOptions
+from tools.sim.run import OwnSimulation
+from tools.sim.world import with_sufficient_limits
 
 
 def test_the_limits_that_are_too_small_are_raised() -> None:
@@ -23,21 +25,13 @@ def test_larger_limits_of_messages_stay() -> None:
     assert RaftConfig() == with_sufficient_limits(Settings(raft=RaftConfig())).raft
 
 
-@pytest.mark.parametrize(("has_lasting_conditions", "limit"), [(False, 512), (True, 4096)])
-async def test_only_a_world_with_lasting_conditions_gets_higher_limits(
-    has_lasting_conditions: bool, limit: int
+@pytest.mark.parametrize(
+    ("options", "limit"), [(OwnOptions(), 4096), (OwnOptions(recipe="kv"), 512)]
+)
+async def test_only_a_run_with_lasting_conditions_gets_higher_limits(
+    options: OwnOptions, limit: int
 ) -> None:
-    """This seed draws messages of 512 bytes."""
-    world = OwnWorld(
-        1081584,
-        3,
-        dict,
-        (),
-        FaultLog(),
-        timing=RaftConfig(),
-        has_lasting_conditions=has_lasting_conditions,
-        has_releases=False,
-        has_blobs=False,
-    )
+    """This seed draws messages of 512 bytes, and lasting conditions unless the run has a recipe."""
+    world = OwnSimulation(1081584, options, BuiltinWorkload())._make_world()
 
     assert limit == world.settings.raft.append_bytes_max
