@@ -78,4 +78,9 @@ MUTANTS = (
         "pass",
         WARNING,
     ),
+    Mutant(
+        "store_a_record_with_a_cached_property",
+        Edit("_check_stored_types", "check_no_cached_properties(codec)", "pass"),
+        test="test_a_node_refuses_a_cached_property_of_a_stored_record",
+    ),
 )
