@@ -9,6 +9,7 @@ import liferaft
 from examples.bank.bank import Bank, InsufficientFunds
 from liferaft.errors import ConfigurationError, InvariantViolated, NoLeader
 from liferaft.recipes.todo import Todo, TodoList
+from liferaft.testing.sim.checks import replicas
 from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
 from tests.support.stubs import stub_of
 from tests.testing.sim.banks import NondeterministicBank
@@ -272,3 +273,31 @@ def test_a_leader_that_loses_its_disk_does_not_come_back_under_its_name() -> Non
 
         assert [leader] == cluster.down
         assert ["buy milk"] == [item.text for item in cluster.run(todo.items())]
+
+
+class Tickets:
+    def __init__(self) -> None:
+        self.last = 0
+
+    def issue(self) -> None:
+        self.last = id(self)
+
+
+@pytest.mark.parametrize("fault", ["none", "cut off follower", "crashed leader", "large state"])
+def test_replicas_that_differ_through_the_last_call_fail_the_test(
+    fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if fault == "large state":
+        monkeypatch.setattr(replicas, "CHECKED_BYTES_MAX", 0)
+
+    def users_test() -> None:
+        with SimulatedCluster(Tickets) as cluster:
+            leader = cluster.run(cluster.wait_leader())
+            if fault == "cut off follower":
+                cluster.partition([min(set(cluster.nodes) - {leader})])
+            cluster.run(stub_of(cluster, Tickets).issue())
+            if fault == "crashed leader":
+                cluster.crash(leader)
+
+    with pytest.raises(InvariantViolated, match=r"Tickets\.last differs"):
+        users_test()

@@ -53,6 +53,9 @@ POLL_INTERVAL: Final = 0.05
 
 STATUS_TIMEOUT: Final = 1.0
 
+CATCH_UP_TIMEOUT: Final = 5.0
+"""Seconds for which the final check waits for a node that is behind, and may be cut off."""
+
 _CRASHED: Final = 70
 """The exit status of a node after an unexpected error."""
 
@@ -375,16 +378,31 @@ class LocalCluster:
         await self._note_problems([each.node_id for each in statuses])
         if self._mistakes:
             raise InvariantViolated(self._mistakes[0])
+        await self._compare([each.node_id for each in statuses])
+
+    async def _compare(self, nodes: Sequence[NodeId]) -> None:
+        """Raise `InvariantViolated` if two nodes have different states after the same entry.
+
+        A follower applies the last command only after its call has returned. So the nodes are asked
+        again until all are at the same entry.
+        """
+        loop = asyncio.get_running_loop()
+        until = loop.time() + CATCH_UP_TIMEOUT
         found: dict[int, tuple[NodeId, str]] = {}
-        for status in statuses:
-            state = await (await self.admin(status.node_id)).digest()
-            # A follower may be behind, so only states after the same entry must be equal.
-            first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))
-            if digest != state.digest:
-                raise InvariantViolated(
-                    f"equal replicas: {first} and {status.node_id} have different states after"
-                    f" entry {state.applied_index}. A test with `simulated_cluster` names the call"
-                )
+        while True:
+            indexes = set()
+            for node in nodes:
+                state = await (await self.admin(node)).digest()
+                indexes.add(state.applied_index)
+                first, digest = found.setdefault(state.applied_index, (node, state.digest))
+                if digest != state.digest:
+                    raise InvariantViolated(
+                        f"equal replicas: {first} and {node} have different states after entry"
+                        f" {state.applied_index}. A test with `simulated_cluster` names the call"
+                    )
+            if len(indexes) <= 1 or loop.time() >= until:
+                return
+            await asyncio.sleep(POLL_INTERVAL)
 
     def _command(self, node: NodeId) -> list[str]:
         peers = ",".join(f"{name}={address}" for name, address in self._peers[node].items())

@@ -76,4 +76,27 @@ MUTANTS = (
         "pass",
         "test_a_failed_digest_is_tried_again",
     ),
+    Mutant(
+        "compare_records_without_their_classes",
+        Edit("digest:_name_of", "cls.__name__", "''"),
+        test=(
+            "test_the_class_of_a_record_is_part_of_the_state",
+            "test_a_class_with_a_codec_is_part_of_the_state",
+        ),
+    ),
+    Mutant(
+        "end_a_simulated_test_before_the_followers_apply",
+        Edit("SimulatedCluster._stop_all", "self._checks_class", "False"),
+        test="test_replicas_that_differ_through_the_last_call_fail_the_test",
+    ),
+    Mutant(
+        "leave_the_last_state_of_a_simulated_test_uncompared",
+        Edit("CheckedMachine.check_end", "self.is_readable", "False"),
+        test="test_replicas_that_differ_through_the_last_call_fail_the_test",
+    ),
+    Mutant(
+        "end_a_test_of_processes_before_the_followers_apply",
+        Edit("LocalCluster._compare", "len(indexes) <= 1", "True"),
+        test="test_the_final_check_waits_for_a_follower_that_is_behind",
+    ),
 )
