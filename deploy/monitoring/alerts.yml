@@ -147,6 +147,14 @@ groups:
           summary: "{{ $labels.node_id }} cannot store a snapshot."
           runbook: docs/guides/operations/troubleshooting.md#a-snapshot-or-backup-fails
 
+      - alert: LiferaftStateInvalid
+        expr: liferaft_state_invalid == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A value in the state of {{ $labels.node_id }} does not fit its annotation."
+          runbook: docs/guides/operations/troubleshooting.md#the-state-is-invalid
+
       - alert: LiferaftBackupFails
         expr: liferaft_backup_failed == 1
         for: 5m

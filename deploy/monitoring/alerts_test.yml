@@ -146,3 +146,14 @@ tests:
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="LiferaftActorWorkersCrash", class="Often"}', value: 1 }
+
+  - name: an invalid state raises an alert until it is repaired
+    interval: 1m
+    input_series:
+      - { series: 'liferaft_state_invalid{node_id="n1"}', values: 0x4 1x10 0x5 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="LiferaftStateInvalid"}', value: 1 }
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 18m, exp_samples: [] }

@@ -7,6 +7,7 @@ of the tests.
 from tests.fuzz import (
     check_targets,
     description_targets,
+    graph_targets,
     other_targets,
     raft_targets,
     rpc_targets,
@@ -25,6 +26,7 @@ TARGETS: dict[str, Target] = {
         *raft_targets.TARGETS,
         *storage_targets.TARGETS,
         *other_targets.TARGETS,
+        *graph_targets.TARGETS,
         *check_targets.TARGETS,
         *description_targets.TARGETS,
     )

@@ -22,4 +22,5 @@
 `counts` counts the work per write, which the tests compare with budgets.json.
 `leader_change` measures the elections and delays that a change of leader causes under many watches.
 `elections` compares random and ranked election timeouts in the simulator.
+`invalid_state` measures the snapshots of a state that does not fit its annotations.
 """

@@ -361,9 +361,11 @@ class LocalCluster:
                 self._mistakes.append(f"equal replicas: {problem.text}")
             if problem := ProblemKind.SNAPSHOT_FAILED.among(status.problems):
                 self._mistakes.append(f"no snapshot could be taken: {problem.text}")
+            if problem := ProblemKind.STATE_INVALID.among(status.problems):
+                self._mistakes.append(f"valid state: {problem.text}")
 
     async def _check(self, *, has_failed: bool) -> None:
-        """Raise `InvariantViolated` if a node has crashed, or a state differs or cannot be stored.
+        """Raise `InvariantViolated` if a node has crashed, or a state differs or is invalid.
 
         If the block `has_failed`, the nodes are not asked. A crash is still reported as the cause.
         """
@@ -371,7 +373,7 @@ class LocalCluster:
         for node in self.nodes:
             self._note_crash(node)
         if len(statuses) > len(self.nodes) // 2:
-            # A short test takes no snapshot. If this one fails, the status has the reason.
+            # A short test takes no snapshot. After this one, the status names an invalid value.
             with suppress(LiferaftError):
                 leader = await self.wait_leader()  # The test may have ended during an election.
                 await (await self.admin(leader.node_id)).take_snapshot()

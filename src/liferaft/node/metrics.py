@@ -134,6 +134,8 @@ class _StatusCollector(Collector):
         yield gauge("missing_values", "Large values that the disk lacks.", status.missing_values)
         has_failed = self._has(ProblemKind.SNAPSHOT_FAILED)
         yield gauge("snapshot_failed", "Whether the last snapshot has failed.", has_failed)
+        is_invalid = self._has(ProblemKind.STATE_INVALID)
+        yield gauge("state_invalid", "Whether a value does not fit its annotation.", is_invalid)
         expiry = status.certificate_expiry_wall
         yield gauge("certificate_expiry_timestamp_seconds", "End of the certificate.", expiry)
         backups = status.backups

@@ -15,6 +15,7 @@ from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.replicated.snapshot import MachineHead, ObjectHead, read_parts
 from liferaft.replicated.state.blob_type import Blob
 from liferaft.replicated.state.encoding import Piece
+from liferaft.replicated.state.graph import GraphHead
 from liferaft.replicated.state.splitting import join
 from liferaft.replicated.timers import StoredTimer
 from liferaft.storage.blobs.values import NO_BLOBS, BlobId, Manifest, size_of
@@ -128,6 +129,12 @@ def _outline(backup: Backup, view: View) -> dict[str, Any]:
                 timers += map(_timer, part)
             case ObjectHead():
                 attributes = objects[part.name] = {}
+            case GraphHead():
+                attributes.clear()
+                attributes["invalid()"] = [Piece("", msgspec.msgpack.encode(part.mismatch))]
+                attributes["graph()"] = [Piece("", msgspec.msgpack.encode([]))]
+            case tuple():
+                attributes["graph()"].append(Piece("", msgspec.msgpack.encode(part), depth=0))
             case Piece():
                 # A large list or dict has several pieces with the same name.
                 value, _ = msgspec.msgpack.decode(part.body, type=tuple[msgspec.Raw, msgspec.Raw])

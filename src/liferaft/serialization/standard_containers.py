@@ -18,6 +18,7 @@ Checklist for a new container:
    - `_is_mutable` in `replicated/state/attribute_types.py` refuses it in a class body.
    - `_COLLECTIONS` in `replicated/state/blob_type.py` and in
      `replicated/versions/shared_variables.py` lists the classes whose items they search.
+   - `_Walk` and `_fill_container` in `replicated/state/graph.py` store it in an invalid state.
    - `_columns_of` in `actors/state/untyped.py` advises an annotation for it.
 4. Descriptions. `_ITEMS` and `_DICTS` in `rpc/schema/generation.py` find it by its name. If it has
    a setting, `rpc/schema/compatibility.py` must convert its items between two versions.

@@ -132,6 +132,29 @@ def test_up_is_quiet_reloads_its_classes_and_resets_its_data(tmp_path: Path) -> 
         assert ("10\n", True) == (up.run("call", "add").stdout, notes.exists())
 
 
+def test_a_reload_repairs_an_invalid_state(tmp_path: Path) -> None:
+    up = Up(tmp_path, nodes=3)
+    file = tmp_path / "shop.py"
+    faulty = "class Shop:\n    cents: int = 1000\n    def cut(self) -> str:\n"
+    faulty += "        self.cents /= 2\n        return repr(self.cents)\n"
+    corrected = faulty.replace("/=", "//=")
+    file.write_text(faulty)
+    command = (*LIFERAFT, "up", "shop:Shop", "--reload")
+    with running(*command, stderr=subprocess.STDOUT, env=up.env, cwd=tmp_path) as process:
+        lines = iter(output_of(process))
+        assert next(lines).startswith("The cluster is ready at")
+        assert '"500.0"\n' == up.run("call", "cut").stdout
+        assert any("Shop.cents is invalid" in line for line in lines)
+
+        file.write_text(second_version(corrected, "None"))
+        assert any("the migration failed" in line for line in lines)
+        file.write_text(second_version(corrected, "setattr(_, 'cents', round(_.cents))"))
+        assert any("The cluster is ready." in line for line in lines)
+        assert '"250"\n' == up.run("call", "cut").stdout
+        process.terminate()
+        assert 0 == process.wait(DEADLINE)
+
+
 def test_one_start_with_the_old_code_keeps_the_data_after_a_crash(tmp_path: Path) -> None:
     up, file = Up(tmp_path), tmp_path / "shop.py"
     old_code = "class Shop:\n    total: int = 0\n    def add(self) -> int:\n"

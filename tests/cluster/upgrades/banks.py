@@ -21,6 +21,9 @@ class Euros:
     def halve(self, name: str) -> None:
         self.balances[name] /= 2  # type: ignore[assignment] # the mistake
 
+    def spoil(self, name: str) -> None:
+        self.balances[name] = {1}  # type: ignore[assignment] # no snapshot can store this mistake
+
     def close(self, name: str) -> None:
         self.balances.pop(name, None)
 

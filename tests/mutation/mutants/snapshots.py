@@ -162,8 +162,8 @@ MUTANTS = (
         "store_the_state_of_the_previous_snapshot",
         Edit(
             "Snapshots._take",
-            "self._machine.snapshot()",
-            "(getattr(self, 'previous', chunks := list(self._machine.snapshot())),"
+            "self._machine.snapshot(mismatches)",
+            "(getattr(self, 'previous', chunks := list(self._machine.snapshot(mismatches))),"
             " setattr(self, 'previous', chunks))[0]",
         ),
         simulation={"profile": "mixed"},

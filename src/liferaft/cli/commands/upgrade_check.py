@@ -169,7 +169,8 @@ def check_upgrade(
             machine.prepare(old_state.snapshot).install()
             machine.accept_changed_code(until=recording.last + 1)
             on_step("migrating and storing the state")
-            _try_upgrade(machine, recording.last + 1)
+            for mismatch in _try_upgrade(machine, recording.last + 1):
+                on_step(f"warning: the new class does not repair the state: {mismatch}")
             problem = ""
         except (CannotApply, ConfigurationError, InvariantViolated) as error:
             problem = str(error)
@@ -358,8 +359,8 @@ def _apply(machine: ReplicatedMachine, entry: Entry) -> None:
             machine.apply(entry)
 
 
-def _try_upgrade(machine: ReplicatedMachine, index: int) -> None:
-    """Make the new classes active, and take a snapshot."""
+def _try_upgrade(machine: ReplicatedMachine, index: int) -> list[str]:
+    """Make the new classes active, and take a snapshot; return why objects stay invalid."""
     versions, log_time = machine.versions, machine.log_time
     change = with_classes(versions.active, versions.own)
     change = replace(change, environments=(versions.report.environment,))
@@ -370,8 +371,15 @@ def _try_upgrade(machine: ReplicatedMachine, index: int) -> None:
         seed=0,
         body=msgspec.msgpack.encode(replace(change, revision=change.revision + 1)),
     )
+    migrated = machine.migrations()
     _apply(machine, Entry(log_time.term, index, COMMAND, data))
-    machine.prepare(machine.snapshot())
+    try:
+        machine.check_valid(migrated)
+    except ConfigurationError as error:
+        raise ConfigurationError(
+            f"the new class needs a migration that leaves a valid state: {error}"
+        ) from error
+    return machine.prepare(machine.snapshot()).mismatches
 
 
 if __name__ == "__main__":

@@ -248,20 +248,25 @@ class SnapshotStore:
         *,
         find_blobs: Callable[[], Manifest] = lambda: NO_BLOBS,
         write_blobs: Callable[[Manifest], Awaitable[None]] | None = None,
+        findings: list[str] | None = None,
     ) -> Snapshot:
         """Store the state after the entry `index`, as it is at the moment of the call.
 
         `find_blobs` reads the same state, perhaps in a forked process. `write_blobs` must put those
         blobs on stable storage: the log, which can make them again, is dropped after this call.
+        If reading `state` appends to `findings`, that list has the texts in this process too.
 
         Raises `OSError` (including `StorageError`), and any exception that `state` raises.
         """
         head = SnapshotHead(self._cluster_name, index, term, configuration)
         path = f"{self._directory}/{snapshot_name(head)}"
         chunks = _after_manifest(find_blobs, state)
-        written = self._disk.write_in_background(chunks, partial(_write, self._disk, path, head))
+        findings = [] if findings is None else findings
+        write = partial(_write, self._disk, path, head, findings)
+        written = self._disk.write_in_background(chunks, write)
         try:
-            content = msgspec.msgpack.decode(await written, type=SnapshotContent)
+            result = msgspec.msgpack.decode(await written, type=tuple[SnapshotContent, list[str]])
+            content, findings[:] = result
             if write_blobs is not None:
                 await write_blobs(content.manifest)
         except Exception as error:
@@ -467,11 +472,14 @@ def _after_manifest(find_blobs: Callable[[], Manifest], state: Iterable[bytes]) 
     yield from state
 
 
-def _write(disk: Disk, path: str, head: SnapshotHead, chunks: Iterable[bytes]) -> bytes:
+def _write(
+    disk: Disk, path: str, head: SnapshotHead, findings: list[str], chunks: Iterable[bytes]
+) -> bytes:
     state = iter(chunks)
     manifest = Manifest(next(state))
     disk.make_directory(path.rpartition("/")[0])
-    return msgspec.msgpack.encode(write_snapshot(disk, path + NEW_SUFFIX, head, state, manifest))
+    content = write_snapshot(disk, path + NEW_SUFFIX, head, state, manifest)
+    return msgspec.msgpack.encode((content, findings))
 
 
 def _remove(disk: Disk, path: str) -> None:

@@ -1,4 +1,4 @@
-"""The comparison of the replicas also finds a state that cannot be stored."""
+"""The comparison of the replicas also finds an invalid state."""
 
 import asyncio
 from unittest.mock import Mock

@@ -1,0 +1,214 @@
+"""The guards of the snapshot and of the repair of an invalid state, switched off."""
+
+from tests.mutation.mutant import Edit, Mutant
+
+REFUSED = "test_an_invalid_value_that_would_change_is_refused"
+
+MUTANTS = (
+    Mutant(
+        "store_an_unknown_value_in_a_graph",
+        Edit("_Walk._leaf", "self._known.leaves.get(name) is not cls", "False"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "trust_the_codec_of_an_invalid_value",
+        Edit("_Walk._leaf", "codec.decode(data)", "value"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "copy_the_object_into_its_own_graph",
+        Edit("_Walk._visit", "value is self._instance", "False"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "separate_a_value_from_its_global_variable",
+        Edit("_Walk._visit", "id(value) in self._outside", "False"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "separate_a_value_from_its_default_argument",
+        Edit("WatchedVariables.held_ids", "getattr(value, name, None)", "None"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "separate_two_attributes_with_one_history",
+        Edit("_Walk.tokens", "len(set(histories)) < len(histories)", "False"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "store_a_key_under_another_hash",
+        Edit("write_graph", "reader.has_stable_hashes()", "True"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "store_a_set_whose_order_matters",
+        Edit(
+            "_Walk._items", "getattr(self._instance, 'liferaft_ignores_set_order', False)", "True"
+        ),
+        test=REFUSED,
+    ),
+    Mutant(
+        "store_a_blob_that_no_annotation_names",
+        Edit("_KnownClasses.__init__", "own.discard(Blob)", "pass"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "choose_among_records_of_one_name",
+        Edit("graph:_by_name", "names[each.__name__] == 1", "True"),
+        test="test_a_class_whose_name_is_ambiguous_is_not_stored",
+    ),
+    Mutant(
+        "run_the_hook_of_a_struct_again",
+        Edit("_empty_record", "_has_hook(cls)", "False"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "refer_to_an_incomplete_tuple",
+        Edit("GraphReader._add", "self._objects[number] is None", "False"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "give_a_custom_state_a_graph",
+        Edit("_graph_sections", "not isinstance(state, PlainState)", "False"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "give_a_recipe_a_graph",
+        Edit("_graph_sections", "is_recipe(type(state.instance))", "False"),
+        test="test_only_the_recipes_themselves_are_trusted",
+    ),
+    Mutant(
+        "use_a_graph_without_comparing_it",
+        Edit("write_graph", "written.digest() != loaded.digest()", "False"),
+        test="test_a_graph_is_loaded_and_compared_before_it_is_used",
+    ),
+    Mutant(
+        "store_a_cached_hash",
+        Edit("graph:_slots_of", "slots.pop('__msgspec_cached_hash__', None)", "pass"),
+        test="test_a_cached_hash_is_not_stored",
+    ),
+    Mutant(
+        "leave_a_default_in_its_class",
+        Edit("graph:_attributes_of", "hasattr(record, name)", "False"),
+        test="test_a_default_from_the_class_keeps_its_old_value",
+    ),
+    Mutant(
+        "give_a_graph_any_memory",
+        Edit("MemoryBudget.spend", "self._left_bytes < 0", "False"),
+        test="test_a_state_above_the_limit_is_refused",
+    ),
+    Mutant(
+        "give_each_object_the_whole_limit",
+        Edit(
+            "snapshot:_sections",
+            "_graph_sections(state, mismatches[-1], budget)",
+            "_graph_sections(state, mismatches[-1], MemoryBudget(graph.MEMORY_BYTES_MAX))",
+        ),
+        test="test_the_objects_of_a_snapshot_share_the_limit",
+    ),
+    Mutant(
+        "report_no_value_without_memory",
+        Edit("_graph_sections", "MemoryError", "()"),
+        test="test_too_little_memory_for_a_graph_names_the_value",
+    ),
+    Mutant(
+        "load_an_incomplete_graph",
+        Edit("GraphReader.end", "not self._stack", "True"),
+        test="test_a_graph_must_have_exactly_the_attributes",
+    ),
+    Mutant(
+        "load_a_graph_into_a_custom_state",
+        Edit("_ObjectBuilder.begin_graph", "not isinstance(state, PlainState)", "False"),
+        test="test_a_class_with_custom_snapshots_loads_no_graph",
+    ),
+    Mutant(
+        "give_a_default_where_the_hook_decides",
+        Edit("graph:_defaults_of", "_has_hook(cls)", "False"),
+        test="test_a_class_that_cannot_hold_the_records_is_refused",
+    ),
+    Mutant(
+        "start_with_an_invalid_initial_state",
+        Edit("ReplicatedMachine.__init__", "self.check_valid(self.objects)", "pass"),
+        test="test_an_initial_state_must_be_valid",
+    ),
+    Mutant(
+        "give_invalid_values_to_other_annotations",
+        Edit("ReplicatedMachine.install", "each.has_other_types", "False"),
+        test=(
+            "test_a_release_that_leaves_the_state_invalid_stops_at_its_first_node",
+            "test_the_leader_activates_no_other_annotations_for_an_invalid_state",
+        ),
+    ),
+    Mutant(
+        "ignore_the_kind_of_a_record",
+        Edit("graph:types_of", "shapes | classes", "shapes"),
+        test="test_another_kind_of_record_counts_as_another_type",
+    ),
+    Mutant(
+        "give_invalid_records_to_an_edited_hook",
+        Edit("ReplicatedMachine.install", "each.may_lack_attributes", "False"),
+        test="test_only_an_edit_of_a_class_with_a_hook_must_repair_the_state",
+    ),
+    Mutant(
+        "keep_checking_an_active_class",
+        Edit("ReplicatedMachine._activate", "self._unchecked.clear()", "pass"),
+        test="test_a_migration_or_a_wider_annotation_repairs_the_state",
+    ),
+    Mutant(
+        "store_an_invalid_state_in_silence",
+        Edit("Snapshots._take", "self._event_log.state_checked(mismatches)", "pass"),
+        test="test_snapshots_report_an_invalid_state_without_any_comparison",
+    ),
+    Mutant(
+        "load_an_invalid_state_in_silence",
+        Edit("recover_node", "prepared.mismatches", "()"),
+        test="test_snapshots_report_an_invalid_state_without_any_comparison",
+    ),
+    Mutant(
+        "fetch_an_invalid_state_in_silence",
+        Edit("Snapshots.restore", "prepared.mismatches", "()"),
+        test="test_a_node_that_fetches_an_invalid_state_reports_it",
+    ),
+    Mutant(
+        "let_a_disk_hide_an_invalid_state",
+        Edit("Comparison._try_snapshot", "mismatch is not None", "False"),
+        test="test_the_status_names_the_value_although_the_disk_fails",
+    ),
+    Mutant(
+        "try_to_store_an_invalid_state_only_once",
+        Edit(
+            "Comparison._report_mismatch",
+            "not event_log.is_state_unstorable",
+            "not event_log.mismatch",
+        ),
+        test="test_the_advice_changes_when_an_invalid_state_outgrows_the_limit",
+    ),
+    Mutant(
+        "advise_a_rolling_restart_without_a_snapshot",
+        Edit("ClusterNode._problems", "not self.event_log.is_state_unstorable", "True"),
+        test="test_the_advice_changes_when_an_invalid_state_outgrows_the_limit",
+    ),
+    Mutant(
+        "pass_a_simulated_test_with_an_invalid_state",
+        Edit(
+            "CheckedMachine._report_invalid",
+            "self.check_valid(self.objects)",
+            "list(self.snapshot())",
+        ),
+        test="test_a_simulated_cluster_tests_a_large_state_at_its_end",
+    ),
+    Mutant(
+        "pass_a_test_of_processes_with_an_invalid_state",
+        Edit(
+            "LocalCluster._note_problems",
+            "ProblemKind.STATE_INVALID.among(status.problems)",
+            "None",
+        ),
+        test="test_a_mistake_of_the_class_fails_the_test",
+    ),
+    Mutant(
+        "approve_an_upgrade_that_leaves_the_state_invalid",
+        Edit("_try_upgrade", "machine.check_valid(migrated)", "pass"),
+        test="test_the_check_of_an_upgrade_refuses_a_wrong_repair",
+    ),
+)
