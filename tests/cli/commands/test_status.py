@@ -92,4 +92,5 @@ def test_a_failed_snapshot_makes_the_cluster_degraded() -> None:
         cluster.run(cluster.world.nodes["n2"].driver.take_snapshot())
 
         assert ("degraded", "healthy") == (found.health, cluster_status(cluster).health)
-        assert "n2: it cannot store a snapshot: Till.extra" in str(found.problems[0])
+        assert "n2: it cannot store a snapshot" in str(found.problems[0])
+        assert "Till.extra" in str(found.problems[0])

@@ -217,14 +217,14 @@ def test_a_history_keeps_its_items_and_indexes() -> None:
     assert 4 == copy.lines.first_index
 
 
-class Money:
+class GiftCard:
     def __init__(self, cents: int) -> None:
         self.cents = cents
 
 
 def test_a_value_with_a_codec_keeps_its_class_and_sharing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(CODECS, Money, CustomCodec(Money, lambda each: each.cents, Money))
-    first, second = restored([Money(5)] * 2)
+    monkeypatch.setitem(CODECS, GiftCard, CustomCodec(GiftCard, lambda each: each.cents, GiftCard))
+    first, second = restored([GiftCard(5)] * 2)
 
     assert first is second
     assert 5 == first.cents
@@ -468,7 +468,7 @@ def with_tokens(*tokens: graph.Token) -> list[bytes]:
     return list(write_sections([*sections, (SectionKind.TOKENS, msgspec.msgpack.encode(tokens))]))
 
 
-@pytest.mark.parametrize("name", ["this", "this.s", "Mock", "Money"])
+@pytest.mark.parametrize("name", ["this", "this.s", "Mock", "GiftCard"])
 def test_a_name_in_a_graph_imports_and_creates_nothing_else(name: str) -> None:
     with pytest.raises(ConfigurationError, match="needs the class"):
         loaded(with_tokens(graph.Container("dict", 2), "value", graph.Record(name, ())), Holder())
