@@ -67,6 +67,7 @@ KINDS: Final[dict[str, tuple[Any, Callable[[int], object]]]] = {
     "ordered": (OrderedDict[int, int], lambda n: OrderedDict({n: n})),
     "deques": (deque[int], lambda n: deque([n])),
     "sets": (set[int], lambda n: set(range(n, n + 20))),
+    "paths": (Path, lambda n: Path(f"/uploads/{n:032}/{n:064}/{n}.pdf")),
     "dates": (tuple[dt.date, Decimal], lambda n: (dt.date.fromordinal(n + 1), Decimal(n))),
 }
 """The type of an item of the state, and the function that makes the item with a number."""

@@ -211,17 +211,45 @@ def test_the_advice_changes_when_an_invalid_state_outgrows_the_limit(
         roll(cluster, Rounding, "n1")
 
 
-def test_an_accepted_class_can_repair_a_state_that_has_outgrown_the_limit(
+def test_a_restarted_node_still_says_that_the_state_cannot_be_stored(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 0)
+    store_a_float(cluster)
+    cluster.crash(*cluster.nodes)
+    cluster.run(cluster.restart("n1"))
+
+    assert "snapshot_failed" in problems(cluster)
+    assert "state_invalid" not in problems(cluster)
+
+
+def test_the_advice_changes_back_when_an_invalid_state_can_be_stored_again(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(graph, "MEMORY_BYTES_MAX", 0)
+        store_a_float(cluster)
+        store_a_float(cluster)
+        assert ["snapshot_failed"] == problems(cluster)
+    store_a_float(cluster)
+
+    assert ["state_invalid"] == problems(cluster)
+    assert 3 == caplog.text.count("no snapshot could be taken")
+
+
+@pytest.mark.parametrize(("cls", "balance"), [(Tidying, 0), (Widened, 0.5)])
+def test_an_accepted_class_can_repair_a_state_that_has_outgrown_the_limit(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, cls: type, balance: float
 ) -> None:
     monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 10_000)
     call(cluster, "put", "x" * 10_000, 300)
     cluster.crash(*cluster.nodes)
     monkeypatch.setattr(world, "NodeConfig", partial(NodeConfig, accepts_changed_code=True))
-    roll(cluster, Tidying)
-
-    assert [0, 300] == list(call(cluster, "cents").values())
+    roll(cluster, cls)
+    call(cluster, "ring")
     cluster.sleep(4.0)
+
+    assert [balance, 3] == list(cluster.replica("n1").balances.values())
     assert [] == problems(cluster)
 
 

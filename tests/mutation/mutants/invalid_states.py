@@ -27,7 +27,7 @@ MUTANTS = (
     ),
     Mutant(
         "separate_a_value_from_its_default_argument",
-        Edit("WatchedVariables.held_ids", "getattr(value, name, None)", "None"),
+        Edit("_unwatched_parts_of", "getattr(value, name, None)", "None"),
         test=REFUSED,
     ),
     Mutant(
@@ -91,6 +91,81 @@ MUTANTS = (
         "leave_a_default_in_its_class",
         Edit("graph:_attributes_of", "hasattr(record, name)", "False"),
         test="test_a_default_from_the_class_keeps_its_old_value",
+    ),
+    Mutant(
+        "drop_a_renamed_field_in_a_repair",
+        Edit("GraphReader._begin_record", "name not in fields", "False"),
+        test="test_a_class_that_cannot_hold_the_records_is_refused",
+    ),
+    Mutant(
+        "separate_a_value_from_a_namespace",
+        Edit("_unwatched_parts_of", "gc.get_referents(value)", "()"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "separate_a_value_from_a_helper_class",
+        Edit("_unwatched_parts_of", "_members_of(value)", "()"),
+        test=REFUSED,
+    ),
+    Mutant(
+        "count_no_parts_of_a_leaf",
+        Edit("_Walk._leaf", "_DECODED_FACTOR", "0"),
+        test="test_the_limit_counts_more_than_the_size_of_a_value",
+    ),
+    Mutant(
+        "count_no_order_of_a_set",
+        Edit("_Walk._items", "_OBJECT_BYTES", "0"),
+        test="test_the_limit_counts_more_than_the_size_of_a_value",
+    ),
+    Mutant(
+        "count_no_references",
+        Edit("_Walk.tokens", "self._budget.spend(_ITEM_BYTES)", "pass"),
+        test="test_the_limit_counts_more_than_the_size_of_a_value",
+    ),
+    Mutant(
+        "count_no_encoding_of_a_text",
+        Edit("_size_of_basic", "not value.isascii()", "False"),
+        test="test_the_limit_counts_more_than_the_size_of_a_value",
+    ),
+    Mutant(
+        "share_the_default_of_a_new_field",
+        Edit("graph:_defaults_of", "is_mutable(type(field.default))", "False"),
+        test="test_records_do_not_share_the_mutable_default_of_a_new_field",
+    ),
+    Mutant(
+        "trust_a_record_with_a_new_field",
+        Edit("GraphReader._begin_record", "missing or _has_hook(cls)", "_has_hook(cls)"),
+        test="test_a_record_with_a_new_field_may_lack_attributes",
+    ),
+    Mutant(
+        "trust_a_type_without_a_shape",
+        Edit("_ObjectBuilder.invalid_objects", "all(state.compared_shapes.values())", "True"),
+        test="test_a_type_without_a_shape_may_lack_attributes",
+    ),
+    Mutant(
+        "bypass_the_codec_of_a_record",
+        Edit("_KnownClasses.__init__", "not codec_of(each)", "True"),
+        test="test_a_record_with_a_codec_is_stored_by_it",
+    ),
+    Mutant(
+        "compare_a_graph_without_progress",
+        Edit("write_graph", "report_progress()", "pass"),
+        test="test_the_comparison_of_a_graph_reports_progress",
+    ),
+    Mutant(
+        "accept_two_graphs_of_one_object",
+        Edit("snapshot:read_parts", "not has_graph", "True"),
+        test="test_a_graph_needs_an_object_of_its_own",
+    ),
+    Mutant(
+        "forget_a_failed_snapshot_at_a_restart",
+        Edit("check_code_has_snapshot", "return record.reason", "return None"),
+        test="test_a_restarted_node_still_says_that_the_state_cannot_be_stored",
+    ),
+    Mutant(
+        "log_each_attempt_to_store_a_state",
+        Edit("EventLog.snapshot_failed", "reason == self.snapshot_failure", "False"),
+        test="test_the_advice_changes_back_when_an_invalid_state_can_be_stored_again",
     ),
     Mutant(
         "give_a_graph_any_memory",
@@ -178,8 +253,8 @@ MUTANTS = (
         "try_to_store_an_invalid_state_only_once",
         Edit(
             "Comparison._report_mismatch",
-            "not event_log.is_state_unstorable",
-            "not event_log.mismatch",
+            "mismatch or self._event_log.mismatch or self._event_log.snapshot_failure",
+            "mismatch != self._event_log.mismatch",
         ),
         test="test_the_advice_changes_when_an_invalid_state_outgrows_the_limit",
     ),

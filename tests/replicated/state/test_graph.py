@@ -9,6 +9,9 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
+from functools import partial
+from pathlib import PurePosixPath
+from types import MappingProxyType, SimpleNamespace
 from typing import Any, NamedTuple, TypedDict
 from unittest.mock import Mock
 from zoneinfo import ZoneInfo
@@ -22,12 +25,22 @@ import pytest
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import InvalidObject, SectionKind, read_sections, write_sections
-from liferaft.replicated.state import graph
+from liferaft.replicated.state import encoding, graph
 from liferaft.replicated.state.blob_type import Blob
 from liferaft.replicated.state.history import History
 from liferaft.serialization.custom import CODECS, CustomCodec
 
 TABLE = {number: [number] for number in range(6000)}  # more than `WatchedVariables` watches
+SETTINGS = MappingProxyType({"basic": SimpleNamespace(tags=partial(max, [1], [2]))})
+
+
+class Plan(enum.Enum):
+    FREE = 1, [1]
+
+
+class Helper:
+    def __init__(self, tags: list[str] = []) -> None:  # noqa: B006 - the mistake
+        self.tags = tags
 
 
 class Color(enum.IntFlag):
@@ -100,6 +113,12 @@ class Holder:
 
     def row(self) -> list[int]:
         return TABLE[5999]
+
+    def setting(self) -> Any:
+        return SETTINGS["basic"].tags()
+
+    def from_helper(self) -> list[str]:
+        return Helper().tags
 
 
 class Unordered(Holder):
@@ -230,6 +249,19 @@ def test_a_value_with_a_codec_keeps_its_class_and_sharing(monkeypatch: pytest.Mo
     assert 5 == first.cents
 
 
+def test_a_record_with_a_codec_is_stored_by_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(CODECS, Person, CustomCodec(Person, lambda each: each.name, Person))
+
+    assert Person("Ann") == restored(Person("Ann", friends=len))
+
+
+def test_the_comparison_of_a_graph_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(graph, "report_progress", report := Mock())
+    snapshot_of(Holder(), ["a" * 100_000] * 5)
+
+    assert report.call_count >= 5
+
+
 def test_a_class_that_ignores_the_order_of_sets_keeps_them() -> None:
     sets = [{"a", 1, Frozen(2), *range(100, 900, 64)}, frozenset({None})]
 
@@ -278,6 +310,9 @@ REFUSED: list[tuple[type, Callable[[Any], object], str]] = [
     (Holder, lambda _: HookedStruct(), "would run again"),
     (Holder, lambda holder: holder.row(), "shares a `list` with a global"),
     (Holder, lambda holder: holder.default(), "shares a `list` with a global"),
+    (Holder, lambda holder: holder.setting(), "shares a `list` with a global"),
+    (Holder, lambda holder: holder.from_helper(), "shares a `list` with a global"),
+    (Holder, lambda _: Plan.FREE.value, "shares a `list` with a global"),
     (Holder, lambda _: Attrs(), "shares a `list` with a global"),
     (Holder, lambda _: Pair(), "shares a `list` with a global"),
     (Holder, lambda holder: holder.lines, "one History in two attributes"),
@@ -351,6 +386,20 @@ def test_a_state_above_the_limit_is_refused(item: object, monkeypatch: pytest.Mo
         restored([item] * 10)
 
 
+@pytest.mark.parametrize(
+    "value",
+    [PurePosixPath("ab/" * 50_000), "é" * 200_000, set(range(4000)), [[]] * 50_000],
+    ids=["parts of a leaf", "encoding of a text", "order of a set", "references"],
+)
+def test_the_limit_counts_more_than_the_size_of_a_value(
+    value: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 2**20)
+
+    with pytest.raises(ConfigurationError, match="too large"):
+        snapshot_of(Unordered(), value)
+
+
 def test_the_objects_of_a_snapshot_share_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 2**20)
     holders = {"One": Holder(), "Other": Holder()}
@@ -410,6 +459,23 @@ def test_a_new_field_without_a_constant_default_is_left_to_the_migration() -> No
     assert not hasattr(record, "tags")
 
 
+def test_records_do_not_share_the_mutable_default_of_a_new_field() -> None:
+    fields = {"cents": attrs.field(type=int), "tags": attrs.field(type=list[str], default=[])}
+
+    assert {} == graph._defaults_of(attrs.make_class("Order", fields), ("tags",))
+
+
+def test_a_field_that_the_migration_has_not_set_is_called_missing() -> None:
+    old = order_class()
+    new = order_class(("tags", list[str], dataclasses.field(default_factory=list)))
+    shop: Any = shop_of(new)
+    machine = ReplicatedMachine({"Holder": shop})
+    machine.prepare(snapshot_of(shop_of(old), [old(0.5)])).install()
+    shop.value[0].cents = 1
+
+    assert "Shop.value[0].tags is missing" in str(machine.mismatch())
+
+
 def test_a_default_from_the_class_keeps_its_old_value() -> None:
     old = order_class(("fee", int, dataclasses.field(default=1, init=False)))
     new = order_class(("fee", int, dataclasses.field(default=2, init=False)))
@@ -423,6 +489,7 @@ def test_a_default_from_the_class_keeps_its_old_value() -> None:
     [
         (make_dataclass("Purchase", [("cents", int)]), "keep that class"),
         (make_dataclass("Order", [("price", int, 0)], slots=True), "keep that field"),
+        (make_dataclass("Order", [("price", int, 0)]), "Order.cents, so keep that field"),
         (order_class(NOTE, namespace=HOOK), "add it in a later release"),
         (NamedTuple("Order", [("cents", int), ("note", str)]), "give it a default"),
     ],
@@ -452,6 +519,16 @@ def test_a_record_with_a_hook_may_lack_attributes() -> None:
     assert as_loaded_by(order_class(namespace=HOOK), stored_order()).may_lack_attributes
 
 
+def test_a_record_with_a_new_field_may_lack_attributes() -> None:
+    assert as_loaded_by(order_class(NOTE), stored_order()).may_lack_attributes
+
+
+def test_a_type_without_a_shape_may_lack_attributes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(encoding, "_shape", Mock(return_value=""))
+
+    assert as_loaded_by(order_class(), stored_order()).may_lack_attributes
+
+
 def test_a_class_whose_name_is_ambiguous_is_not_stored() -> None:
     namesake = make_dataclass("Plain", [("value", int)])
 
@@ -466,6 +543,14 @@ def test_a_class_whose_name_is_ambiguous_is_not_stored() -> None:
 def with_tokens(*tokens: graph.Token) -> list[bytes]:
     *sections, _ = read_sections(snapshot_of(Holder(), 0.5))
     return list(write_sections([*sections, (SectionKind.TOKENS, msgspec.msgpack.encode(tokens))]))
+
+
+def test_a_graph_needs_an_object_of_its_own() -> None:
+    *sections, head, tokens = read_sections(snapshot_of(Holder(), 0.5))
+
+    for before in (sections[:1], [*sections, head, tokens]):
+        with pytest.raises(DamagedSnapshot, match="GRAPH at a wrong position"):
+            loaded(list(write_sections([*before, head, tokens])), Holder())
 
 
 @pytest.mark.parametrize("name", ["this", "this.s", "Mock", "GiftCard"])

@@ -45,24 +45,27 @@ async def record_unstorable(
 
 async def check_code_has_snapshot(
     disk: Disk, directory: str, code: HostedCode, snapshot_index: int, *, is_accepted: bool
-) -> None:
+) -> str | None:
     """Raise `ConfigurationError` if the code has changed since a snapshot failed.
 
     `snapshot_index` belongs to the node's newest snapshot. With `is_accepted`, the operator allows
-    the changed code. Raises `DiskFailed` too.
+    the changed code. If the code is the same, this returns why its last snapshot has failed, or
+    None if none has. Raises `DiskFailed` too.
     """
     path = f"{directory}/{UNSTORABLE_FILE}"
     try:
         line = await disk.run(partial(read_line, disk, path)) if disk.exists(path) else None
         record = None if line is None else msgspec.json.decode(line, type=_Record)
-        if record is None or record.index <= snapshot_index or not code.difference(record.code):
-            return
+        if record is None or record.index <= snapshot_index:
+            return None
+        if not code.difference(record.code):
+            return record.reason
         if is_accepted:
             # The node may be restarted before it has copied the new state, and must not refuse
             # then.
             await disk.run(partial(disk.remove, path))
             await disk.run(partial(sync_directory, disk, directory))
-            return
+            return None
     except OSError as error:
         raise DiskFailed(f"{path} could not be read or deleted: {error}") from error
     raise ConfigurationError(

@@ -60,7 +60,7 @@ _ITEM_BYTES: Final = 24
 _LEVEL_BYTES: Final = 900
 """An entry of the stack, which is as deep as a linked list is long."""
 _DECODED_FACTOR: Final = 10
-"""The assumed size of a value with a codec, relative to its encoding."""
+"""The assumed size of the parts of a leaf, such as a path, relative to its encoding."""
 
 _BATCH_BYTES: Final = 64 * 1024
 
@@ -131,7 +131,9 @@ def types_of(state: ObjectState) -> list[str]:
     shapes = {f"{name}#{shape}" for name, shape in state.compared_shapes.items()}
     # A shape is the same for a dataclass, a model and a TypedDict with the same fields.
     classes = {f"{each.__name__}({type(each).__name__})" for each in _annotated_classes(state)}
-    return sorted(shapes | classes)
+    records = filter(is_record_or_enum, _annotated_classes(state))
+    fields = {f"{each.__name__}.{name}" for each in records for name in record_fields(each)}
+    return sorted(shapes | classes | fields)
 
 
 class _KnownClasses:
@@ -169,6 +171,10 @@ def _needed(name: str, classes: dict[str, type]) -> type:
     if name not in classes:
         raise ValueError(f"it needs the class {name}, so keep that class for one release")
     return classes[name]
+
+
+def _needed_field(cls: type, name: str) -> ValueError:
+    return ValueError(f"it needs {cls.__name__}.{name}, so keep that field for one release")
 
 
 def _annotated_classes(state: ObjectState) -> Iterator[type]:
@@ -237,7 +243,8 @@ class _Walk:
         self._budget: Final = budget
         self._known: Final = _KnownClasses(state)
         cls = type(state.instance)
-        self._outside: Final = watch_variables(cls).held_ids([cls, *self._known.records.values()])
+        classes = [cls, *self._known.records.values(), *self._known.leaves.values()]
+        self._outside: Final = watch_variables(cls).held_ids(classes)
         self._check: Final = EncodingCheck(may_share=True)
         self._numbers: Final[dict[int, int]] = {}
         # No other object may get one of the ids in `_numbers`.
@@ -311,8 +318,7 @@ class _Walk:
             raise ValueError(f"it has a value of the unsupported type `{cls.__qualname__}`")
         codec = self._known.codec(name)
         data = encode(codec.pack(value))
-        if cls in CODECS:
-            self._budget.spend(_DECODED_FACTOR * len(data))
+        self._budget.spend(_DECODED_FACTOR * len(data))
         try:
             self._check.compare(value, codec.decode(data), name)
         except ConfigurationError as error:
@@ -357,10 +363,14 @@ class _Unfinished(NamedTuple):
 
 
 class GraphReader:
-    """Builds the attributes of one object from tokens, without changing its present state."""
+    """Builds the attributes of one object from tokens, without changing its present state.
 
-    def __init__(self, state: PlainState) -> None:
+    `stored_types` is the result of `types_of` for the class that has written the tokens.
+    """
+
+    def __init__(self, state: PlainState, stored_types: Iterable[str] = ()) -> None:
         self._class_name: Final = state.class_name
+        self._stored_types: Final = frozenset(stored_types)
         self._known: Final = _KnownClasses(state)
         # A mutable object is here before its items, so that a cycle can refer to it. A tuple or a
         # frozen set is None until it is complete.
@@ -444,7 +454,12 @@ class GraphReader:
         cls = _needed(token.cls, self._known.records)
         # All records of a class should share the strings of their names.
         names = [*map(sys.intern, token.names)]
-        missing = tuple(name for name in record_fields(cls) if name not in names)
+        fields = record_fields(cls)
+        for name in names:
+            # A migration that copies the record would drop a renamed field without any error.
+            if name not in fields and f"{token.cls}.{name}" in self._stored_types:
+                raise _needed_field(cls, name)
+        missing = tuple(name for name in fields if name not in names)
         if missing or _has_hook(cls):  # An edited hook may set further attributes.
             self.is_complete = False
         empty = _empty_record(cls)
@@ -495,7 +510,7 @@ def _fill_record(cls: Any, record: Any, attributes: dict[str, Any]) -> object:
         elif cls.__dictoffset__:
             record.__dict__[name] = value
         else:
-            raise ValueError(f"it needs {cls.__name__}.{name}, so keep that field for one release")
+            raise _needed_field(cls, name)
     return record
 
 
