@@ -114,11 +114,17 @@ def machine_with(kind: str, count: int, *, is_valid: bool) -> ReplicatedMachine:
 def largest_count(kind: str) -> int:
     """Return how many items nearly use up the limit."""
     sample = 5000
-    state = machine_with(kind, sample, is_valid=False).objects["Shop"].state
+    fixed_bytes = _estimated_bytes(kind, 0)
+    item_bytes = (_estimated_bytes(kind, sample) - fixed_bytes) / sample
+    return int(0.97 * (graph.MEMORY_BYTES_MAX - fixed_bytes) / item_bytes)
+
+
+def _estimated_bytes(kind: str, count: int) -> int:
+    state = machine_with(kind, count, is_valid=False).objects["Shop"].state
     assert isinstance(state, PlainState)
     meter = _Meter(math.inf)
     deque(graph.write_graph(state, meter), maxlen=0)
-    return int(0.97 * graph.MEMORY_BYTES_MAX * sample / meter.spent_bytes)
+    return meter.spent_bytes
 
 
 def _peak_bytes() -> int:

@@ -223,9 +223,25 @@ def test_a_restarted_node_still_says_that_the_state_cannot_be_stored(
     assert "state_invalid" not in problems(cluster)
 
 
-def test_the_advice_changes_back_when_an_invalid_state_can_be_stored_again(
-    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+def test_a_failing_disk_does_not_bring_back_the_advice_of_a_rolling_restart(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 0)
+    store_a_float(cluster)
+    monkeypatch.setattr(cluster.world.nodes["n1"].store, "take", Mock(side_effect=DiskFailed("no")))
+    store_a_float(cluster)
+    store_a_float(cluster)
+
+    assert ["snapshot_failed"] == problems(cluster)
+    assert caplog.text.count("no snapshot could be taken: no.") > 1
+
+
+@pytest.mark.parametrize("rings", [0, 2**70], ids=["with a digest", "without a digest"])
+def test_the_advice_changes_back_when_an_invalid_state_can_be_stored_again(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, rings: int
+) -> None:
+    for node_id in cluster.nodes:
+        cluster.replica(node_id).rings = rings
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(graph, "MEMORY_BYTES_MAX", 0)
         store_a_float(cluster)

@@ -27,7 +27,7 @@ MUTANTS = (
     ),
     Mutant(
         "separate_a_value_from_its_default_argument",
-        Edit("_unwatched_parts_of", "getattr(value, name, None)", "None"),
+        Edit("_references_of", "value.__defaults__", "None"),
         test=REFUSED,
     ),
     Mutant(
@@ -99,12 +99,12 @@ MUTANTS = (
     ),
     Mutant(
         "separate_a_value_from_a_namespace",
-        Edit("_unwatched_parts_of", "gc.get_referents(value)", "()"),
+        Edit("_references_of", "cls in _HOLDERS", "False"),
         test=REFUSED,
     ),
     Mutant(
         "separate_a_value_from_a_helper_class",
-        Edit("_unwatched_parts_of", "_members_of(value)", "()"),
+        Edit("_references_of", "walk.is_covered(module)", "False"),
         test=REFUSED,
     ),
     Mutant(
@@ -166,6 +166,30 @@ MUTANTS = (
         "log_each_attempt_to_store_a_state",
         Edit("EventLog.snapshot_failed", "reason == self.snapshot_failure", "False"),
         test="test_the_advice_changes_back_when_an_invalid_state_can_be_stored_again",
+    ),
+    Mutant(
+        "search_the_objects_of_libraries",
+        Edit("_references_of", "walk.is_covered(module)", "True"),
+        test="test_the_search_of_global_variables_counts_too",
+    ),
+    Mutant(
+        "search_global_variables_with_any_memory",
+        Edit("_ids_outside", "_OBJECT_BYTES", "0"),
+        test="test_the_search_of_global_variables_counts_too",
+    ),
+    Mutant(
+        "drop_an_attribute_without_a_slot",
+        Edit("_fill_record", "raise _needed_field(cls, name)", "pass"),
+        test="test_a_class_with_slots_drops_no_undeclared_attribute",
+    ),
+    Mutant(
+        "let_a_disk_hide_an_unstorable_state",
+        Edit(
+            "EventLog.snapshot_failed",
+            "self.is_state_unstorable |= isinstance(error, ConfigurationError)",
+            "self.is_state_unstorable = isinstance(error, ConfigurationError)",
+        ),
+        test="test_a_failing_disk_does_not_bring_back_the_advice_of_a_rolling_restart",
     ),
     Mutant(
         "give_a_graph_any_memory",

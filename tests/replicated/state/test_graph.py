@@ -3,6 +3,7 @@
 import dataclasses
 import datetime as dt
 import enum
+import logging
 import random
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -41,6 +42,18 @@ class Plan(enum.Enum):
 class Helper:
     def __init__(self, tags: list[str] = []) -> None:  # noqa: B006 - the mistake
         self.tags = tags
+
+
+class Defaults:
+    __slots__ = ("own",)
+    tags = ["new"]  # noqa: RUF012 - the mistake
+
+    def __init__(self) -> None:
+        self.own = ["new"]
+
+
+look_up = {"defaults": Defaults()}.get
+LOG = logging.getLogger(__name__)
 
 
 class Color(enum.IntFlag):
@@ -111,14 +124,20 @@ class Holder:
     def default(self, tags: list[str] = []) -> list[str]:  # noqa: B006 - the mistake
         return tags
 
-    def row(self) -> list[int]:
-        return TABLE[5999]
+    def defaults(self) -> Any:
+        LOG.debug("looking up the defaults")
+        return look_up("defaults")
 
     def setting(self) -> Any:
         return SETTINGS["basic"].tags()
 
     def from_helper(self) -> list[str]:
         return Helper().tags
+
+
+class WithTable(Holder):
+    def row(self) -> list[int]:
+        return TABLE[5999]
 
 
 class Unordered(Holder):
@@ -308,7 +327,9 @@ REFUSED: list[tuple[type, Callable[[Any], object], str]] = [
     (Holder, lambda _: defaultdict(lambda: 1), "the factory of a `defaultdict`"),
     (Holder, lambda _: NAMED_OFFSET, "a `datetime` that would be different"),
     (Holder, lambda _: HookedStruct(), "would run again"),
-    (Holder, lambda holder: holder.row(), "shares a `list` with a global"),
+    (Holder, lambda holder: holder.defaults().tags, "shares a `list` with a global"),
+    (Holder, lambda holder: holder.defaults().own, "shares a `list` with a global"),
+    (WithTable, lambda holder: holder.row(), "shares a `list` with a global"),
     (Holder, lambda holder: holder.default(), "shares a `list` with a global"),
     (Holder, lambda holder: holder.setting(), "shares a `list` with a global"),
     (Holder, lambda holder: holder.from_helper(), "shares a `list` with a global"),
@@ -400,13 +421,22 @@ def test_the_limit_counts_more_than_the_size_of_a_value(
         snapshot_of(Unordered(), value)
 
 
+def test_the_search_of_global_variables_counts_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 2**20)
+    monkeypatch.setattr(LOG, "table", TABLE, raising=False)  # The search ends at a library.
+    snapshot_of(Holder(), 0.5)
+
+    with pytest.raises(ConfigurationError, match="too large"):
+        snapshot_of(WithTable(), 0.5)
+
+
 def test_the_objects_of_a_snapshot_share_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 2**20)
     holders = {"One": Holder(), "Other": Holder()}
     machine = ReplicatedMachine(holders)
-    vars(holders["One"])["value"] = [[] for _ in range(2500)]
+    vars(holders["One"])["value"] = [[] for _ in range(2000)]
     list(machine.snapshot())
-    vars(holders["Other"])["value"] = [[] for _ in range(2500)]
+    vars(holders["Other"])["value"] = [[] for _ in range(2000)]
 
     with pytest.raises(ConfigurationError, match="too large"):
         list(machine.snapshot())
@@ -497,6 +527,25 @@ def test_a_default_from_the_class_keeps_its_old_value() -> None:
 def test_a_class_that_cannot_hold_the_records_is_refused(order: type, advice: str) -> None:
     with pytest.raises(ConfigurationError, match=f"invalid state of Holder.*{advice}"):
         loaded(stored_order(), shop_of(order))
+
+
+def test_a_record_that_no_annotation_names_keeps_its_fields_too(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    snapshot = snapshot_of(Holder(), Plain(1))
+    monkeypatch.setitem(globals(), "Plain", make_dataclass("Plain", [("renamed", int, 0)]))
+
+    with pytest.raises(ConfigurationError, match=r"Plain\.value, so keep that field"):
+        loaded(snapshot, Holder())
+
+
+def test_a_class_with_slots_drops_no_undeclared_attribute() -> None:
+    order = order_class()(5)
+    order.note = "urgent"
+    snapshot = snapshot_of(shop_of(type(order)), [order])
+
+    with pytest.raises(ConfigurationError, match=r"needs Order\.note"):
+        loaded(snapshot, shop_of(order_class(slots=True)))
 
 
 def test_a_class_with_custom_snapshots_loads_no_graph() -> None:

@@ -83,10 +83,14 @@ class Container(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A record. Its items are the values of the attributes with these names."""
+    """A record. Its items are the values of the attributes with these names.
+
+    `undeclared` has those of the names that are not fields of its class.
+    """
 
     cls: str
     names: tuple[str, ...]
+    undeclared: tuple[str, ...] = ()
 
 
 class Leaf(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -131,9 +135,7 @@ def types_of(state: ObjectState) -> list[str]:
     shapes = {f"{name}#{shape}" for name, shape in state.compared_shapes.items()}
     # A shape is the same for a dataclass, a model and a TypedDict with the same fields.
     classes = {f"{each.__name__}({type(each).__name__})" for each in _annotated_classes(state)}
-    records = filter(is_record_or_enum, _annotated_classes(state))
-    fields = {f"{each.__name__}.{name}" for each in records for name in record_fields(each)}
-    return sorted(shapes | classes | fields)
+    return sorted(shapes | classes)
 
 
 class _KnownClasses:
@@ -149,10 +151,10 @@ class _KnownClasses:
         classes = {each for each in candidates if issubclass(type(each), type)}
         own = {each for each in classes if is_record_or_enum(each) and not codec_of(each)}
         own.discard(Blob)  # A node would delete the value of a blob that no annotation names.
-        enums = {each for each in own if issubclass(each, enum.Enum)}
-        self.records: Final = _by_name(own - enums)
+        self.enums: Final = {each for each in own if issubclass(each, enum.Enum)}
+        self.records: Final = _by_name(own - self.enums)
         # A memoryview or an array can share its memory with another value, so neither is a leaf.
-        self.leaves: Final = _by_name({*NAMED_TYPES, *CODECS, *enums} - {memoryview})
+        self.leaves: Final = _by_name({*NAMED_TYPES, *CODECS, *self.enums} - {memoryview})
         self._codecs: Final = {_NUMPY_SCALAR: ValueCodec(Any, mode=Mode.STATE)}
 
     def codec(self, name: str) -> ValueCodec:
@@ -208,7 +210,9 @@ def write_graph(state: PlainState, budget: MemoryBudget) -> Iterator[bytes]:
     with _refusing():
         reader = GraphReader(state)
         written = hashlib.sha256()
-        for batch in _batches(_Walk(state, budget).tokens(state_attributes(state.instance))):
+        attributes = state_attributes(state.instance)
+        outside = _ids_outside(state, budget)
+        for batch in _batches(_Walk(state, budget, outside).tokens(attributes)):
             written.update(batch)
             reader.read(msgspec.msgpack.decode(batch, type=list[Token]))
             yield batch
@@ -220,6 +224,17 @@ def write_graph(state: PlainState, budget: MemoryBudget) -> Iterator[bytes]:
             report_progress()
         if written.digest() != loaded.digest():
             raise ValueError("one of its values would be different after loading")
+
+
+def _ids_outside(state: PlainState, budget: MemoryBudget) -> Collection[int]:
+    """Return the ids of the objects in global variables, classes and default values."""
+    cls = type(state.instance)
+    known = _KnownClasses(state)
+    found = {}  # It keeps the objects alive, so that no other one gets their ids.
+    for value in watch_variables(cls).held([cls, *known.records.values(), *known.enums]):
+        budget.spend(_OBJECT_BYTES)
+        found[id(value)] = value
+    return found
 
 
 def _batches(tokens: Iterable[Token]) -> Iterator[bytes]:
@@ -238,13 +253,13 @@ def _batches(tokens: Iterable[Token]) -> Iterator[bytes]:
 class _Walk:
     """Turns the values of one state into tokens; raises `ValueError` for one that would change."""
 
-    def __init__(self, state: PlainState, budget: MemoryBudget) -> None:
+    def __init__(
+        self, state: PlainState, budget: MemoryBudget, outside: Collection[int] = ()
+    ) -> None:
         self._instance: Final = state.instance
         self._budget: Final = budget
         self._known: Final = _KnownClasses(state)
-        cls = type(state.instance)
-        classes = [cls, *self._known.records.values(), *self._known.leaves.values()]
-        self._outside: Final = watch_variables(cls).held_ids(classes)
+        self._outside: Final = outside
         self._check: Final = EncodingCheck(may_share=True)
         self._numbers: Final[dict[int, int]] = {}
         # No other object may get one of the ids in `_numbers`.
@@ -297,7 +312,9 @@ class _Walk:
             attributes = _attributes_of(value)
             if cls.__dictoffset__:
                 self._budget.spend(sys.getsizeof(attributes))
-            return Record(name, tuple(attributes)), attributes.values()
+            fields = record_fields(cls)
+            undeclared = tuple(each for each in attributes if each not in fields)
+            return Record(name, tuple(attributes), undeclared), attributes.values()
         return LargeInt(hex(value)) if cls is int else self._leaf(value), ()
 
     def _items(self, container: Collection[object]) -> Iterable[object]:
@@ -363,14 +380,10 @@ class _Unfinished(NamedTuple):
 
 
 class GraphReader:
-    """Builds the attributes of one object from tokens, without changing its present state.
+    """Builds the attributes of one object from tokens, without changing its present state."""
 
-    `stored_types` is the result of `types_of` for the class that has written the tokens.
-    """
-
-    def __init__(self, state: PlainState, stored_types: Iterable[str] = ()) -> None:
+    def __init__(self, state: PlainState) -> None:
         self._class_name: Final = state.class_name
-        self._stored_types: Final = frozenset(stored_types)
         self._known: Final = _KnownClasses(state)
         # A mutable object is here before its items, so that a cycle can refer to it. A tuple or a
         # frozen set is None until it is complete.
@@ -457,7 +470,7 @@ class GraphReader:
         fields = record_fields(cls)
         for name in names:
             # A migration that copies the record would drop a renamed field without any error.
-            if name not in fields and f"{token.cls}.{name}" in self._stored_types:
+            if name not in fields and name not in token.undeclared:
                 raise _needed_field(cls, name)
         missing = tuple(name for name in fields if name not in names)
         if missing or _has_hook(cls):  # An edited hook may set further attributes.
