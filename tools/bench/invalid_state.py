@@ -93,7 +93,7 @@ class _Meter(graph.MemoryBudget):
     spent_bytes = 0
 
     @override
-    def spend(self, size_bytes: int) -> None:
+    def spend(self, size_bytes: int, cause: str = "") -> None:
         self.spent_bytes += size_bytes
 
 

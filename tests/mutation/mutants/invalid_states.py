@@ -192,6 +192,21 @@ MUTANTS = (
         test="test_a_failing_disk_does_not_bring_back_the_advice_of_a_rolling_restart",
     ),
     Mutant(
+        "miss_the_default_of_a_keyword",
+        Edit("_references_of", "value.__kwdefaults__", "None"),
+        test="test_each_kind_of_method_can_hide_a_shared_default",
+    ),
+    Mutant(
+        "miss_the_default_behind_a_decorator",
+        Edit("_references_of", "vars(value)", "None"),
+        test="test_each_kind_of_method_can_hide_a_shared_default",
+    ),
+    Mutant(
+        "miss_the_default_in_a_base_class",
+        Edit("WatchedVariables.held", "cls.__mro__", "[cls]"),
+        test="test_each_kind_of_method_can_hide_a_shared_default",
+    ),
+    Mutant(
         "give_a_graph_any_memory",
         Edit("MemoryBudget.spend", "self._left_bytes < 0", "False"),
         test="test_a_state_above_the_limit_is_refused",

@@ -10,9 +10,9 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
-from functools import partial
+from functools import partial, wraps
 from pathlib import PurePosixPath
-from types import MappingProxyType, SimpleNamespace
+from types import MappingProxyType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple, TypedDict
 from unittest.mock import Mock
 from zoneinfo import ZoneInfo
@@ -355,6 +355,21 @@ def test_an_invalid_value_that_would_change_is_refused(
         snapshot_of(instance, make(instance))
 
 
+def test_each_kind_of_method_can_hide_a_shared_default(monkeypatch: pytest.MonkeyPatch) -> None:
+    shared: list[str] = []
+
+    def tags(*_: object, default: list[str] = shared) -> list[str]:
+        return default
+
+    def wrapper() -> None: ...
+
+    methods = staticmethod(tags), classmethod(tags), MethodType(tags, 1), wraps(tags)(wrapper)
+    for method in methods:
+        monkeypatch.setattr(Holder, "_tags", method, raising=False)
+        with pytest.raises(ConfigurationError, match="shares a `list` with a global"):
+            snapshot_of(Unordered(), shared)  # This class inherits the method.
+
+
 class Optional(msgspec.Struct):
     value: int = 0
 
@@ -426,7 +441,7 @@ def test_the_search_of_global_variables_counts_too(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(LOG, "table", TABLE, raising=False)  # The search ends at a library.
     snapshot_of(Holder(), 0.5)
 
-    with pytest.raises(ConfigurationError, match="too large"):
+    with pytest.raises(ConfigurationError, match="global variables of its class are too large"):
         snapshot_of(WithTable(), 0.5)
 
 

@@ -191,12 +191,12 @@ class MemoryBudget:
     def __init__(self, size_bytes: float) -> None:
         self._left_bytes = size_bytes
 
-    def spend(self, size_bytes: int) -> None:
-        """Count some memory before it is used; raises `ValueError` if too little is left."""
+    def spend(self, size_bytes: int, cause: str = "it is too large") -> None:
+        """Count memory before it is used; raises `ValueError` with `cause` above the limit."""
         self._left_bytes -= size_bytes
         if self._left_bytes < 0:
             raise ValueError(
-                f"it is too large, and would need more than {MEMORY_BYTES_MAX >> 20} MiB of"
+                f"{cause}, and would need more than {MEMORY_BYTES_MAX >> 20} MiB of"
                 " additional memory"
             )
 
@@ -232,7 +232,7 @@ def _ids_outside(state: PlainState, budget: MemoryBudget) -> Collection[int]:
     known = _KnownClasses(state)
     found = {}  # It keeps the objects alive, so that no other one gets their ids.
     for value in watch_variables(cls).held([cls, *known.records.values(), *known.enums]):
-        budget.spend(_OBJECT_BYTES)
+        budget.spend(_OBJECT_BYTES, "the global variables of its class are too large to search")
         found[id(value)] = value
     return found
 
