@@ -363,7 +363,8 @@ def test_each_kind_of_method_can_hide_a_shared_default(monkeypatch: pytest.Monke
 
     def wrapper() -> None: ...
 
-    methods = staticmethod(tags), classmethod(tags), MethodType(tags, 1), wraps(tags)(wrapper)
+    methods: list[object] = [staticmethod(tags), classmethod(tags)]
+    methods += MethodType(tags, 1), wraps(tags)(wrapper)
     for method in methods:
         monkeypatch.setattr(Holder, "_tags", method, raising=False)
         with pytest.raises(ConfigurationError, match="shares a `list` with a global"):

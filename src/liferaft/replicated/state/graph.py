@@ -295,7 +295,7 @@ class _Walk:
 
     def _visit(self, value: Any) -> tuple[Token, Iterable[object]]:
         """Give an object its number, and return its token and its items."""
-        cls = type(value)
+        cls: type = type(value)
         name = cls.__name__
         # Loading would give the state a copy, which the other holder does not share.
         if value is self._instance:
