@@ -198,7 +198,6 @@ def test_the_files_of_a_node_can_be_read_with_the_page_of_the_formats(
     [(session, frame)] = msgspec.msgpack.decode(call.read(), type=list[tuple[bytes, msgspec.Raw]])
     assert 16 == len(session)
     assert "method='add'" in repr(decode_frame(bytes(frame)))
-    # The to-do list has no timers, and is not split.
-    assert kinds | {SectionKind.TIMERS, SectionKind.MORE} == {
-        int(row[0]) for row in rows("files", "Snapshots") if row[0].isdigit()
-    }
+    # The to-do list has no timers, is not split, and fits its annotations.
+    unused = {SectionKind.TIMERS, SectionKind.MORE, SectionKind.GRAPH, SectionKind.TOKENS}
+    assert kinds | unused == {int(row[0]) for row in rows("files", "Snapshots") if row[0].isdigit()}

@@ -293,11 +293,12 @@ def test_up_is_not_ready_while_the_migration_fails(tmp_path: Path) -> None:
 def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) -> None:
     up, file = Up(tmp_path), tmp_path / "shop.py"
     file.write_text(
+        "EMPTY: list[int] = []\n"
         "class Shop:\n"
         "    def __init__(self) -> None:\n"
         "        self.rows: list[list[int]] = [[]]\n"
         "    def add(self) -> int:\n"
-        "        self.rows.append(self.rows[0])\n"
+        "        self.rows[-1:] = [EMPTY, EMPTY]\n"
         "        return len(self.rows)\n"
     )
     command = (*LIFERAFT, "up", "shop:Shop")
@@ -305,13 +306,14 @@ def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) 
         lines = iter(output_of(process))
         assert next(lines).startswith("The cluster is ready at")
         assert "2\n" == up.run("call", "add").stdout
-        assert any(re.search(r"Shop\.rows\[1\] .* by a key(?!, or)", line) for line in lines)
+        assert any(re.search(r"Shop\.rows\[1\] .* global variable", line) for line in lines)
         backup = up.run("snapshot", "save", up.address, "backup")
-        assert backup.stderr.startswith("liferaft: no snapshot was taken: the state cannot be")
+        assert backup.stderr.startswith("liferaft: no snapshot was taken: the state is invalid")
+        assert "A state that cannot be stored" in backup.stderr
         process.terminate()
         assert 0 == process.wait(DEADLINE)
 
-    file.write_text(file.read_text().replace("rows[0]", "rows[0].copy()"))
+    file.write_text(file.read_text().replace("EMPTY, EMPTY", "[], []"))
     assert "the value, see --accept-changed-code" in up.run("up", "shop:Shop").stderr
     with up.cluster("shop:Shop", "--accept-changed-code"):
         assert "3\n" == up.run("call", "add").stdout
