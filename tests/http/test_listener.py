@@ -356,3 +356,13 @@ async def test_a_malformed_body_logs_no_traceback(
 
     assert "closed" == peer.state()
     assert [] == [each.message for each in caplog.records if each.exc_info]
+
+
+async def test_a_listener_that_fails_says_so(
+    site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(listener, "_accept", AsyncMock(side_effect=RuntimeError("a bug")))
+    site.listen()
+    await settle()
+
+    assert "accepts no more connections: RuntimeError('a bug')" in caplog.text

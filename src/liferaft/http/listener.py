@@ -29,6 +29,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from liferaft.rpc.transport.descriptors import connections_max
 from liferaft.rpc.transport.tls_session import TlsSession
 from liferaft.rpc.transport.tls_stream import TlsStream
+from liferaft.system.tasks import log_failure
 
 REQUEST_TIMEOUT: Final = 10.0
 """Seconds for the TLS handshake, for the headers, and for each `PROGRESS_BYTES` of a body."""
@@ -87,6 +88,7 @@ class Listener:
         listening.setblocking(False)
         self._accepting = asyncio.create_task(self._accept_all(listening))
         self._accepting.add_done_callback(lambda _: listening.close())
+        log_failure(self._accepting, _log, "the HTTP server accepts no more connections")
 
     def close(self) -> None:
         """Stop listening, and end each connection after its present requests."""
@@ -185,6 +187,7 @@ class _Connection(asyncio.Protocol):
         self._lost = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._task = asyncio.create_task(self._run(accepted))
+        log_failure(self._task, _log, "an HTTP connection was closed")
         connections.open.add(self)
         connections.new[self] = None
 

@@ -340,6 +340,7 @@ class Seat:
             membership=answers,
             on_joined=lambda directory: self.joined.append(directory.founding),
             on_failure=self.failures.append,
+            spawn=asyncio.create_task,
         )
 
 
@@ -393,6 +394,7 @@ async def test_a_restored_node_does_not_ask_former_members_in_its_peers(
         membership=answers,
         on_joined=lambda _: None,
         on_failure=lambda _: None,
+        spawn=asyncio.create_task,
     )
     search.start()
     await asyncio.sleep(10)

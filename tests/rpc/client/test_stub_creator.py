@@ -1,6 +1,7 @@
 """The errors of a client whose object is not served."""
 
 from typing import Protocol
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -42,3 +43,12 @@ async def test_a_recipe_with_a_method_of_the_same_name_is_not_taken_for_the_clas
         server.host(Other())
         with pytest.raises(liferaft.NoSuchObject, match="there is no object 'Cart'"):
             await liferaft.aconnect(Cart, "memory:a", network=network)
+
+
+@pytest.mark.looptime
+async def test_a_stub_that_stops_connecting_says_why(caplog: pytest.LogCaptureFixture) -> None:
+    network = Mock(MemoryNetwork, connect=AsyncMock(side_effect=RuntimeError("a bug")))
+    with pytest.raises(liferaft.Unreachable):
+        await liferaft.aconnect(Cart, "memory:a", network=network)
+
+    assert "the Cart stub stops connecting: RuntimeError('a bug')" in caplog.text

@@ -10,6 +10,7 @@ import contextlib
 import contextvars
 import hashlib
 import hmac
+import logging
 import posixpath
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
@@ -38,9 +39,12 @@ from liferaft.http.media_types import register_media_types
 from liferaft.recipes.helpers.session import AsyncSession
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.server.access import new_token
+from liferaft.system.tasks import log_failure
 
 READ_TIMEOUT: Final = 3.0
 """Seconds for reading the objects. The page asks again, so it should learn of an outage soon."""
+
+_log: Final = logging.getLogger("liferaft.http")
 
 _HERE: Final = Path(__file__).parent
 
@@ -120,6 +124,9 @@ class Dashboard:
             # A mounted app gets no lifespan events, so any first event starts the recording.
             work = self._history.run(self._client)
             self._recording = asyncio.create_task(work, context=contextvars.Context())
+            log_failure(
+                self._recording, _log, "the dashboard shows no new status until its restart"
+            )
         await self._app(scope, receive, send)
 
     async def aclose(self) -> None:

@@ -26,6 +26,7 @@ from liferaft.recipes.errors import TimeLimitExceeded, check_seconds
 from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, Cluster, ObjectT, log
 from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread
 from liferaft.recipes.helpers.outcome import as_failure, ends_worker
+from liferaft.system.tasks import log_failure
 
 ValueT = TypeVar("ValueT")
 WorkerT = TypeVar("WorkerT", bound="AsyncWorker[Any]")
@@ -171,6 +172,7 @@ class Pool:
         self._running[task].limit = limit
         self._running[task].too_long = too_long
         enforcing = asyncio.create_task(self._enforce(task, seconds, too_long))
+        log_failure(enforcing, log, f"the time limit of {subject} is no longer enforced")
         try:
             async with limit:
                 await call()

@@ -10,6 +10,8 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
+from liferaft.system.tasks import log_failure
+
 RETRY_PAUSE: Final = 0.01
 """Seconds after an error, so that one that persists does not occupy a core."""
 
@@ -25,6 +27,7 @@ class AcceptLoop:
         listening.setblocking(False)
         self.sockets = [listening]
         self._task = asyncio.create_task(_accept_all(listening, make_protocol))
+        log_failure(self._task, _log, "the server accepts no more connections")
 
     def close(self) -> None:
         """Close the listening socket."""
