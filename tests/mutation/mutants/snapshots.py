@@ -184,4 +184,14 @@ MUTANTS = (
         Edit("SnapshotStore.newest", "self._kept[-1]", "self._kept[0]"),
         test="test_the_newest_of_two_snapshots_is_used_after_a_restart",
     ),
+    Mutant(
+        "continue_without_a_failed_task",
+        Edit("Driver.spawn", "tasks.on_failure(task, self._crash)", "pass"),
+        test="test_a_follower_without_the_memory_for_a_fetched_snapshot_ends",
+    ),
+    Mutant(
+        "pass_any_error_of_a_snapshot_to_a_task",
+        Edit("Snapshots.take", "error is not None", "False"),
+        test="test_a_task_that_waits_for_a_snapshot_gets_only_the_errors_that_it_expects",
+    ),
 )

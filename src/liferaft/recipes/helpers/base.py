@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
 
-from liferaft.client.client import Client, stand_in_for
+from liferaft.client.client import Client, stand_in_for, staying_with
 from liferaft.errors import (
     ClusterReplaced,
     NoSuchObject,
@@ -22,6 +22,7 @@ from liferaft.recipes.errors import Lost, NotGranted, check_seconds
 from liferaft.recipes.helpers.grant import RENEWALS_PER_LEASE, Renewal
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline, time_left
+from liferaft.rpc.protocol.handshake import KnownCluster
 from liferaft.rpc.runtime.stub import noticing_wait
 
 ObjectT = TypeVar("ObjectT")
@@ -55,8 +56,9 @@ class AsyncHelper(Generic[ObjectT]):
     """Base class of the async helpers. It connects at the first call.
 
     A helper serves one event loop at a time. In a later `asyncio.run` or in a forked process it
-    begins anew, even if it was closed, and holds nothing from before. A helper for the configured
-    cluster also begins anew when a test replaces that cluster, and after the test.
+    begins anew, even if it was closed. It then holds nothing from before, but stays with its
+    cluster. A helper for the configured cluster also begins anew when a test replaces that cluster,
+    and after the test.
     """
 
     def __init__(self, interface: type[ObjectT], cluster: Cluster) -> None:
@@ -64,6 +66,7 @@ class AsyncHelper(Generic[ObjectT]):
         self._stand_in = stand_in_for(self._given)
         self._client = self._stand_in or self._given
         self._interface = interface
+        self._known = KnownCluster()
         self._stub: ObjectT | None = None
         self._connecting: asyncio.Task[Exception | None] | None = None
         self._has_warned = False
@@ -132,6 +135,7 @@ class AsyncHelper(Generic[ObjectT]):
         """Follow the beginning or the end of a test. The grants from before are lost."""
         self._stand_in = stand_in_for(self._given)
         self._client = self._stand_in or self._given
+        self._known = KnownCluster()
         self._cancel_tasks()
         self._reset()  # A stub closes its connection when it is collected.
 
@@ -200,12 +204,16 @@ class AsyncHelper(Generic[ObjectT]):
         notice = noticing_wait(f"the cluster at {self._client.address}", seconds)
         try:
             with deadline(seconds), notice if is_first else nullcontext():
-                stub = await self._client.aconnect(self._interface, self._interface.__name__)
+                stub = await self._new_stub()
         except Exception as error:  # noqa: BLE001 - `_wait_for_cluster` raises it
             return error
         if self._stub is None:  # In a test, another loop may have connected meanwhile.
             self._stub = stub
         return None
+
+    async def _new_stub(self) -> ObjectT:
+        client = staying_with(self._client, self._known)
+        return await client.aconnect(self._interface, self._interface.__name__)
 
     @asynccontextmanager
     async def _waiting_for(self, subject: str, timeout: float | None) -> AsyncIterator[ObjectT]:

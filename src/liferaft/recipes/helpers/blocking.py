@@ -114,8 +114,10 @@ class Blocking(Generic[HelperT]):
             # A fork copies the helper, but not the thread of its loop. And if both processes used
             # one session, both would hold its locks.
             if self._pid != os.getpid():
-                _inherited.append(self._helper)
+                of_parent = self._helper
+                _inherited.append(of_parent)
                 self._helper = self._make()
+                self._helper._known = of_parent._known  # noqa: SLF001 - the same helper
                 self._loop = None
                 self._calls = set()
                 self._pid = os.getpid()

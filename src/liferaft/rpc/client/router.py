@@ -35,7 +35,7 @@ from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection
 from liferaft.rpc.runtime.streams import Follow, StartedStream, StreamedCall, Tasks, start_deferred
-from liferaft.rpc.runtime.stub import IN_USE_INTERVAL
+from liferaft.rpc.runtime.stub import IN_USE_INTERVAL, core_of, is_stub
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.wire import frames as wire
 
@@ -275,11 +275,21 @@ class Router(Connection):
         order = list(self.connections)
         order[0].random.shuffle(order)
         for connection in order:
-            connection.open(None if self._is_balanced else self)
+            self._open(connection)
         if self._follow is not None:
             # The deadline of `connect` must not apply to this task.
             self._following = asyncio.create_task(self._follow(self), context=contextvars.Context())
             self._following.add_done_callback(self._report_end_of_following)
+
+    def _open(self, connection: ClientConnection) -> None:
+        if self._is_balanced:
+            connection.on_bound = self._check_clusters
+        connection.open(None if self._is_balanced else self)
+
+    def _check_clusters(self) -> None:
+        # The lost nodes of a recovered cluster may still answer on their old connections.
+        for connection in self.connections:
+            connection.check_cluster()
 
     @override
     async def wait_bound(self) -> None:
@@ -351,7 +361,7 @@ class Router(Connection):
 
     def _opened(self, address: Address) -> ClientConnection:
         connection = self.make([address])
-        connection.open()
+        self._open(connection)
         return connection
 
     def _retire(self, connection: ClientConnection) -> None:
@@ -390,3 +400,9 @@ class Router(Connection):
     def drained(self, connection: ClientConnection) -> None:
         """See `Owner`."""
         self._draining.pop(connection, None)
+
+
+def connections_of(stub: object) -> list[ClientConnection]:
+    """Return the connections of a helper's stub. The stubs of tests have no router, and so none."""
+    router = core_of(stub).connection if is_stub(stub) else None
+    return router.connections if isinstance(router, Router) else []
