@@ -551,7 +551,9 @@ def change_cluster(disk: Disk, directory: str, cluster_name: str) -> None:
     `OSError`.
     """
     place = snapshot_directory(directory)
-    for name in disk.names(place) if disk.exists(place) else []:
+    if not disk.exists(place):
+        return
+    for name in disk.names(place):
         path = f"{place}/{name}"
         if name.endswith(_DAMAGED_SUFFIX):
             disk.remove(path)
@@ -563,4 +565,6 @@ def change_cluster(disk: Disk, directory: str, cluster_name: str) -> None:
                     disk, path + NEW_SUFFIX, head, read_state(disk, path), content.manifest
                 )
                 disk.rename(path + NEW_SUFFIX, path)
-                sync_directory(disk, place)
+    # Sync even if this call has renamed nothing: it may have removed a damaged snapshot, and an
+    # earlier call may have been killed after its last rename.
+    sync_directory(disk, place)
