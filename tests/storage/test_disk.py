@@ -26,6 +26,7 @@ from liferaft.storage.disk import (
     is_locked,
 )
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from tests.support.disks import system_syncs
 
 
 @pytest.fixture(params=["system", "faulty"])
@@ -116,6 +117,21 @@ def test_names_are_sorted_and_follow_changes(disk: Disk, directory: str) -> None
     assert disk.exists(f"{directory}/a")
     assert disk.exists(directory)
     assert not disk.exists(f"{directory}/b")
+
+
+def test_the_real_disk_asks_the_system_to_sync_a_file(tmp_path: Path) -> None:
+    path = tmp_path / "a"
+    with closing(SystemDisk().open(str(path), create=True)) as file, system_syncs() as synced:
+        file.sync()
+
+    assert [path.stat().st_ino] == synced
+
+
+def test_the_real_disk_syncs_the_parent_of_each_new_directory(tmp_path: Path) -> None:
+    with system_syncs() as synced:
+        SystemDisk().make_directory(str(tmp_path / "deep" / "data"))
+
+    assert [tmp_path.stat().st_ino, (tmp_path / "deep").stat().st_ino] == synced
 
 
 def test_a_lock_is_exclusive_and_can_be_released(disk: Disk, directory: str) -> None:

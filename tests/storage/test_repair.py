@@ -18,6 +18,7 @@ from liferaft.storage.wal.records import SEGMENT_HEADER_BYTES
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
 from tests.storage.logs import DIRECTORY, make_entries, open_log, read_log
 from tests.storage.test_inspection import FIRST, make_directory, make_log
+from tests.support.disks import DiskThatMovesInTwoSteps, lose_unsynced
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -216,29 +217,15 @@ async def test_a_segment_followed_only_by_zeros_is_not_copied() -> None:
     assert segment_path(BACKUP, 2) in disk.paths()
 
 
-class DiskThatRecordsSyncs(FaultyDisk):
-    """A disk that records which directories were synced since the last rename."""
-
-    synced: tuple[str, ...] = ()
-
-    @override
-    def rename(self, source: str, target: str) -> None:
-        super().rename(source, target)
-        self.synced = ()
-
-    @override
-    def sync_directory(self, path: str) -> None:
-        super().sync_directory(path)
-        self.synced += (path,)
-
-
-async def test_both_directories_of_a_rename_are_synced() -> None:
-    disk = DiskThatRecordsSyncs(Random(1))
+async def test_moved_segments_are_only_in_the_backup_after_a_power_failure() -> None:
+    disk = DiskThatMovesInTwoSteps(Random(1))
     await make_log(disk)
     disk.flip(segment_path(DIRECTORY, 2), 20)
     repair_now(disk)
+    lose_unsynced(disk)
 
-    assert (BACKUP, DIRECTORY) == disk.synced
+    assert disk.exists(segment_path(BACKUP, 2))
+    assert not disk.exists(segment_path(DIRECTORY, 2))
 
 
 def do_nothing(disk: FaultyDisk, *_: object) -> None:

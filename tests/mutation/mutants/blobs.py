@@ -26,11 +26,13 @@ MUTANTS = (
     Mutant(
         "blob_rule_4_do_not_sync_a_value",
         Edit("FileBlobs.put", "sync(file, unfinished)", "pass"),
+        test="test_stored_values_survive_a_power_failure",
         simulation=_ALONE,
     ),
     Mutant(
         "blob_rule_4_do_not_sync_the_name_of_a_value",
         Edit("FileBlobs.put", "self._sync_names()", "pass"),
+        test="test_stored_values_survive_a_power_failure",
         simulation=_ALONE,
     ),
     Mutant(

@@ -119,6 +119,7 @@ MUTANTS = (
     Mutant(
         "write_without_a_sync",
         Edit("write_record", "sync(file, segment_path(directory, position.segment))", "pass"),
+        test="test_stored_entries_survive_a_power_failure",
         simulation={"profile": "mixed"},
     ),
     Mutant(

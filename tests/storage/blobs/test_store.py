@@ -17,6 +17,7 @@ from liferaft.storage.blobs.store import BlobStore, open_blobs
 from liferaft.storage.blobs.values import id_of, pack
 from liferaft.storage.disk import SystemDisk
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
+from tests.support.disks import lose_unsynced, system_syncs
 
 
 def make_values(count: int, size_bytes: int) -> dict[bytes, bytes]:
@@ -69,6 +70,14 @@ def test_a_wrong_value_is_absent_until_its_repair(store: BlobStore) -> None:
     store.repair(pack(VALUES))
     assert VALUES == read(store)
     assert 1 == store.generation()
+
+
+def test_stored_values_survive_a_power_failure() -> None:
+    disk = FaultyDisk(Random(1))
+    open_blobs(disk, "/data").put(pack(VALUES))
+    lose_unsynced(disk)
+
+    assert VALUES == read(open_blobs(disk, "/data"))
 
 
 @pytest.mark.parametrize("writes_first", [False, True])
@@ -226,6 +235,24 @@ def test_a_few_values_do_not_hold_up_the_snapshot_that_frees_space(
         store.put(pack(values))
 
         assert values.keys() == store.get(list(values)).keys()
+
+
+def test_the_name_of_a_new_database_is_synced(tmp_path: Path) -> None:
+    """No simulated power failure can show this, because SQLite needs real files."""
+    with opened(tmp_path) as store, system_syncs() as synced:
+        store.put(pack(VALUES))
+
+    assert (tmp_path / "blobs").stat().st_ino in synced
+
+
+def test_sqlite_is_told_to_sync_each_commit(file: Path) -> None:
+    """No simulated power failure can show this, because SQLite makes its own system calls."""
+    with closing(sqlite3.connect(file, isolation_level=None)) as connection:
+        connection.execute("PRAGMA synchronous = OFF")
+        sqlite._prepare_writer(connection)
+
+        assert (2,) == connection.execute("PRAGMA synchronous").fetchone()  # 2 means FULL.
+        assert (1,) == connection.execute("PRAGMA fullfsync").fetchone()
 
 
 def test_a_failed_sync_is_reported_as_such() -> None:

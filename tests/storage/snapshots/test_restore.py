@@ -14,8 +14,10 @@ from liferaft.storage.directory import Identity, lock_directory, open_directory
 from liferaft.storage.snapshots import backup_file
 from liferaft.storage.snapshots.backup_file import count_missing_values
 from liferaft.storage.snapshots.restore import Restored, restore_backup
+from liferaft.storage.snapshots.store import newest_valid
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.support.backups import VALUES, backup_of, start_with_values
+from tests.support.disks import DiskThatMovesInTwoSteps, lose_unsynced
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -76,6 +78,33 @@ async def test_each_restore_keeps_the_files_that_it_replaces() -> None:
     names = {path.split("/")[2] for path in disk.image() if path.startswith("/data/")}
     assert {"blobs", "identity", "replaced-1", "replaced-2", "snapshots"} == names
     assert len(VALUES) == len(disk.names("/data/replaced-2/blobs")) == first.backup.values
+
+
+async def test_a_restore_survives_a_power_failure() -> None:
+    disk = disk_with(await used_files())
+    restored = restore(disk)
+    lose_unsynced(disk)
+    snapshot = newest_valid(disk, "/data")
+
+    assert snapshot is not None
+    assert restored.backup.head.index == snapshot.head.index
+    assert 0 == count_missing_values(disk, "/data", None)
+    assert (await open_directory(disk, "/data", OWNER, disk_id="new")).origin
+
+
+async def test_the_old_identity_does_not_return_without_the_other_old_files() -> None:
+    """The node would vote with a part of its data."""
+    files = await used_files()
+    for seed in range(40):
+        disk = DiskThatMovesInTwoSteps(Random(seed))
+        for path, content in files.items():
+            disk.put(path, content)
+        disk.volume.begin_work()
+        restore(disk)
+        disk.crash()
+
+        if files["/data/identity"] == disk.image().get("/data/identity"):
+            assert files.items() <= disk.image().items()
 
 
 async def test_a_full_disk_leaves_the_old_data_in_place() -> None:

@@ -4,6 +4,7 @@ import asyncio
 import errno
 from collections.abc import Iterator
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -21,6 +22,7 @@ from liferaft.storage.snapshots.store import (
 from liferaft.storage.wal.index import EMPTY
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import DIRECTORY
+from tests.support.disks import lose_unsynced
 
 pytestmark = pytest.mark.looptime
 
@@ -91,6 +93,17 @@ async def test_trap_36_the_name_of_a_snapshot_survives_a_power_failure(seed: int
     disk = FaultyDisk(Random(seed))
     taken = await take(await open_store(disk), 7)
     disk.crash()
+
+    assert taken == (await open_store(disk)).newest
+
+
+async def test_the_snapshot_of_a_killed_process_is_durable_before_its_use(disk: FaultyDisk) -> None:
+    """The process is killed after it has renamed the snapshot, and before the sync."""
+    with patch.object(disk, "sync_directory"):
+        taken = await take(await open_store(disk), 7)
+    disk.kill()
+    assert taken == (await open_store(disk)).newest
+    lose_unsynced(disk)
 
     assert taken == (await open_store(disk)).newest
 
@@ -328,6 +341,19 @@ async def test_a_failed_sync_of_one_piece_removes_the_whole_fetched_file(disk: F
         await store.add_fetched(snapshot, 5, bytes(SYNC_BYTES))
 
     assert 0 == await store.fetched_bytes(snapshot)
+
+
+async def test_a_large_snapshot_reaches_the_disk_while_it_is_fetched(disk: FaultyDisk) -> None:
+    """Otherwise a sync of the log may have to wait for the whole snapshot."""
+    store = await open_store(disk)
+    snapshot = Snapshot(7, 1, THREE, size_bytes=200, checksum=1)
+    with patch("liferaft.storage.snapshots.store.SYNC_BYTES", 100):
+        for offset in (0, 50, 100):
+            await store.add_fetched(snapshot, offset, bytes(50))
+    disk.sync_directory(snapshot_directory(DIRECTORY))  # A fetch does not sync the file's name.
+    lose_unsynced(disk)
+
+    assert 100 == await (await open_store(disk)).fetched_bytes(snapshot)
 
 
 async def test_a_repeated_piece_is_written_once(disk: FaultyDisk) -> None:

@@ -31,6 +31,7 @@ from tests.storage.logs import (
     open_log,
     read_log,
 )
+from tests.support.disks import lose_unsynced
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -367,6 +368,19 @@ async def test_the_last_record_is_written_again_before_it_is_reported() -> None:
 
         assert 2 == recovered.last
         assert make_entries(1, 2) == entries
+
+
+async def test_the_name_of_a_segment_is_durable_before_its_entries_are_reported() -> None:
+    """An operator has renamed a misplaced segment with `mv`, which does not sync."""
+    disk = FaultyDisk(Random(1))
+    path, _, _ = await make_log_with_last_record(disk)
+    disk.move(path, f"{path}.misplaced")
+    disk.rename(f"{path}.misplaced", path)
+    await WriteAheadLog.open(disk, DIRECTORY)
+    lose_unsynced(disk)
+    _, entries = await read_log(disk)
+
+    assert make_entries(1, 5) == entries
 
 
 @pytest.mark.parametrize("operation", ["read", "write", "sync"])

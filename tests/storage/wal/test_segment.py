@@ -4,6 +4,7 @@ import errno
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
+from random import Random
 from unittest import mock
 
 import pytest
@@ -13,8 +14,10 @@ from liferaft.storage.directory import Identity, open_directory, segment_numbers
 from liferaft.storage.disk import SystemDisk, SystemFile
 from liferaft.storage.wal.records import SegmentHeader
 from liferaft.storage.wal.recovery import TornTail
-from liferaft.storage.wal.segment import create_segment
+from liferaft.storage.wal.segment import create_segment, drop_segment
+from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import make_entries, open_log, read_log
+from tests.support.disks import lose_unsynced
 
 FIRST = HardState(1, "n1")
 
@@ -25,6 +28,16 @@ def test_segment_numbers_are_read_from_file_names() -> None:
 
     assert numbers == segment_numbers([*reversed(names), "identity", "lock", "x.log", ".log"])
     assert "/d/000000000007.log" == segment_path("/d", 7)
+
+
+def test_a_dropped_segment_does_not_return_after_a_power_failure() -> None:
+    """Recovery relies on the order in which the log drops its segments."""
+    disk = FaultyDisk(Random(1))
+    disk.put(segment_path("/data", 1), b"")
+    drop_segment(disk, "/data", 1)
+    lose_unsynced(disk)
+
+    assert [] == disk.names("/data")
 
 
 @pytest.fixture
