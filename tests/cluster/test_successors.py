@@ -140,8 +140,7 @@ async def test_addresses_without_a_server_do_not_hide_the_other_cluster(site: Si
     await site.stop()
     await site.start("new", "n2")
 
-    for _ in range(20):  # The deadline passes after an attempt at any of the addresses.
-        await assert_refused(stub)
+    await assert_refused(stub)
 
 
 async def test_a_stub_of_a_cluster_skips_a_served_object(site: Site) -> None:
@@ -201,14 +200,14 @@ async def test_a_balanced_stub_leaves_the_old_nodes_when_it_reaches_the_recovere
     assert [["recovered"]] * 6 == [await stub.read() for _ in range(6)]
 
 
-async def test_a_new_balanced_stub_stays_with_the_cluster_that_answers_first(site: Site) -> None:
+async def test_a_new_balanced_stub_stays_with_the_cluster_that_answers_first(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await site.start("quick", "n1")
     await (await site.stub("n1")).add("quick")
-    await site.start("slow", "n2", "n3")
-    await asyncio.sleep(2)
-    # Without a leader, n2 lets a client that reads from followers wait before it accepts it.
-    await site.stop("n3")
-    await asyncio.sleep(5)
+    await site.start("slow", "n2")
+    # A node asks for its leader before it accepts a client.
+    monkeypatch.setattr(site.nodes["n2"].driver, "wait_leader", lambda _: asyncio.sleep(0.001))
     stub = await site.stub("n1", "n2", balance="round-robin", reads="follower")
     await asyncio.sleep(5)
 

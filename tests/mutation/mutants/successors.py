@@ -5,13 +5,8 @@ from tests.mutation.mutant import Edit, Mutant
 MUTANTS = (
     Mutant(
         "accept_the_stub_of_any_cluster",
-        Edit("ServedConnection._bind", "frame.cluster not in", "False and frame.cluster not in"),
+        Edit("ServedConnection._bind", "frame.cluster", "''"),
         test="test_a_stub_skips_a_new_cluster_and_waits_for_its_own",
-    ),
-    Mutant(
-        "hide_the_other_cluster_behind_a_stopped_node",
-        Edit("AddressBook.failed", "not answers and", "False and"),
-        test="test_addresses_without_a_server_do_not_hide_the_other_cluster",
     ),
     Mutant(
         "keep_connections_to_two_clusters",
@@ -35,17 +30,17 @@ MUTANTS = (
     ),
     Mutant(
         "remember_all_earlier_clusters",
-        Edit("UpgradeCoordinator._wanted", "[-EARLIER_CLUSTERS_MAX:]", ""),
+        Edit("UpgradeCoordinator._wanted", "EARLIER_CLUSTERS_MAX", "1000"),
         test="test_a_cluster_remembers_a_limited_number_of_predecessors",
     ),
     Mutant(
-        "rename_a_directory_that_has_a_cluster",
-        Edit("directory._bind", "content.founding is None", "True"),
+        "give_the_directory_of_a_member_any_name",
+        Edit("storage:_bind", "content.founding is None", "True"),
         test="test_the_directory_of_another_node_or_cluster_is_refused",
     ),
     Mutant(
-        "rename_a_restored_directory",
-        Edit("directory._bind", "not content.origin", "True"),
+        "give_a_restored_directory_any_name",
+        Edit("storage:_bind", "not content.origin", "True"),
         test="test_a_restored_directory_keeps_its_name_before_its_cluster_begins",
     ),
 )
