@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -16,6 +17,7 @@ from liferaft.recipes.registry import Servers
 from tests.cli.harness import DEADLINE
 from tests.docs.pages import wait_until
 from tests.http.test_gateway import client_of
+from tests.support.garbage import collector_off
 from tests.support.running import run_python
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -43,7 +45,7 @@ def is_refused(call: Callable[[], object]) -> bool:
     """Return whether a call fails with the advice. On a busy machine, it may time out before."""
     with pytest.raises(liferaft.LiferaftError) as raised, liferaft.deadline(0.5):
         call()
-    return ADVICE in str(raised.value)
+    return ADVICE in str(raised.value) and "Start a cluster" not in str(raised.value)
 
 
 def test_a_helper_stays_with_its_cluster_on_a_new_event_loop(node: liferaft.Node) -> None:
@@ -59,13 +61,39 @@ def test_a_helper_stays_with_its_cluster_on_a_new_event_loop(node: liferaft.Node
     assert wait_until(lambda: is_refused(lambda: asyncio.run(put())))
 
 
-@pytest.mark.parametrize("has_session", [True, False])
-def test_actors_stay_with_their_cluster(node: liferaft.Node, *, has_session: bool) -> None:
+def end_session(node: liferaft.Node) -> None:
+    """End the connection that all `Actors` share, as if it had been idle."""
+    liferaft.Actors(Cart, cluster=node.address).close()
+
+
+def test_actors_stay_with_their_cluster_until_they_are_closed(
+    node: liferaft.Node, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.actors.client.session.IDLE_SECONDS", 3600)
     carts = liferaft.Actors(Cart, cluster=node.address)
-    liferaft.send(carts["ann"].add)
-    if not has_session:
-        carts.close()  # An idle session ends in the same way.
-        gc.collect()
+    with collector_off():
+        with liferaft.Worker([Cart], cluster=node.address):
+            carts["ann"].add()
+        replace_cluster(node)
+        assert wait_until(lambda: ADVICE in caplog.text)
+
+        # The first message enters a batch, and the second one waits behind it.
+        assert is_refused(lambda: liferaft.send(carts["ann"].add))
+        assert is_refused(lambda: liferaft.send(carts["ann"].add))
+        end_session(node)
+        assert wait_until(lambda: is_refused(lambda: liferaft.send(carts["ann"].add)))
+
+        carts.close()
+        assert [] == list(carts.keys())
+    carts.close()
+
+
+def test_actors_by_name_stay_with_the_cluster_that_has_described_them(node: liferaft.Node) -> None:
+    with liferaft.Worker([Cart], cluster=node.address):
+        liferaft.Actors(Cart, cluster=node.address)["ann"].add()
+    carts = liferaft.Actors.named("Cart", cluster=node.address)
+    end_session(node)
+    gc.collect()
     replace_cluster(node)
 
     assert wait_until(lambda: is_refused(lambda: liferaft.send(carts["ann"].add)))
@@ -121,6 +149,9 @@ async def test_both_kinds_of_workers_skip_a_new_cluster_and_say_so(
 
         assert await asyncio.to_thread(wait_until, have_warned)
         assert ADVICE in caplog.text
+        # The calls of the worker's own actors take the same way as this one.
+        send = partial(liferaft.send, liferaft.Actors(Cart, cluster=node.address)["ann"].add)
+        assert await asyncio.to_thread(wait_until, lambda: is_refused(send))
         working.cancel()
         await asyncio.wait([working])
 
