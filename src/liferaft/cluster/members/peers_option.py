@@ -75,7 +75,8 @@ class PeersOptionCheck:
             else:
                 _log.warning(
                     "node %s: --peers names %s at %s, which is not a member of cluster %s, and"
-                    " --peers adds no members. Add it: liferaft member add %s %s %s",
+                    " --peers adds no members. If it was lost for good, name its replacement there"
+                    " instead. Otherwise add it: liferaft member add %s %s %s",
                     *(self._node_id, node, address, self._cluster(), own, node, address),
                 )
         for node in self._dropped():
