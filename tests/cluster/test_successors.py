@@ -15,6 +15,8 @@ from liferaft.cluster.members.force_new import recover_alone
 from liferaft.cluster.node import ClusterNode, start_node
 from liferaft.raft.types import Configuration
 from liferaft.replicated.node_factory import replicated_node
+from liferaft.rpc.client.stub_creator import share_cluster
+from liferaft.rpc.protocol.handshake import KnownCluster
 from liferaft.storage.directory import Identity
 from liferaft.storage.snapshots.restore import restore_backup
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
@@ -256,3 +258,15 @@ async def test_a_cluster_remembers_a_limited_number_of_predecessors(
     await assert_refused(stubs["n1"])
     assert ["n1", "n2", "n3"] == await read_after_move(stubs["n2"])
     assert ["n1", "n2", "n3"] == await read_after_move(stubs["n3"])
+
+
+async def test_a_new_connection_moves_to_a_successor_without_an_error(site: Site) -> None:
+    """Otherwise each forked child of an idle parent would fail its first call after a restore."""
+    await site.start("old", "n1")
+    creator: Any = liferaft.CallerStubCreator(Notes, network=site.network)
+    share_cluster(creator, KnownCluster())
+    await liferaft.aclose(await creator.aconnect("memory:n1"))
+    await site.recover_n1("old")
+    site.stubs.append(stub := await creator.aconnect("memory:n1"))
+
+    assert ["first"] == await stub.add("first")
