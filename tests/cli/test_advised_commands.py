@@ -48,6 +48,7 @@ MENTIONS = {
     "member add",
     "node",
     "node --data",
+    "recover",
     "serve",
     "snapshot restore",
     "snapshot save",

@@ -99,12 +99,12 @@ def test_a_node_whose_port_is_in_use(tmp_path: Path, taken_port: int) -> None:
 
 @pytest.mark.slow
 def test_a_directory_of_another_node_is_refused(tmp_path: Path, taken_port: int) -> None:
-    """The first start assigns the directory to its node, even if it then fails to listen."""
-    peers = f"n1=127.0.0.1:{taken_port},n2=127.0.0.1:7402"
-    fixed = ["--peers", peers, "--data", str(tmp_path), "--object", TODO]
-    liferaft("node", "--id", "n1", *fixed)
+    """A single node bootstraps its cluster at its first start, even if it then fails to listen."""
+    fixed = ["--data", str(tmp_path), "--object", TODO]
+    liferaft("node", "--id", "n1", "--peers", f"n1=127.0.0.1:{taken_port}", *fixed)
+    other = liferaft("node", "--id", "n2", "--peers", f"n2=127.0.0.1:{taken_port}", *fixed)
 
-    assert_one_line(liferaft("node", "--id", "n2", *fixed), 2, "belongs to node n1")
+    assert_one_line(other, 2, "belongs to node n1")
 
 
 @pytest.mark.slow
