@@ -20,7 +20,7 @@ from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import ChangeRefused, DataDirectoryError, DiskFailed, Refused, Removed
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration
-from liferaft.storage.directory import Identity, open_directory
+from liferaft.storage.directory import Founding, Identity, join_cluster, open_directory
 from liferaft.storage.snapshots.restore import restore_backup
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Operation
 from liferaft.testing.sim.environment.loop import run_simulated
@@ -146,7 +146,8 @@ async def test_a_volume_that_was_replaced_is_never_renamed(pods: StatefulSet) ->
 def test_the_directory_of_another_pod_is_refused() -> None:
     async def choose() -> None:
         disk = FaultyDisk(Random(0))
-        (await open_directory(disk, DATA, Identity("c", "n1.3f9a"), disk_id="d")).close()
+        directory = await open_directory(disk, DATA, Identity("c", "n1.3f9a"), disk_id="d")
+        (await join_cluster(disk, directory, Founding("c-1"))).close()
         nobody = Contacts("c", (), connect=pytest.fail)
         await choose_name(Identity("c", "n2"), DATA, nobody, disk=disk, random=Random(0))
 
