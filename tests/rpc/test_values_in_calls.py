@@ -113,7 +113,7 @@ async def test_a_client_without_the_classes_uses_the_description(network: Memory
     description = await liferaft.adescribe("memory:shop", network=network)
     cls = liferaft.interface_class(description)
     stub: Any = await liferaft.aconnect(cls, "memory:shop", network=network)
-    hint = Interface.of(cls).methods["total"].signature.parameters["order"].annotation
+    hint = Interface.of(cls).methods["total"].parameters.sent["order"].annotation
 
     assert (3, 5) == (await stub.total(), await stub.total(hint(item="tea"), 5))
     assert "Order" == hint.__name__

@@ -58,7 +58,7 @@ def test_a_class_from_a_description_has_the_container_and_its_default() -> None:
 
     made = Interface.of(interface_class(describe("Cache", Interface.of(Cache))))
 
-    assert repr(MOVED) == repr(made.methods["fill"].signature.parameters["items"].default)
+    assert repr(MOVED) == repr(made.methods["fill"].parameters.sent["items"].default)
 
 
 def test_dicts_and_views_arrive_plain() -> None:

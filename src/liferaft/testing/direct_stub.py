@@ -57,7 +57,7 @@ class _DirectConnection(Connection):
         def run() -> object:
             if self.is_closed:
                 raise StubClosed(f"{self.interface.name}.{name}: the stub is closed")
-            result = method.prepare(getattr(self._target, name), arguments)()
+            result = method.parameters.prepare(getattr(self._target, name), arguments)()
             reply = msgspec.Raw(encode(method.result.pack(result)))
             if seen == result_digest(reply):
                 raise NotYet

@@ -13,6 +13,7 @@ import httpx
 import pytest
 
 import liferaft
+from liferaft.rpc.runtime.stub import is_stub
 from tests.rpc.objects import Item, connection_of
 from tools.memory_network import MemoryNetwork
 
@@ -144,3 +145,14 @@ async def test_the_interface_selects_one_of_several_objects() -> None:
         assert (1, "log") == (await by_name.ping(), await by_methods.log())
         await liferaft.aclose(by_name)
         await liferaft.aclose(by_methods)
+
+
+async def test_an_instance_of_a_stubs_class_without_a_connection_is_no_stub() -> None:
+    async with await liferaft.aserve(Shop(), "127.0.0.1:0") as server:
+        shop = await liferaft.aconnect(Shop, server.address)
+        await liferaft.aclose(shop)
+
+    empty = type(shop)()
+
+    assert not is_stub(empty)
+    assert not hasattr(empty, "missing")

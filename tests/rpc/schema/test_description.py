@@ -196,7 +196,7 @@ def test_a_generated_interface_has_the_same_decorators_docstrings_and_exceptions
     assert inspect.getdoc(Everything) == made.__doc__
     assert "Do something plain." == methods["plain"].function.__doc__
     assert methods["union"].is_idempotent
-    assert methods["union"].is_awaited
+    assert methods["union"].declaration.is_async
     assert methods["tell"].is_oneway
     assert not methods["classes"].is_idempotent
     (codec,) = methods["classes"].declared

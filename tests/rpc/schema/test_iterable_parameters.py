@@ -86,7 +86,7 @@ async def test_an_awaited_call_takes_an_iterator(office: Any) -> None:
 def test_an_override_inherits_the_annotation() -> None:
     override = type("Override", (Ledger,), {"book": lambda _, amounts: amounts})
 
-    assert ([1],) == Interface.of(override).methods["book"].flatten((iter([1]),), {})
+    assert ([1],) == Interface.of(override).methods["book"].parameters.flatten((iter([1]),), {})
 
 
 def test_the_calls_messages_and_timers_of_an_actor_take_an_iterator() -> None:

@@ -124,11 +124,9 @@ def _parse(interface: Interface, action: Call) -> _Parsed:
         raise ConfigurationError(f"{interface.name} has only {', '.join(interface.methods)}")
     method = interface.methods[name]
     try:
-        bound = method.signature.bind(*values, **named)
+        bound = method.parameters.declared.bind(*values, **named)
         for key, value in bound.arguments.items():
-            bound.arguments[key] = msgspec.convert(
-                value, method.signature.parameters[key].annotation
-            )
+            bound.arguments[key] = msgspec.convert(value, method.parameters.sent[key].annotation)
     except (TypeError, msgspec.ValidationError) as error:
         raise ConfigurationError(f"nothing was sent to {method.text}: {error}") from error
     return _Parsed(action, name, bound, method.is_query)

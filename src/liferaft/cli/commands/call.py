@@ -109,7 +109,7 @@ async def _find(
             raise NoSuchObject(f"{error}. To call an actor, add --key KEY") from None
     else:
         # A class of actors may have the name of an object, such as the recipe Counter.
-        takes_key = name in remote.methods and "key" in remote.method(name).signature.parameters
+        takes_key = name in remote.methods and "key" in remote.method(name).parameters.sent
         if key is None or takes_key or ACTOR_STORE not in await server.names():
             return remote, name, arguments
     return RemoteObject.of_actor(await server.actors(class_name), key), name, others
@@ -164,7 +164,7 @@ def read_arguments(
         named[name] = _read(value, hint, f"{method.name}({name})")
     unset = [
         each.name
-        for place, each in enumerate(method.python_signature.parameters.values())
+        for place, each in enumerate(method.parameters.declared.parameters.values())
         if each.name not in named
         and each.kind not in VARIABLE_KINDS
         and (place >= len(positional) or each.kind is each.KEYWORD_ONLY)

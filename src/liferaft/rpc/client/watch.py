@@ -203,4 +203,4 @@ def watch(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Watch[Any
             f"cannot watch {method!r}: pass a query of a stub and then its args, as in"
             " liferaft.watch(store.get, key)"
         )
-    return Watch(core, signature, signature.flatten(args, kwargs))
+    return Watch(core, signature, signature.parameters.flatten(args, kwargs))

@@ -22,7 +22,7 @@ class CallRequest(msgspec.Struct, eq=False):
 
     method: MethodSignature
     arguments: tuple[Any, ...] | msgspec.Raw
-    """A value for each parameter in order (`MethodSignature.flatten`), or the encoded tuple."""
+    """A value for each parameter in order (`Parameters.flatten`), or the encoded tuple."""
     time_left: float | None = None
     """Seconds until the deadline. None means the ambient deadline, or else the stub's timeout;
     for `CallDriver.start`, it means no deadline."""

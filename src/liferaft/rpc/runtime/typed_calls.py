@@ -54,7 +54,7 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
         return await (result if type(result) is CoroutineType else awaited(result))
     signature = core_of(stub).connection.interface.methods[method.__name__]
     if not (signature.has_streams or signature.is_oneway):
-        return await call_from_any_loop(stub, signature, signature.flatten(args, kwargs))
+        return await call_from_any_loop(stub, signature, signature.parameters.flatten(args, kwargs))
     result = await to_thread(lambda: method(*args, **kwargs))
     if signature.result_items is None:
         return result

@@ -87,35 +87,16 @@ class ObjectTable:
     def find(self, name: str, bind: wire.Bind | None = None) -> tuple[str, Dispatcher]:
         """Return the full name and the dispatcher of an object; raises `NoSuchObject`.
 
-        If the server has only one object, an empty name selects it. If there are several objects,
-        an empty name selects the object that is named like the interface in `bind`, or else the
-        only object that has the methods of that interface. A name that is only a suffix, such as
-        "@stale", is resolved like an empty name and adds that read mode.
-
-        If a removed object had these methods, a new session may mean that one. So it gets only the
-        object that is named like its interface.
+        An empty name selects an object if `_candidates` finds exactly one. A name that is only a
+        suffix, such as "@stale", does the same and adds that read mode.
         """
-        public = self.names
-        candidates = public
-        if name[:1] in ("", READ_MODE_MARK):
-            if (
-                bind is not None
-                and not bind.is_resumed
-                and any(_has_methods_of(bind, each) for each in list(self._removed_interfaces))
-            ):
-                candidates = [each for each in public if each == bind.interface]
-            elif bind is not None and len(public) > 1:
-                candidates = [each for each in public if each == bind.interface] or [
-                    each
-                    for each in public
-                    if _has_methods_of(bind, self.dispatchers[each].interface)
-                ]
-            if len(candidates) == 1:
-                name = candidates[0] + name
+        candidates = [] if name.partition(READ_MODE_MARK)[0] else self._candidates(bind)
+        if len(candidates) == 1:
+            name = candidates[0] + name
         if name in self.dispatchers:
             return name, self.dispatchers[name]
         address = self._address()
-        known = ", ".join(public) or "no object"
+        known = ", ".join(self.names) or "no object"
         if name.partition(READ_MODE_MARK)[0]:
             raise NoSuchObject(f"there is no object {name!r} at {address}; it has {known}")
         if bind is not None and bind.interface and not candidates:
@@ -125,8 +106,27 @@ class ObjectTable:
                 " or cluster with that class, or choose an object with name=. Actors are called"
                 " through liferaft.Actors"
             )
-        example = next(iter(candidates or public), "...")
+        example = next(iter(candidates or self.names), "...")
         raise NoSuchObject(f"{address} has {known}: choose one by name, as in name={example!r}")
+
+    def _candidates(self, bind: wire.Bind | None) -> list[str]:
+        """Return the objects that a client may mean if it names none.
+
+        That is the object that is named like the client's interface, or else the server's only
+        object, or else each object that has the methods of that interface.
+        """
+        names = self.names
+        if bind is None:
+            return names
+        named = [each for each in names if each == bind.interface]
+        # If a removed object had the client's methods, a new session may mean that one. It must not
+        # silently get another object, so only the name counts.
+        removed = [] if bind.is_resumed else list(self._removed_interfaces)
+        if named or any(_has_methods_of(bind, each) for each in removed):
+            return named
+        if len(names) == 1:
+            return names
+        return [each for each in names if _has_methods_of(bind, self.dispatchers[each].interface)]
 
 
 def _has_methods_of(bind: wire.Bind, interface: Interface) -> bool:
