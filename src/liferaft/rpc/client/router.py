@@ -26,7 +26,7 @@ from liferaft.errors import (
 )
 from liferaft.rpc.client.avoidance import Avoidance
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.client.thread_calls import ThreadCall
+from liferaft.rpc.client.thread_calls import READ_FIRST, ThreadCall
 from liferaft.rpc.context import call_chain
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.effects import Outcome
@@ -119,7 +119,16 @@ class Router(Connection):
         # the coroutine sends the call, it passes the call back to this method.
         if self._is_balanced:
             return self._call_balanced(request)
-        return self.connections[0].call(request)
+        if self.connections[0].lender.caught_up.is_set():
+            return self.connections[0].call(request)
+        return self._call_after_loan(request)
+
+    async def _call_after_loan(self, request: CallRequest) -> Any:
+        lender = self._pick().lender
+        if not lender.take_back():
+            await lender.caught_up.wait()
+        # Pick again: the loop may have read that the server stops.
+        return await self._pick().call(request)
 
     async def _call_balanced(self, request: CallRequest) -> Any:
         if request.method.has_streams:  # Such a call never moves to another server.
@@ -196,6 +205,9 @@ class Router(Connection):
             with contextlib.suppress(StubClosed):  # The signal handler may have closed the stub.
                 runner.call_soon(call.give_up)
             raise
+        if call.outcome is READ_FIRST:
+            # A task can wait for the loop, and is cancelled if this thread gives up meanwhile.
+            return super().call_blocking(request, runner)
         try:
             return connection.read(request, call.pending, call.outcome)
         finally:
@@ -206,13 +218,20 @@ class Router(Connection):
 
     def _begin(self, call: ThreadCall) -> None:
         call.end_loan()
-        if call.lender is None:
-            self._pick().lender.begin(call)
+        if call.lender is not None:
+            return  # The thread has sent the call, and the loop has taken it over.
+        lender = self._pick().lender
+        if lender.take_back():
+            lender.begin(call)
+        else:
+            call.set_result(READ_FIRST)
 
     @override
     def start_streaming(self, request: CallRequest) -> StartedStream:
         """Start a call with streams as soon as a server is available. It stays on that server."""
         connection = self._pick()
+        if not connection.lender.take_back():
+            return self._stream_after(connection.lender.caught_up, request)
         if not self._is_balanced or self.is_closed:
             return connection.start_streaming(request)
         if connection.is_bound:
@@ -221,6 +240,13 @@ class Router(Connection):
         async def begin(follow: Follow) -> None:
             connection = await self._pick_bound(request)
             await follow(lambda: self._stream_at(connection, request))
+
+        return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
+
+    def _stream_after(self, caught_up: asyncio.Event, request: CallRequest) -> StartedStream:
+        async def begin(follow: Follow) -> None:
+            await caught_up.wait()
+            await follow(lambda: self._pick().start_streaming(request))
 
         return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
 
@@ -300,8 +326,11 @@ class Router(Connection):
             if connection.is_draining:
                 await self.wait_bound()
             return
-        while not await self._wait_any_bound():
-            pass
+        # Each change of the addresses begins a new wait, so all waits share one deadline.
+        limit = self.timeout if ambient.time_left() is None else None
+        with contextlib.nullcontext() if limit is None else ambient.deadline(limit):
+            while not await self._wait_any_bound():
+                pass
 
     async def _wait_any_bound(self) -> bool:
         """Wait for the present connections; return False as soon as they change."""

@@ -54,6 +54,8 @@ class SocketLoan:
         tls: TlsSession | None = None,
     ) -> None:
         self.lock: Final = threading.Lock()
+        self.has_left_input = False
+        """Whether data, or the end of the connection, was still unread when the loan ended."""
         self._socket = socket.socket(fileno=os.dup(descriptor))
         self._socket.setblocking(False)
         self._socket_closed = close_on_fork(self._socket.fileno())
@@ -134,6 +136,7 @@ class SocketLoan:
             return
         is_locked = self.lock.acquire(timeout=self._lock_timeout)
         self._has_ended = True
+        self.has_left_input = self._has_input()
         self._socket_closed()
         self._socket.close()
         if is_locked:
@@ -141,6 +144,11 @@ class SocketLoan:
         self._timer.cancel()
         is_intact = is_locked and not self._is_inconsistent
         self._on_end(self._unsent if is_intact else None)
+
+    def _has_input(self) -> bool:
+        poll = select.poll()  # The thread may be in `wait`, and two threads cannot share a poll.
+        poll.register(self._socket, select.POLLIN)
+        return bool(poll.poll(0)) or (self._tls is not None and not self._tls.is_idle)
 
     def _check_idle(self) -> None:
         if self._was_used:
