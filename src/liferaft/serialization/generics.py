@@ -90,6 +90,22 @@ def without_aliases(hint: Any, enclosing: tuple[Any, ...] = ()) -> Any:
     return hint if parts == given else _with_parts(hint, parts)
 
 
+def with_self(hint: Any, cls: Any) -> Any:
+    """Replace `typing.Self` by a class, unless that class has unbound type variables."""
+    if typing.get_origin(hint) is None:
+        return cls if hint is typing.Self and not getattr(cls, "__parameters__", ()) else hint
+    given = getattr(hint, "__args__", ())
+    parts = tuple(with_self(each, cls) for each in given)
+    return hint if parts == given else _with_parts(hint, parts)
+
+
+def is_self(hint: Any) -> bool:
+    """Return whether an annotation is `typing.Self`, also as one member of a union."""
+    if typing.get_origin(hint) in (typing.Union, types.UnionType, typing.Annotated):
+        return any(map(is_self, hint.__args__))
+    return hint is typing.Self
+
+
 def loosened(hint: Any) -> Any:
     """Replace `object`, `Hashable`, type variables and numpy's `ArrayLike` by `Any`."""
     origin = typing.get_origin(hint) or hint
