@@ -105,3 +105,32 @@ class Dice:
 
 def test_the_seed_of_a_manual_clock_chooses_the_random_numbers() -> None:
     assert Random(5).random() == ManualClock(Dice(), seed=5).stub.roll()
+
+
+class Gate:
+    def __init__(self) -> None:
+        self._is_open = False
+
+    @property
+    def is_open(self) -> bool:
+        return self._is_open
+
+    @is_open.setter
+    def is_open(self, value: bool) -> None:
+        self._is_open = value
+        liferaft.after(5, self._close)
+
+    def _close(self) -> None:
+        self._is_open = False
+
+
+def test_a_property_is_read_anew_each_time_and_set_by_a_command() -> None:
+    clock = ManualClock(Gate())
+    seen = [clock.stub.is_open]
+
+    clock.stub.is_open = True
+    seen.append(clock.stub.is_open)
+    clock.advance(5)
+    seen.append(clock.stub.is_open)
+
+    assert [False, True, False] == seen
