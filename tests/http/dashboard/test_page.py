@@ -147,3 +147,25 @@ def test_data_stays_text_and_each_change_asks_first(page: Page, tmp_path: Path) 
         page.get_by_role("button", name=re.compile("Make n. the leader")).click()
         dialog.get_by_role("button", name="Confirm").click()
         expect(main).to_contain_text("handed over leadership")
+
+
+@pytest.mark.parametrize(
+    ("classes", "text"),
+    [
+        ([], "A class appears with liferaft worker"),
+        (["lamp:Lamp"], "This cluster hosts neither actors nor job queues."),
+    ],
+)
+def test_a_worker_is_advised_only_if_the_cluster_accepts_one(
+    page: Page, tmp_path: Path, classes: list[str], text: str
+) -> None:
+    (tmp_path / "lamp.py").write_text("class Lamp:\n    def switch(self) -> None: ...\n")
+    with ExitStack() as stack:
+        command = [*LIFERAFT, "up", *classes, "--json", "--dashboard"]
+        process = stack.enter_context(Up(tmp_path).start(*command))
+        stack.callback(process.wait, DEADLINE)
+        stack.callback(process.terminate)
+
+        page.goto(json.loads(line_of(process))["dashboard"])
+
+        expect(page.locator(".application")).to_contain_text(text)

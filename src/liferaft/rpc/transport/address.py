@@ -14,6 +14,7 @@ NAME_PREFIX = "name:"
 """`connect` takes "name:model" for the servers that are registered as "model"."""
 
 _FORMS = "host:port, [ipv6]:port, unix:/path or memory:name"
+_LIST_OR_IPV6 = "write a list as host:port,host:port, and an IPv6 address as [::1]:7400"
 _PORT_MAX = 65535
 
 
@@ -64,6 +65,8 @@ def parse_address(text: str) -> Address:
         raise AddressError(f"{text!r} names registered servers, but this address must be {_FORMS}")
     if kind in ("PYRO", "PYRONAME"):
         raise AddressError(_advice_for_pyro(text))
+    if rest.startswith("//"):
+        raise AddressError(f"{text!r} is a URL: write only host:port, without {kind}://")
     host, port = _split_host(text)
     return Address(kind="tcp", host=_checked_host(text, host), port=_checked_port(text, port))
 
@@ -101,17 +104,13 @@ def _split_host(text: str) -> tuple[str, str]:
     if text.startswith("["):
         host, bracket, port = text[1:].partition("]:")
         if not bracket or ":" not in host:
-            raise AddressError(
-                f"{text!r} is not an IPv6 address with a port: use, for example, [::1]:7400"
-            )
+            raise AddressError(f"{text!r} is not an IPv6 address with a port: {_LIST_OR_IPV6}")
         return host, port
     host, colon, port = text.rpartition(":")
     if not colon:
         raise AddressError(f"{text!r} has no port: use {_FORMS}")
     if ":" in host:
-        raise AddressError(
-            f"{text!r} has more than one colon: write IPv6 addresses in brackets, like [::1]:7400"
-        )
+        raise AddressError(f"{text!r} has more than one colon: {_LIST_OR_IPV6}")
     return host, port
 
 

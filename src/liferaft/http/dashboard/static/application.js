@@ -83,15 +83,21 @@ export function Application({ isPast }) {
           ? html`<${parts.Table} label="Table of the application" head=${head}>${
             rows.map(tableRow)
           }<//>`
-          : !error && html`<p class="empty">${isRead ? EMPTY : "Reading…"}</p>`}
+          : !error && html`<p class="empty">${isRead ? emptyText(actors, queues) : "Reading…"}</p>`}
       <//>
     </div>
   `;
 }
 
-const EMPTY = html`
-  There are none. A class appears with <code>liferaft worker MODULE:CLASS</code>, and a queue with its first job.
-`;
+/** Say how a row appears. A cluster without the recipe refuses workers, or jobs. */
+function emptyText(actors, queues) {
+  if (!actors.data && !queues.data) return "This cluster hosts neither actors nor job queues.";
+  return [
+    "There are none. ",
+    queues.data && "A queue appears with its first job. ",
+    actors.data && html`A class appears with <code>liferaft worker MODULE:CLASS</code>.`,
+  ];
+}
 
 function classRow(stats) {
   const { name, workers, retrying, recent_calls, recent_failures } = stats;
