@@ -1,5 +1,6 @@
 """The rules of reflection that replicated classes and actors share."""
 
+import abc
 import dataclasses
 from collections.abc import Callable
 from typing import Any
@@ -35,3 +36,45 @@ def test_a_stored_call_does_not_depend_on_the_classes_of_other_methods(reflect: 
 
     with pytest.raises(liferaft.InvalidArgument, match="Item"):
         reflect(Shelf).methods["note"].arguments.encode((Item("tea"),))
+
+
+class Task(abc.ABC):
+    @liferaft.query
+    @abc.abstractmethod
+    def progress(self) -> int: ...
+
+
+class Finished:
+    def progress(self) -> int:
+        return 100
+
+
+class Export(Task):
+    def progress(self) -> int:
+        return 0
+
+
+class FinishedTask(Finished, Task):
+    pass
+
+
+class MarkedExport(Export):
+    @liferaft.query
+    def progress(self) -> int:
+        return 0
+
+
+@pytest.mark.parametrize("cls", [Export, FinishedTask])
+def test_an_override_cannot_turn_a_query_into_a_command(reflect: Reflect, cls: type) -> None:
+    with pytest.raises(liferaft.InterfaceError, match=r"query of Task.* add @liferaft\.query"):
+        reflect(cls)
+
+
+def test_an_override_with_the_decorator_is_a_query(reflect: Reflect) -> None:
+    assert reflect(MarkedExport).methods["progress"].is_query
+
+
+def test_no_wrapper_is_advised_for_an_invalid_result(reflect: Reflect) -> None:
+    error = reflect(Finished).methods["progress"].result.error(ValueError("no int"))
+
+    assert str(error).endswith("returned an invalid result: no int")

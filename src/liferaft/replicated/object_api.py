@@ -52,6 +52,9 @@ def query(method: MethodT) -> MethodT:
     A query that times out raises `DeadlineExceeded`, and never `CommandTimedOut`. You can safely
     retry it, because queries change nothing.
 
+    A method that overrides a query needs this decorator too. Otherwise a node or a worker refuses
+    the class.
+
     Args:
         method: a method that does not change its object.
 

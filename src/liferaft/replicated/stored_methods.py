@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema import members
-from liferaft.rpc.schema.interface import Methods, MethodSignature
+from liferaft.rpc.schema.interface import QUERY, Methods, MethodSignature
 from liferaft.rpc.schema.members import LEFT_OUT_REASONS, VARIABLE_KINDS, Method, Refusals
 
 _WHY_ANNOTATED: Final = (
@@ -50,6 +50,8 @@ class StoredMethods:
                 # name. The removal of one method would make the stored calls of another unreadable.
                 methods[name] = MethodSignature(cls, name, self.adapt(cls, name, found), known=())
                 self.check(cls, methods[name])
+                if not methods[name].is_query:
+                    _refuse_overridden_query(cls, name)
         return methods
 
 
@@ -59,6 +61,19 @@ def timer_method(cls: type, name: str, *, needs_types: bool) -> MethodSignature:
     if lines := _refusals(f"{cls.__name__}.{name}", found, needs_types=needs_types):
         raise InterfaceError("\n".join(lines))
     return MethodSignature(cls, name, found, known=())
+
+
+def _refuse_overridden_query(cls: type, command: str) -> None:
+    """Raise `InterfaceError` if a command overrides a query, which usually is an oversight.
+
+    The override cannot simply inherit the mark. If it did change the state, replicas would differ.
+    """
+    for base in cls.__mro__:
+        if any(hasattr(each, QUERY) for each in members.layers_of(vars(base).get(command))):
+            raise InterfaceError(
+                f"{cls.__name__}.{command} overrides a query of {base.__name__}, but would run as a"
+                " command: add @liferaft.query, or give it another name if it changes the state"
+            )
 
 
 def _refusals(where: str, method: Method, *, needs_types: bool) -> list[str]:
