@@ -452,6 +452,8 @@ def _identity(value: object) -> object:
     """
     if isinstance(value, types.MethodType):
         return (id(value.__self__), id(value.__func__))
+    if isinstance(value, types.BuiltinMethodType | types.MethodWrapperType):
+        return value  # A compiled method, such as `events.append`, compares its object by identity.
     return id(value)
 
 
