@@ -47,7 +47,8 @@ class StoredMethods:
                 refusals.advice.append(_WHY_ANNOTATED)
             with refusals.collecting(find_place):
                 # Unlike a served method, this one does not know the classes that other methods
-                # name. The removal of one method would make the stored calls of another unreadable.
+                # name. Otherwise the removal of one method would make the stored calls of another
+                # unreadable.
                 methods[name] = MethodSignature(cls, name, self.adapt(cls, name, found), known=())
                 self.check(cls, methods[name])
                 if not methods[name].is_query:
