@@ -3,7 +3,7 @@
 import abc
 import dataclasses
 from collections.abc import Callable
-from typing import Any
+from typing import Any, overload
 
 import pytest
 
@@ -78,3 +78,25 @@ def test_no_wrapper_is_advised_for_an_invalid_result(reflect: Reflect) -> None:
     error = reflect(Finished).methods["progress"].result.error(ValueError("no int"))
 
     assert str(error).endswith("returned an invalid result: no int")
+
+
+class Table:
+    @overload
+    @liferaft.query
+    def get(self, key: int) -> int: ...
+    @overload
+    def get(self, key: str) -> int: ...
+    def get(self, key: int | str) -> int:
+        return len(str(key))
+
+
+class OtherTable(Table):
+    def get(self, key: int | str) -> int:
+        return int(key)
+
+
+def test_the_first_overload_of_the_base_says_whether_it_is_a_query(reflect: Reflect) -> None:
+    assert reflect(Table).methods["get"].is_query
+
+    with pytest.raises(liferaft.InterfaceError, match="overrides a query of Table"):
+        reflect(OtherTable)

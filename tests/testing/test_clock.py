@@ -120,6 +120,10 @@ class Gate:
         self._is_open = value
         liferaft.after(5, self._close)
 
+    @property
+    def time(self) -> float:
+        return liferaft.now()
+
     def _close(self) -> None:
         self._is_open = False
 
@@ -134,3 +138,7 @@ def test_a_property_is_read_anew_each_time_and_set_by_a_command() -> None:
     seen.append(clock.stub.is_open)
 
     assert [False, True, False] == seen
+
+
+def test_a_property_sees_the_time_of_the_clock() -> None:
+    assert 7.0 == ManualClock(Gate(), start_wall=7.0).stub.time

@@ -52,8 +52,8 @@ def query(method: MethodT) -> MethodT:
     A query that times out raises `DeadlineExceeded`, and never `CommandTimedOut`. You can safely
     retry it, because queries change nothing.
 
-    A method that overrides a query needs this decorator too. Otherwise a node or a worker refuses
-    the class.
+    A method that overrides a query needs this decorator too. Otherwise the class is refused as a
+    replicated class or an actor.
 
     Args:
         method: a method that does not change its object.

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema import members
-from liferaft.rpc.schema.interface import QUERY, Methods, MethodSignature
+from liferaft.rpc.schema.interface import Methods, MethodSignature, is_marked_as_query
 from liferaft.rpc.schema.members import LEFT_OUT_REASONS, VARIABLE_KINDS, Method, Refusals
 
 _WHY_ANNOTATED: Final = (
@@ -69,11 +69,13 @@ def _refuse_overridden_query(cls: type, command: str) -> None:
 
     The override cannot simply inherit the mark. If it did change the state, replicas would differ.
     """
-    for base in cls.__mro__:
-        if any(hasattr(each, QUERY) for each in members.layers_of(vars(base).get(command))):
+    for base in (each for each in cls.__mro__ if command in vars(each)):
+        overridden = members.overloads_of(base, command, vars(base)[command])[0]
+        if is_marked_as_query(overridden):
             raise InterfaceError(
                 f"{cls.__name__}.{command} overrides a query of {base.__name__}, but would run as a"
-                " command: add @liferaft.query, or give it another name if it changes the state"
+                " command: add @liferaft.query (to its first overload, if it has overloads), or"
+                " give it another name if it changes the state"
             )
 
 

@@ -14,6 +14,7 @@ import liferaft
 from liferaft.rpc.client.thread_calls import READ_ITERATIONS, SocketLender
 from liferaft.rpc.runtime.driver import CallDriver
 from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.transport.loan import SocketLoan
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.transport.tls import Tls
 from tests.rpc.objects import connection_of
@@ -115,3 +116,30 @@ def test_a_call_that_is_given_up_while_the_loop_reads_is_never_sent(scene: Scene
     assert is_cancelled.wait(30)
     runner.do(lambda: scene.lender._catch_up(READ_ITERATIONS))
     assert 1 == scene.stub.add()
+
+
+def test_calls_do_not_wait_after_the_loop_has_taken_over_a_sent_call(scene: Scene) -> None:
+    with mock.patch.object(SocketLoan, "peek", return_value=None):
+        scene.stub.add()
+
+    assert scene.lender.caught_up.is_set()
+
+
+def test_calls_do_not_wait_if_nothing_has_arrived_during_the_loan(scene: Scene) -> None:
+    answers = []
+
+    core_of(scene.stub).runner.do(lambda: answers.append(scene.lender.take_back()))
+
+    assert [True] == answers
+
+
+@pytest.mark.parametrize("scene", ["tls"], indirect=True)
+def test_calls_wait_for_an_end_that_the_thread_has_decrypted(scene: Scene) -> None:
+    assert scene.lender.direct is not None
+    assert scene.lender.direct.socket._tls is not None
+    scene.lender.direct.socket._tls.has_ended = True
+    answers = []
+
+    core_of(scene.stub).runner.do(lambda: answers.append(scene.lender.take_back()))
+
+    assert [False] == answers

@@ -3,7 +3,7 @@
 import dataclasses
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Annotated, Any, Generic, Protocol, Self, TypeVar
 
 import attrs
 import msgspec
@@ -76,22 +76,17 @@ def test_self_offers_no_more_than_the_interface() -> None:
         assert not hasattr(chain.add(), "size")
 
 
-class Countdown:
-    left = 3
-
+class Cursor:
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> int:
-        self.left -= 1
-        if not self.left:
-            raise StopIteration
-        return self.left
+        raise StopIteration
 
 
-def test_an_object_that_is_its_own_iterator_is_a_stream() -> None:
-    with served(Countdown()) as countdown:
-        assert [2, 1] == list(countdown)
+def test_an_object_that_is_its_own_iterator_must_name_its_items() -> None:
+    with pytest.raises(liferaft.InterfaceError, match=r"write `Iterator\[Item\]`"):
+        Interface.of(Cursor)
 
 
 @dataclasses.dataclass
@@ -101,7 +96,7 @@ class Cart(Chain):
 
 @dataclasses.dataclass
 class FullCart:
-    def add(self) -> Self | None:
+    def add(self) -> Annotated[Self | None, "None if it is full"]:
         return None
 
 
@@ -126,10 +121,20 @@ def test_a_result_that_would_be_a_copy_is_refused(reflect: Any, cls: type) -> No
 class Box(Generic[ItemT]):
     def merge(self, other: Self) -> None: ...
 
+    def clear(self) -> Self:
+        return self
 
-def test_a_generic_class_is_not_told_to_register_a_codec_for_self() -> None:
-    with pytest.raises(liferaft.InterfaceError, match=r"use the name of a class instead$"):
+
+class IntBox(Box[int]):
+    pass
+
+
+def test_a_generic_class_is_told_to_use_a_subclass() -> None:
+    with pytest.raises(liferaft.InterfaceError, match=r"merge.*a subclass.*\n.*clear.*a subclass"):
         Interface.of(Box[int])
+
+    with served(IntBox()) as box:
+        box.merge(box.clear())
 
 
 @dataclasses.dataclass

@@ -66,7 +66,9 @@ def parse_address(text: str) -> Address:
     if kind in ("PYRO", "PYRONAME"):
         raise AddressError(_advice_for_pyro(text))
     if rest.startswith("//"):
-        raise AddressError(f"{text!r} is a URL: write only host:port, without {kind}://")
+        raise AddressError(f"{text!r} is a URL: leave out {kind}://, and use {_FORMS}")
+    if "," in text:
+        raise AddressError(f"{text!r} is a list, but only one address is possible here")
     host, port = _split_host(text)
     return Address(kind="tcp", host=_checked_host(text, host), port=_checked_port(text, port))
 
