@@ -4,8 +4,14 @@ Each attribute holds one *quantity*, which keeps its number through renamings an
 model counts what each actor has added to each quantity.
 
 A developer may also change a type and forget the migration. Such a release must not start.
+
+Some releases write nothing. A *silent* one stays a part of the history. A *draft* is discarded, and
+the next release continues from the code before it. Workers overlap in some of the deployments.
+
+`LIFERAFT_TEST_PROFILE=soak` tries 600 new histories.
 """
 
+import copy
 import dataclasses
 import inspect
 from collections import Counter, defaultdict
@@ -14,7 +20,7 @@ from contextlib import AsyncExitStack
 from decimal import Decimal
 from functools import partial
 from random import Random
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, Literal, NamedTuple
 
 import pytest
 from hypothesis import given, settings
@@ -24,6 +30,7 @@ import liferaft
 from liferaft import History, acall
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
+from tests.support.profiles import PROFILE, SOAK_FACTOR
 
 INITIAL = 7
 """The initial amount is not 0, so that a value which is converted twice is wrong."""
@@ -84,6 +91,13 @@ class Member:
             setattr(self, name, form.write(found[quantity] + amount))
         return found
 
+    @liferaft.query
+    def read(self) -> dict[int, int]:
+        return {
+            quantity: form.read(getattr(self, name))
+            for quantity, (name, _, form) in self.ATTRIBUTES.items()
+        }
+
 
 def conversion(old: Attribute, new: Attribute) -> Callable[..., object]:
     """Return a function whose only parameter has the stored name of `old`."""
@@ -139,6 +153,13 @@ class Developer:
             self._migrations[version + 1] = dict(step)
         return self._publish(self._write_class())
 
+    def branch(self) -> "Developer":
+        """Return a copy whose releases do not change this history."""
+        other = copy.copy(self)
+        vars(other).update({name: copy.copy(each) for name, each in vars(self).items()})
+        other._random = self._random
+        return other
+
     def forgetful_release(self) -> type:
         """Return a release in which an attribute has another type, without a migration."""
         quantity = self._random.choice(sorted(self._attributes))
@@ -186,37 +207,97 @@ class Developer:
         return dataclasses.make_dataclass("Member", fields, bases=(Member,), namespace=namespace)
 
 
-@pytest.mark.slow
-@settings(max_examples=20, deadline=None)
-@given(st.lists(st.sampled_from(CHANGES), min_size=3, max_size=6), st.integers(min_value=0))
-def test_following_the_guide_gives_the_right_values(changes: list[str], seed: int) -> None:
-    developer = Developer(Random(seed))
-    members = liferaft.Actors(Member)
-    added: defaultdict[str, Counter[int]] = defaultdict(Counter)
+class Step(NamedTuple):
+    change: str
+    use: Literal["writing", "silent", "draft"]
+    overlaps: bool
 
-    async def add(key: str, amount: int) -> None:
-        found = await acall(members[key].add, amount)
-        assert {each: INITIAL + added[key][each] for each in found} == found
-        added[key].update(dict.fromkeys(found, amount))
+
+class Operator:
+    """Deploys the releases, and compares each value of an actor with the model."""
+
+    def __init__(self, cluster: SimulatedCluster, running: AsyncExitStack, seed: int) -> None:
+        self._cluster = cluster
+        self._running = running
+        self._developer = Developer(Random(seed))
+        self._last_writer = self._developer
+        self._writers: set[type] = set()
+        self._silent: set[type] = set()
+        self._members = liferaft.Actors(Member)
+        self.added: defaultdict[str, Counter[int]] = defaultdict(Counter)
+
+    async def deploy(self, number: int, step: Step) -> None:
+        if not step.overlaps:
+            await self._running.aclose()
+        if step.change == "forget":
+            with pytest.raises(liferaft.ConfigurationError, match=self._refusal(step)):
+                await self._start(self._last_writer.forgetful_release())
+            return
+        developer = self._developer.branch()
+        cls = developer.release(step.change)
+        async with self._running.pop_all():  # The previous worker runs until this block ends.
+            try:
+                await self._start(cls)
+            except liferaft.ConfigurationError:
+                # The store may have forgotten a silent release, and then refuse its return.
+                if cls in self._silent - self._writers:
+                    return
+                raise
+            if step.use == "writing":
+                await self.add("busy", 3)
+                await self.add("busy", 20)
+        if step.use == "writing":
+            await self.add(f"idle since {number}", 30 + number)
+            self._writers.add(cls)
+            self._last_writer = developer
+        else:
+            self._check("busy", await acall(self._members["busy"].read))
+            self._silent.add(cls)
+        if step.use == "draft":
+            await self._running.aclose()
+        else:
+            self._developer = developer
+
+    async def add(self, key: str, amount: int) -> None:
+        found = await acall(self._members[key].add, amount)
+        self._check(key, found)
+        self.added[key].update(dict.fromkeys(found, amount))
+
+    def _refusal(self, step: Step) -> str:
+        # A silent release that still runs can give a further reason, such as its higher version.
+        is_behind = step.overlaps and self._last_writer is not self._developer
+        return "was not started" if is_behind else "Restore the old type"
+
+    def _check(self, key: str, found: dict[int, int]) -> None:
+        assert {each: INITIAL + self.added[key][each] for each in found} == found
+
+    async def _start(self, cls: type) -> None:
+        worker = liferaft.Worker([cls], cluster=self._cluster.client())
+        await self._running.enter_async_context(worker)
+
+
+STEPS = st.builds(
+    Step,
+    st.sampled_from(CHANGES),
+    st.sampled_from(["writing", "silent", "draft", "writing"]),
+    st.booleans(),
+)
+
+
+@pytest.mark.slow
+@settings(max_examples=15 * (SOAK_FACTOR if PROFILE == "soak" else 1), deadline=None)
+@given(st.lists(STEPS, min_size=3, max_size=6), st.integers(min_value=0))
+def test_following_the_guide_gives_the_right_values(steps: list[Step], seed: int) -> None:
+    first = Step("add", "writing", overlaps=False)
+    last = Step("nothing", "writing", overlaps=True)
 
     @simulated
     async def run(cluster: SimulatedCluster) -> None:
         async with AsyncExitStack() as running:
-            for number, change in enumerate(["add", *changes]):
-                if change == "forget":
-                    forgetful = liferaft.Worker(
-                        [developer.forgetful_release()], cluster=cluster.client()
-                    )
-                    with pytest.raises(liferaft.ConfigurationError, match="Restore the old type"):
-                        await running.enter_async_context(forgetful)
-                    continue
-                worker = liferaft.Worker([developer.release(change)], cluster=cluster.client())
-                async with running.pop_all():  # The previous worker runs until this block ends.
-                    await running.enter_async_context(worker)
-                    await add("busy", 3)
-                    await add("busy", 20)
-                await add(f"idle since {number}", 30 + number)
-            for key in list(added) * 2:
-                await add(key, 1)
+            operator = Operator(cluster, running, seed)
+            for number, step in enumerate([first, *steps, last]):
+                await operator.deploy(number, step)
+            for key in list(operator.added) * 2:
+                await operator.add(key, 1)
 
     run()

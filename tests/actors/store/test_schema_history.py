@@ -1,14 +1,17 @@
 """The store refuses new code that would lose the values of actors, and shows the line to add."""
 
 from collections.abc import Iterable
+from typing import Any
 
 import pytest
 
 from liferaft import ConfigurationError
-from liferaft.actors.mail import WorkerClass
+from liferaft.actors.mail import Failed, MailEffects, WorkerClass
 from liferaft.actors.status import ActorCode
 from liferaft.errors import BadInput
-from tests.actors.store_bench import OUTLINE, Bench, Hand
+from liferaft.recipes.errors import Lost
+from liferaft.replicated.machine import ReplicatedMachine
+from tests.actors.store_bench import OUTLINE, Bench, Hand, mail, report, sent, timer
 
 
 def deploy(
@@ -106,12 +109,104 @@ def test_the_names_of_a_worker_count_even_before_the_first_actor(bench: Bench) -
 
 
 def test_a_class_without_actors_and_workers_begins_anew(bench: Bench) -> None:
-    bench.store.remove_worker(deploy(bench, "a", version=2))
+    earlier = Hand(bench, version=2, code="earlier")
+    earlier.run()
+    bench.store.remove_worker(earlier.id)
+    bench.store.delete("A/a")
     Hand(bench).run()
 
     deploy(bench, "b")
 
     assert 2 == len(bench.store.status().workers)
+
+
+@pytest.fixture
+def second(bench: Bench) -> Hand:
+    """The only worker. It has version 2, and version 1 has written an actor with a timer."""
+    first = Hand(bench)
+    first.run(effects=timer(60))
+    first.die()
+    return Hand(bench, version=2, code="two")
+
+
+def test_all_code_since_the_last_write_is_forgotten_with_the_last_worker(
+    bench: Bench, second: Hand
+) -> None:
+    bench.store.remove_worker(deploy(bench, "b", version=3))
+    bench.store.remove_worker(second.id)
+
+    assert deploy(bench, "a")
+
+
+def test_code_is_forgotten_each_time(bench: Bench, second: Hand) -> None:
+    second.die()
+    bench.store.remove_worker(deploy(bench, "b"))
+
+    assert deploy(bench, "a")
+
+
+def test_code_stays_known_while_a_worker_can_write(bench: Bench, second: Hand) -> None:
+    bench.store.remove_worker(deploy(bench, "", version=2))
+    second.run()
+
+    assert "has had version 2" in refusal(bench, "a")
+
+
+@pytest.mark.parametrize(
+    "written",
+    [
+        {"state": b"new"},
+        {"state": None, "effects": timer(60)},
+        {"state": None, "effects": MailEffects(messages=(sent("b"),))},
+    ],
+    ids=["state", "timer", "message"],
+)
+def test_code_that_has_written_stays_known(
+    bench: Bench, second: Hand, written: dict[str, Any]
+) -> None:
+    second.run(**written)
+    second.die()
+    bench.store.remove_worker(deploy(bench, "b", version=3))
+
+    assert "has had version 2" in refusal(bench, "a")
+
+
+def test_a_command_that_changes_nothing_is_no_write(bench: Bench, second: Hand) -> None:
+    second.run(state=None)
+    second.die()
+
+    assert deploy(bench, "a")
+
+
+def test_a_failed_timer_is_no_write(bench: Bench, second: Hand) -> None:
+    bench.advance(61)
+    second.commit(report(second.turn(), Failed, error="failed"))
+    second.die()
+
+    assert deploy(bench, "a")
+
+
+def test_forgotten_code_cannot_write_late(bench: Bench, second: Hand) -> None:
+    bench.submit(mail())
+    turn = second.turn()
+    second.die()
+    deploy(bench, "a")
+
+    with pytest.raises(Lost):
+        second.commit(report(turn, state=b"late"))
+    with pytest.raises(ConfigurationError, match="may store `a`"):
+        Hand(bench, version=2, code="two")
+
+
+def test_a_snapshot_keeps_the_code_of_the_last_write(bench: Bench, second: Hand) -> None:
+    replica = Bench()
+    machine = ReplicatedMachine({"ActorStore": replica.instance})
+    machine.install(machine.prepare([bench.snapshot()]))
+    assert "has had version 2" in refusal(replica, "a")
+
+    replica.store.remove_worker(second.id)
+
+    assert deploy(replica, "a")
 
 
 def test_the_names_that_were_unused_longest_are_forgotten(bench: Bench) -> None:

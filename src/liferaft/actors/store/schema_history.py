@@ -1,7 +1,8 @@
 """`SchemaHistory`: the code that the workers of a class have registered, and the check of new code.
 
 The store does not decode states, so it cannot tell what its actors really store. It assumes that
-they may store each name and each type of each worker that it has accepted.
+they may store each name and each type of each worker that it has accepted. The exception is code
+whose workers have all gone before any actor was written; see `ClassStats.forget_worker`.
 """
 
 import json

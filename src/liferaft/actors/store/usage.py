@@ -8,6 +8,7 @@ may still grow, so that all replicas use the same number. That is the volumes' *
 
 import math
 from collections.abc import Collection
+from copy import deepcopy
 from typing import Final
 
 from msgspec import Struct, field
@@ -50,7 +51,10 @@ class ClassStats(Struct, gc=False):
     """The counts of one class, as in `ActorClassStatus`, and its newest worker's description.
 
     `workers` includes those that are being removed, because they may still have turns.
-    `known_code` is the schema history; snapshots store it under that name.
+    `known_code` is the schema history; snapshots store it under that name. `code_at_last_write` is
+    that history as it was when a worker last wrote an actor, or None if it has not changed since.
+
+    Invariant: `known_code` covers each worker, and the code that has written each stored actor.
     """
 
     description: bytes | None = None
@@ -68,6 +72,7 @@ class ClassStats(Struct, gc=False):
     disk_bytes: int = 0
     recent: RecentCalls = field(default_factory=RecentCalls)
     known_code: SchemaHistory = field(default_factory=SchemaHistory)
+    code_at_last_write: SchemaHistory | None = None
 
     @property
     def is_used(self) -> bool:
@@ -80,7 +85,20 @@ class ClassStats(Struct, gc=False):
         if not self.actors and not self.workers:
             # No actor has a value of the earlier code, and no worker can still write one.
             self.known_code = SchemaHistory()
+        if self.code_at_last_write is None:
+            self.code_at_last_write = deepcopy(self.known_code)
         self.known_code.note(new, comparison)
+
+    def forget_worker(self) -> None:
+        """Count one worker less. With the last one, forget the code since the last write.
+
+        No actor has a value of that code, and the store refuses the late commits of its workers.
+        So a mistake that was never stored can be corrected without a migration.
+        """
+        self.workers -= 1
+        if not self.workers and self.code_at_last_write is not None:
+            self.known_code = self.code_at_last_write
+            self.code_at_last_write = None
 
     def count_retrying(self, actor: str, change: int) -> None:
         """Add `change` to the count of an actor's mails that have failed and are being retried."""
