@@ -1,6 +1,8 @@
 """A migration converts stored values, and a wrong one stops the worker at its start."""
 
+import copy
 import dataclasses
+import enum
 import re
 from collections.abc import Callable
 from decimal import Decimal
@@ -9,7 +11,7 @@ from typing import Any, ClassVar
 import pytest
 
 import liferaft
-from liferaft import acall
+from liferaft import History, acall
 from liferaft.actors.classes import ActorClass
 from liferaft.testing import LocalActors, SimulatedCluster
 from tests.actors.harness import probes, simulated
@@ -233,3 +235,65 @@ def test_a_migration_that_reads_the_new_name_and_deletes_the_old_one_is_refused(
 
     with pytest.raises(liferaft.ConfigurationError, match="name the function's parameter `price`"):
         liferaft.Worker([cls])
+
+
+OldLine: Any = dataclasses.make_dataclass("Line", [("name", str), ("note", str)])
+Line: Any = dataclasses.make_dataclass("Line", [("name", str)])
+OldSize: Any = enum.Enum("Size", "S M")  # type: ignore[misc]  # the class before its change
+Size = enum.Enum("Size", "M")
+GREEN = [OldLine("tea", "green")]
+
+
+def holding(hint: object, first: object, **declarations: object) -> type:
+    """Return a class with the attribute `value`. The `hint` None stands for no annotation."""
+
+    def init(till: Any) -> None:
+        till.value = History(first) if isinstance(first, History) else copy.deepcopy(first)
+
+    def values(till: Any) -> dict[str, str]:
+        return {"value": repr(list(till.value))}
+
+    namespace = {f"liferaft_{name}": each for name, each in declarations.items()}
+    namespace["__annotations__"] = {} if hint is None else {"value": hint}
+    return type("Till", (), namespace | {"__init__": init, "values": values})
+
+
+@pytest.mark.parametrize(
+    ("earlier", "hint", "item", "expected"),
+    [
+        ([(list[OldLine], GREEN)], list[Line], "Line(each.name)", [Line("tea")]),
+        ([(list[OldLine], GREEN)], list[Line | None], "Line(each.name)", [Line("tea")]),
+        ([(list[OldSize], [OldSize.S])], list[Size], "Size.M", [Size.M]),
+        ([(None, [1]), (list[str], [])], list[int], "each", [1]),
+        ([(History, History([1]))], list[str], "str(each)", ["1"]),
+        ([(None, [1]), (History[int], History())], list[str], "str(each)", ["1"]),
+    ],
+    ids=["record", "record in a union", "enum", "wrong annotation", "history", "later history"],
+)
+def test_the_migration_that_the_refusal_prints_works(
+    earlier: list[tuple[object, object]], hint: object, item: str, expected: list[object]
+) -> None:
+    tills = liferaft.Actors(Till)
+
+    @simulated
+    async def run(cluster: SimulatedCluster) -> None:
+        async def call(cls: type, key: int) -> str:
+            async with liferaft.Worker([cls], cluster=cluster.client()):
+                return (await acall(tills[str(key)].values))["value"]
+
+        for key, each in enumerate(earlier):
+            await call(holding(*each), key)
+        with pytest.raises(liferaft.ConfigurationError) as refusal:
+            await call(holding(hint, []), 0)
+        pattern = r"write `(def .*?)`, set `liferaft_version = (.*?)`, and add `(.*?)`"
+        [(header, version, entry)] = re.findall(pattern, str(refusal.value))
+        names = globals() | {"OLD": earlier[-1][0]}
+        source = f"{header}: return [{item} for each in value]\nsteps = {{{entry}}}"
+        exec(source, names)  # noqa: S102 - the test follows the printed advice
+        advised = holding(hint, [], version=int(version), migrations=names["steps"])
+
+        assert repr(expected) == await call(advised, 0)
+        for key in range(1, len(earlier)):
+            assert "[]" == await call(advised, key)
+
+    run()

@@ -16,6 +16,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.replicated.state.encoding import CUSTOM_STATE
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.stored.forms import Form
+from liferaft.serialization.stored.type_graph import HISTORY, has_record_or_enum
 
 ATTRIBUTES_MAX: Final = 1000
 """The store remembers this many stored names for each class, and as many fingerprints and functions
@@ -156,10 +157,10 @@ def _problem_after(
     """Follow the `types` of a version through the later migrations to the class's attributes."""
     writers: dict[str, str] = {}
 
-    def mismatch(name: str, reader: str, wanted: StoredType) -> tuple[StoredType, str] | None:
+    def mismatch(name: str, reader: str, wanted: StoredType) -> str | None:
         for each in types.get(name, ()):
             if obstacle := comparison.obstacle(name, each, wanted):
-                return each, (
+                return (
                     f"{writers.get(name, 'they may store')} `{name}` as `{each.annotation}`, which"
                     f" {reader} cannot read as `{wanted.annotation}` ({obstacle})"
                 )
@@ -173,14 +174,14 @@ def _problem_after(
             if (is_mixed or version == 0) and not wanted.graph.get(0):
                 continue
             if found := mismatch(name, migration, wanted):
-                return f"{found[1]}. Annotate that parameter with the stored type. {_OLD_CLASS}"
+                return f"{found}. Annotate that parameter with the stored type. {_OLD_CLASS}"
         _migrate(types, step)
         writers.update(dict.fromkeys(step.writes, f"{migration} stores"))
     for name, wanted in new.types.items():
         if found := mismatch(name, "the class", wanted):
             if name in writers:
-                return f"{found[1]}. Give the function's result and the attribute the same type"
-            return f"{found[1]}. {_advice_to_convert(name, found[0], wanted, new.code.version + 1)}"
+                return f"{found}. Give the function's result and the attribute the same type"
+            return f"{found}. {_advice_to_convert(name, types[name], wanted, new.code.version + 1)}"
     return None
 
 
@@ -203,15 +204,27 @@ def _functions_of(new: WorkerClass) -> dict[str, int]:
     }
 
 
-def _advice_to_convert(name: str, stored: StoredType, wanted: StoredType, version: int) -> str:
+def _advice_to_convert(
+    name: str, stored: tuple[StoredType, ...], wanted: StoredType, version: int
+) -> str:
     parameter = "snapshot" if name == CUSTOM_STATE else name
     function = f"convert_{parameter}"
-    # Without an annotation, only the initial value is known to have the stored type.
-    old = "Any" if stored.form is Form.ANY else stored.annotation
+    newest = stored[0]
+    old = newest.annotation
+    note = f"See Migrations in {_GUIDE}"
+    # Without an annotation, only the initial value is known to have the stored type, and a later
+    # annotation may be wrong. But `Any` cannot read the pages of a history.
+    if any(each.form is Form.ANY for each in stored) and HISTORY not in newest.graph.get(0, {}):
+        old = "Any"
+        note = f"The function gets the value as `state(key)` shows it. {note}"
+    elif has_record_or_enum(newest.graph):
+        # In the new code, the names in the old annotation stand for the changed classes.
+        old = "OLD"
+        note = f"Replace OLD by the type that `{newest.annotation}` was before. {_OLD_CLASS}"
     return (
         f"Restore the old type. Or write `def {function}({parameter}: {old}) ->"
         f" {wanted.annotation}`, set `liferaft_version = {version}`, and add"
-        f" `{version}: {{{_literal(name)}: {function}}}` to `liferaft_migrations`. {_OLD_CLASS}"
+        f" `{version}: {{{_literal(name)}: {function}}}` to `liferaft_migrations`. {note}"
     )
 
 

@@ -35,6 +35,9 @@ from liferaft.serialization.standard_types import STANDARD_CODECS
 NAMED: Final = " with the name of its class"
 """Follows the name of a kind that a union stores with a tag."""
 
+HISTORY: Final = "a History"
+"""The further kind of a list that an actor stores in pages."""
+
 _WRAPPERS: Final = (TaggedConverter, CustomConverter)
 """These have the annotation of their value, but another encoding."""
 
@@ -80,6 +83,13 @@ def graph_of(root: Converter) -> TypeGraph:
             for name, kind in _kinds_of(member, list(map(node_of, member.children))):
                 kinds[name] = _merged(kinds.get(name, kind), kind)
     return graph
+
+
+def has_record_or_enum(graph: TypeGraph) -> bool:
+    """Return whether any part of a type is a field of a record, or a member of an enum."""
+    kinds = [kind for node in graph.values() for kind in node.values()]
+    labels = [label for kind in kinds for label in kind.parts or ()]
+    return any(label.rpartition(".")[2].isidentifier() for label in labels)
 
 
 def annotation_of(converter: Converter) -> str:
