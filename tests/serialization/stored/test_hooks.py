@@ -1,11 +1,15 @@
 """Loading a state never changes a stored field, even if a hook such as `__post_init__` does."""
 
 import dataclasses
-from collections.abc import Iterator
+import datetime as dt
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from decimal import Decimal
 from typing import Any
 
 import attrs
 import msgspec
+import numpy as np
 import pydantic
 import pytest
 
@@ -152,3 +156,96 @@ def test_a_model_gets_no_attribute_for_the_names_of_its_unset_fields() -> None:
 
 def test_a_hook_still_decides_in_a_call() -> None:
     assert 300 == ValueCodec(Sale).decode(encode({"item": "tea", "cents": 1})).cents
+
+
+NOON = dt.datetime(2030, 1, 1, 12, tzinfo=dt.UTC)
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "change"),
+    [
+        (int, 1, bool),
+        (float, 2.0, int),
+        (float, 2, int),
+        (float, 2.5, np.float64),
+        (float, -0.0, abs),
+        (str, "1.5", Decimal),
+        (Decimal, Decimal("1.50"), Decimal.normalize),
+        (bytes, b"a", bytearray),
+        (Sequence[int], [1], tuple),
+        (set[int], {1}, frozenset),
+        (Any, [1], tuple),
+        (Mapping[str, int], {"a": 1}, OrderedDict),
+        (dict[str, int], {"1": 1}, lambda _: {Decimal(1): 1}),
+        (dict[int, str], {1: "1"}, lambda _: {1: Decimal(1)}),
+        (dt.datetime, NOON, lambda at: at.astimezone(dt.timezone(dt.timedelta(hours=1)))),
+        (dt.datetime, NOON, lambda at: at.replace(fold=1)),
+    ],
+)
+def test_a_hook_cannot_replace_a_field_by_a_similar_value(
+    hint: Any, stored: object, change: Callable[[Any], object]
+) -> None:
+    def hook(box: Any) -> None:
+        box.value = change(box.value)
+
+    fields = [("value", hint), ("weight", float)]
+    old = dataclasses.make_dataclass("Box", fields)
+    new = dataclasses.make_dataclass("Box", fields, namespace={"__post_init__": hook})
+    body = StateCodec(old, ACTOR).encode(old(stored, 0.5), "box", EncodingCheck())
+
+    assert repr(old(stored, 0.5)) == repr(StateCodec(new, ACTOR).decode(body))
+
+
+@dataclasses.dataclass
+class Bill:
+    sales: list[Sale]
+    cents: int
+
+    def __post_init__(self) -> None:
+        if self.cents != sum(each.cents for each in self.sales):
+            raise ValueError("wrong total")
+
+
+def test_a_hook_checks_the_stored_fields_of_nested_records() -> None:
+    assert 300 == reloaded(Bill([Sale("tea")], 300)).sales[0].cents
+
+
+def test_a_hook_still_refuses_an_invalid_record() -> None:
+    with pytest.raises(ValueError, match="wrong total"):
+        StateCodec(Bill, ACTOR).decode(encode(({"sales": [], "cents": 1}, {})))
+
+
+def test_a_hook_that_changes_nothing_needs_no_slow_decoding(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    bills = {NOON: Bill([Sale("tea")], 300)}
+    codec = StateCodec(dict[dt.datetime, Bill], ACTOR)
+    monkeypatch.delattr(ValueCodec, "_decode_converted")
+
+    assert bills == codec.decode(codec.encode(bills, "bills", EncodingCheck()))
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_an_attribute_from_a_hook_hides_no_field_that_only_the_class_holds(count: int) -> None:
+    @dataclasses.dataclass
+    class Taxed:
+        rate: int = dataclasses.field(init=False, default=19)
+
+        def __post_init__(self) -> None:
+            self.label = "taxed"
+
+    value = [Taxed() for _ in range(count)]
+    body = StateCodec(list[Taxed], ACTOR).encode(value, "sales", EncodingCheck())
+
+    assert [{"rate": 19}] * count == msgspec.msgpack.decode(body)[0]
+
+
+def test_a_field_of_a_model_stays_unset_if_a_hook_assigns_it() -> None:
+    body = encode(({"item": "tea", "cents": 0, "_unset": ["cents"]}, {}))
+
+    assert {"item"} == StateCodec(ModelSale, ACTOR).decode(body).model_fields_set
+
+
+def test_the_quick_check_of_times_refuses_a_value_of_another_class() -> None:
+    with pytest.raises(ValueError, match="Expected `datetime`, got `time`"):
+        ValueCodec(list[dt.datetime]).pack([NOON, dt.time()])
