@@ -249,3 +249,45 @@ def test_a_field_of_a_model_stays_unset_if_a_hook_assigns_it() -> None:
 def test_the_quick_check_of_times_refuses_a_value_of_another_class() -> None:
     with pytest.raises(ValueError, match="Expected `datetime`, got `time`"):
         ValueCodec(list[dt.datetime]).pack([NOON, dt.time()])
+
+
+@attrs.define(slots=False)
+class Labelled:
+    name: str
+
+    def __attrs_post_init__(self) -> None:
+        self.label = self.name.title()
+
+
+def test_an_attribute_from_the_hook_of_an_attrs_class_is_not_stored() -> None:
+    value = [Labelled("tea"), Labelled("jam")]
+
+    body = StateCodec(list[Labelled], ACTOR).encode(value, "lines", EncodingCheck())
+
+    assert [{"name": "tea"}, {"name": "jam"}] == msgspec.msgpack.decode(body)[0]
+
+
+RIGHTS = ["read"]
+
+
+@dataclasses.dataclass
+class Account:
+    rights: list[str]
+
+    def __post_init__(self) -> None:
+        self.rights = RIGHTS
+
+
+class UntrackedAccount(msgspec.Struct, gc=False):
+    rights: list[str]
+
+    def __post_init__(self) -> None:
+        self.rights = RIGHTS
+
+
+@pytest.mark.parametrize("cls", [Account, UntrackedAccount])
+def test_a_hook_cannot_replace_a_field_by_an_equal_global_object(cls: type) -> None:
+    account: Any = StateCodec(cls, ACTOR).decode(encode(({"rights": ["read"]}, {})))
+
+    assert ["read"] == account.rights
+    assert account.rights is not RIGHTS
