@@ -66,7 +66,7 @@ class MarkedExport(Export):
 
 @pytest.mark.parametrize("cls", [Export, FinishedTask])
 def test_an_override_cannot_turn_a_query_into_a_command(reflect: Reflect, cls: type) -> None:
-    with pytest.raises(liferaft.InterfaceError, match=r"query of Task.* add @liferaft\.query"):
+    with pytest.raises(liferaft.InterfaceError, match=r"Task marks.* add @liferaft\.query"):
         reflect(cls)
 
 
@@ -98,5 +98,20 @@ class OtherTable(Table):
 def test_the_first_overload_of_the_base_says_whether_it_is_a_query(reflect: Reflect) -> None:
     assert reflect(Table).methods["get"].is_query
 
-    with pytest.raises(liferaft.InterfaceError, match="overrides a query of Table"):
+    with pytest.raises(liferaft.InterfaceError, match="although Table marks it"):
         reflect(OtherTable)
+
+
+class MarkedLate:
+    @overload
+    def get(self, key: int) -> int: ...
+    @overload
+    def get(self, key: str) -> int: ...
+    @liferaft.query
+    def get(self, key: int | str) -> int:
+        return int(key)
+
+
+def test_a_mark_behind_the_overloads_is_not_silently_ignored(reflect: Reflect) -> None:
+    with pytest.raises(liferaft.InterfaceError, match="with overloads, to the first one"):
+        reflect(MarkedLate)

@@ -70,11 +70,11 @@ def _refuse_overridden_query(cls: type, command: str) -> None:
     The override cannot simply inherit the mark. If it did change the state, replicas would differ.
     """
     for base in (each for each in cls.__mro__ if command in vars(each)):
-        overridden = members.overloads_of(base, command, vars(base)[command])[0]
-        if is_marked_as_query(overridden):
+        member = vars(base)[command]
+        if any(map(is_marked_as_query, [member, *members.overloads_of(base, command, member)])):
             raise InterfaceError(
-                f"{cls.__name__}.{command} overrides a query of {base.__name__}, but would run as a"
-                " command: add @liferaft.query (to its first overload, if it has overloads), or"
+                f"{cls.__name__}.{command} would run as a command, although {base.__name__} marks"
+                " it as a query: add @liferaft.query (with overloads, to the first one), or"
                 " give it another name if it changes the state"
             )
 
