@@ -267,8 +267,17 @@ def holding(hint: object, first: object, **declarations: object) -> type:
         ([(None, [1]), (list[str], [])], list[int], "each", [1]),
         ([(History, History([1]))], list[str], "str(each)", ["1"]),
         ([(None, [1]), (History[int], History())], list[str], "str(each)", ["1"]),
+        ([(None, []), (list[Decimal], [Decimal(5)])], list[int], "int(each * 10)", [50]),
     ],
-    ids=["record", "record in a union", "enum", "wrong annotation", "history", "later history"],
+    ids=[
+        "record",
+        "record in a union",
+        "enum",
+        "wrong annotation",
+        "history",
+        "later history",
+        "later Decimal",
+    ],
 )
 def test_the_migration_that_the_refusal_prints_works(
     earlier: list[tuple[object, object]], hint: object, item: str, expected: list[object]
@@ -292,8 +301,7 @@ def test_the_migration_that_the_refusal_prints_works(
         exec(source, names)  # noqa: S102 - the test follows the printed advice
         advised = holding(hint, [], version=int(version), migrations=names["steps"])
 
-        assert repr(expected) == await call(advised, 0)
-        for key in range(1, len(earlier)):
-            assert "[]" == await call(advised, key)
+        for key, (_, stored) in enumerate(earlier):
+            assert repr(expected if stored else []) == await call(advised, key)
 
     run()

@@ -207,8 +207,8 @@ def test_the_refusal_names_the_attribute_both_types_and_the_lines_to_write() -> 
 
     text = str(refusal.value)
     assert "`value` as `dict[str, float]`, which the class cannot read as `dict[str, int] |" in text
-    assert "`def convert_value(value: dict[str, float]) -> dict[str, int] | None`" in text
-    assert '`liferaft_version = 3`, and add `3: {"value": convert_value}`' in text
+    assert "`def value_to_v3(value: dict[str, float]) -> dict[str, int] | None`" in text
+    assert '`liferaft_version = 3`, and add `3: {"value": value_to_v3}`' in text
 
 
 def test_a_migration_must_read_the_stored_type() -> None:

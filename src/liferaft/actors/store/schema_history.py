@@ -208,13 +208,17 @@ def _advice_to_convert(
     name: str, stored: tuple[StoredType, ...], wanted: StoredType, version: int
 ) -> str:
     parameter = "snapshot" if name == CUSTOM_STATE else name
-    function = f"convert_{parameter}"
+    # With the same name, the function would silently replace that of an earlier version.
+    function = f"{parameter}_to_v{version}"
     newest = stored[0]
     old = newest.annotation
     note = f"See Migrations in {_GUIDE}"
     # Without an annotation, only the initial value is known to have the stored type, and a later
-    # annotation may be wrong. But `Any` cannot read the pages of a history.
-    if any(each.form is Form.ANY for each in stored) and HISTORY not in newest.graph.get(0, {}):
+    # annotation may be wrong. But `Any` cannot read the pages of a history, and would get a string
+    # for a `Decimal` that was stored with its annotation.
+    forms = {each.form for each in stored}
+    is_plain = forms <= {Form.ANY, None} and HISTORY not in newest.graph.get(0, {})
+    if Form.ANY in forms and is_plain:
         old = "Any"
         note = f"The function gets the value as `state(key)` shows it. {note}"
     elif has_record_or_enum(newest.graph):
