@@ -5,7 +5,7 @@ import datetime as dt
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 
 import attrs
 import msgspec
@@ -172,6 +172,7 @@ NOON = dt.datetime(2030, 1, 1, 12, tzinfo=dt.UTC)
         (str, "1.5", Decimal),
         (Decimal, Decimal("1.50"), Decimal.normalize),
         (bytes, b"a", bytearray),
+        (Annotated[bytes, msgspec.Meta(max_length=4)], b"a", bytearray),
         (Sequence[int], [1], tuple),
         (set[int], {1}, frozenset),
         (Any, [1], tuple),
@@ -291,3 +292,20 @@ def test_a_hook_cannot_replace_a_field_by_an_equal_global_object(cls: type) -> N
 
     assert ["read"] == account.rights
     assert account.rights is not RIGHTS
+
+
+@pytest.mark.parametrize("has_slots", [False, True])
+@pytest.mark.parametrize("hooks", [{}, {"__post_init__": lambda _: None}], ids=["plain", "hook"])
+def test_each_change_of_a_loaded_record_is_stored(
+    hooks: dict[str, Any], *, has_slots: bool
+) -> None:
+    base = type("WithDict", (), hooks)
+    line: Any = dataclasses.make_dataclass("Line", [("count", int)], bases=(base,), slots=has_slots)
+    codec = StateCodec(list[line], ACTOR)
+    lines: Any = codec.decode(encode(([{"count": 0}, {"count": 0}], {})))
+
+    for count in (1, 2):
+        lines[0].count = count
+        body = codec.encode(lines, "lines", EncodingCheck())
+
+        assert [{"count": count}, {"count": 0}] == msgspec.msgpack.decode(body)[0]
