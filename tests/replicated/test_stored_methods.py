@@ -3,14 +3,14 @@
 import abc
 import dataclasses
 from collections.abc import Callable
-from typing import Any, overload
+from typing import Any, Protocol, overload
 
 import pytest
 
 import liferaft
 from liferaft.actors.classes import interface_of
 from liferaft.replicated.hosted_object import replicated_interface
-from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.interface import QUERY, Interface
 
 Reflect = Callable[[type], Interface]
 pytestmark = pytest.mark.parametrize("reflect", [replicated_interface, interface_of])
@@ -115,3 +115,22 @@ class MarkedLate:
 def test_a_mark_behind_the_overloads_is_not_silently_ignored(reflect: Reflect) -> None:
     with pytest.raises(liferaft.InterfaceError, match="with overloads, to the first one"):
         reflect(MarkedLate)
+
+
+class Writable(Protocol):
+    @overload
+    def put(self, key: int) -> None: ...
+    @overload
+    def put(self, key: str) -> None: ...
+
+
+class Writer(Writable):
+    def put(self, key: int | str) -> None: ...
+
+
+def test_a_mark_above_an_overload_of_another_class_does_not_count(
+    reflect: Reflect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Writable.put, QUERY, True, raising=False)
+
+    assert not reflect(Writer).methods["put"].is_query

@@ -71,7 +71,11 @@ def _refuse_overridden_query(cls: type, command: str) -> None:
     """
     for base in (each for each in cls.__mro__ if command in vars(each)):
         member = vars(base)[command]
-        if any(map(is_marked_as_query, [member, *members.overloads_of(base, command, member)])):
+        forms = members.overloads_of(base, command, member)
+        # Without an implementation, the member is a placeholder that all overloads share.
+        if getattr(member, "__module__", "") != "typing":
+            forms = [member, *forms]
+        if any(map(is_marked_as_query, forms)):
             raise InterfaceError(
                 f"{cls.__name__}.{command} would run as a command, although {base.__name__} marks"
                 " it as a query: add @liferaft.query (with overloads, to the first one), or"
