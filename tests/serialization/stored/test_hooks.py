@@ -14,6 +14,7 @@ import pydantic
 import pytest
 
 from liferaft.serialization.messagepack import encode
+from liferaft.serialization.modes import Mode
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
 from liferaft.serialization.stored.state_codec import StateCodec
@@ -309,3 +310,22 @@ def test_each_change_of_a_loaded_record_is_stored(
         body = codec.encode(lines, "lines", EncodingCheck())
 
         assert [{"count": count}, {"count": 0}] == msgspec.msgpack.decode(body)[0]
+
+
+@pytest.mark.parametrize(
+    ("options", "is_quick"),
+    [
+        ({}, True),
+        ({"slots": True}, False),
+        ({"bases": (dict,)}, False),
+        ({"bases": (type("Computed", (), {"count": property(lambda _: 1)}),)}, False),
+    ],
+    ids=["plain", "slots", "built-in base", "property"],
+)
+def test_only_a_plain_dataclass_with_a_hook_is_left_to_msgspec(
+    options: dict[str, Any], *, is_quick: bool
+) -> None:
+    hooks = {"__post_init__": lambda _: None}
+    line = dataclasses.make_dataclass("Line", [("count", int)], namespace=hooks, **options)
+
+    assert is_quick == ValueCodec(line, mode=Mode.STATE).converter.is_native
