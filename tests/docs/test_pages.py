@@ -10,7 +10,16 @@ from pathlib import Path
 import pytest
 
 from liferaft.rpc.wire.codec import decode_frame
-from tests.docs.pages import BLOCK, PAGES, ROOT, blocks_of, open_shell, wait_until
+from tests.docs.pages import (
+    BLOCK,
+    EXCERPT,
+    PAGES,
+    ROOT,
+    blocks_of,
+    is_excerpt,
+    open_shell,
+    wait_until,
+)
 from tools.chaos.__main__ import APP as CHAOS
 
 TUTORIAL = "docs/tutorial/cluster.md"
@@ -18,7 +27,7 @@ SAMPLES = ("README.md", "docs/guides/remote-objects/shared-to-do-list.md")
 EXECUTABLE = [
     pytest.param(name, marks=[pytest.mark.sample] if name in SAMPLES else [])
     for name, page in PAGES.items()
-    if blocks_of(page) and name != TUTORIAL
+    if any(not block.is_checked_elsewhere for block in blocks_of(page)) and name != TUTORIAL
 ]
 
 
@@ -97,11 +106,39 @@ def test_the_client_of_the_tutorial_gets_each_ticket_once_when_the_leader_is_kil
         "```console\n$ false\n```",
         "```sh\ntrue\n```",
         "```python\n# unused.py\n```",
+        "```python\nprint(5)\n```",
+        "```text\n5\n```",
+        "```python\na = 0\n```\n<!-- test: continues -->\n```python\n1 / a\n```",
     ],
 )
 def test_a_wrong_or_untested_block_is_detected(page: str, tmp_path: Path) -> None:
     with open_shell(tmp_path) as shell, pytest.raises(AssertionError):
         shell.follow(page)
+
+
+def test_each_excerpt_is_part_of_a_tested_file() -> None:
+    for name, page in PAGES.items():
+        for block in blocks_of(page):
+            if block.note.startswith(EXCERPT):
+                path = block.note.removeprefix(EXCERPT)
+                source = (ROOT / path).read_text(encoding="utf-8")
+
+                assert path.startswith(("tests/docs/examples/test_", "examples/", "deploy/")), name
+                assert is_excerpt(block.text, source), f"{name} differs from {path}:\n{block.text}"
+
+
+@pytest.mark.parametrize(
+    ("shown", "is_found"),
+    [
+        ("b()\nc()\n", True),
+        ("if a:\n    ...\n    c()\n", True),
+        ("if a:\n    c()\n", False),
+        ("if a:\nb()\n", False),
+        ("c()\n...\nb()\n", False),
+    ],
+)
+def test_an_excerpt_may_be_indented_less_and_have_gaps(shown: str, *, is_found: bool) -> None:
+    assert is_found == is_excerpt(shown, "if a:\n    b()\n    c()\n")
 
 
 def test_no_block_escapes_the_tests() -> None:
@@ -112,7 +149,7 @@ def test_no_block_escapes_the_tests() -> None:
     for name, page in PAGES.items():
         notes = {block.note for block in blocks_of(page) if block.is_checked_elsewhere}
 
-        assert notes <= set(checks), name
+        assert all(note in checks or note.startswith(EXCERPT) for note in notes), name
         assert not re.search(r"\n\n {4}|```", BLOCK.sub("", page)), f"{name} has an indented block"
 
 
