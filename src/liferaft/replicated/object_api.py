@@ -153,7 +153,7 @@ def running_in(context: CommandContext | QueryContext) -> Iterator[None]:
 
 
 def now() -> float:
-    """Return the wall time in seconds since 1970, as the leader read it for this command.
+    """Read the wall clock in a way that gives the same result on every node.
 
     Use it for timestamps that people read. It can go back between two commands, when a clock is
     corrected or the leader changes: compute durations and expiries with `monotonic`. Commands that
@@ -161,6 +161,9 @@ def now() -> float:
 
     A query reads the clock of the node that answers it. That node is the leader, unless the client
     has chosen to read from followers. An actor reads the clock of its worker.
+
+    Returns:
+        The seconds since 1970, as the leader read them for this command.
     """
     context = running.context
     if context is None:
@@ -311,7 +314,11 @@ def changed(*keys: Hashable) -> None:
 
 
 def random() -> float:
-    """Return a number in [0, 1), the same on every replica. It is no secret: see `uuid4`."""
+    """Draw a random number, the same on every replica. It is no secret: see `uuid4`.
+
+    Returns:
+        A number that is at least 0, and less than 1.
+    """
     return _generator().random()
 
 

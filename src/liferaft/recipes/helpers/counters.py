@@ -25,7 +25,10 @@ class AsyncCounters(AsyncHelper[Counter]):
         super().__init__(Counter, cluster)
 
     async def add(self, name: str, amount: int = 1) -> int:
-        """Add to a counter exactly once.
+        """Add to a counter.
+
+        A call that returns has counted exactly once, even if the stub had to resend it. If you call
+        `add` again after `OutcomeUnknown`, both calls may count.
 
         Args:
             name: the name of the counter, of 1 to 256 characters.
