@@ -75,7 +75,7 @@ docs: $(VENV)/.docs ## Write docs/reference/cli.md, and build the documentation 
 
 bench: $(VENV)/.bench $(VENV)/.etcd ## Compare the speed with etcd and other libraries, and write the benchmark pages
 	@$(BIN)/python -m tools.bench compare $(ARGS)
-	@$(BIN)/python -m tools.bench page docs
+	@$(BIN)/python -m tools.bench page .
 
 soak: SECONDS ?= 600
 soak: $(VENV)/.test $(VENV)/.fuzz $(VENV)/.bench ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]

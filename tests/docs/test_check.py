@@ -9,9 +9,7 @@ from tools.check.history import Operation
 from tools.check.linearizability import Outcome
 from tools.check.reading import read_history
 
-PAGE = (Path(__file__).parents[2] / "docs/development/linearizability-checker.md").read_text(
-    encoding="utf-8"
-)
+PAGE = (Path(__file__).parents[2] / "tools/check/README.md").read_text(encoding="utf-8")
 RECORDING, MODEL = re.findall(r"```python\n(.*?)```", PAGE, flags=re.DOTALL)
 HISTORIES = re.findall(r"```text\n(.*?)```", PAGE, flags=re.DOTALL)
 

@@ -8,7 +8,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PAGES = sorted(
     page
-    for directory in (".", "docs", "docs/*", "docs/*/*", "examples/*", "addons/*", "addons/*/*/*")
+    for directory in (".", "docs/**", "tools/**", "examples/*", "addons/*", "addons/*/*/*")
     for page in ROOT.glob(f"{directory}/*.md")
 )
 

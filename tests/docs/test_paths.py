@@ -6,7 +6,11 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/**/*.md")])
+PAGES = sorted(
+    page
+    for directory in (".", "docs/**", "tests/**", "tools/**")
+    for page in ROOT.glob(f"{directory}/*.md")
+)
 PATH = re.compile(r"`((?:[\w*]+/)+[\w*]+\.(?:py|js|css|md|sh|toml))`")
 
 

@@ -49,12 +49,11 @@ def test_the_index_links_every_page() -> None:
     linked = [
         f"{folder}/{link}"
         for folder in ("docs", "docs/development")
-        for link in re.findall(
-            r"^\| \[.*?\]\((\w.*?)\)", PAGES[f"{folder}/README.md"], re.MULTILINE
-        )
+        for link in re.findall(r"^- \[.*?\]\((\w.*?)\)", PAGES[f"{folder}/README.md"], re.MULTILINE)
     ]
+    pages = [name for name in PAGES if name.startswith("docs/")]
 
-    assert sorted(PAGES.keys() - {"README.md", "docs/README.md"}) == sorted(linked)
+    assert sorted(pages) == sorted(["docs/README.md", *linked])
 
 
 def test_the_errors_page_has_every_exception_with_its_bases_and_exit_status() -> None:

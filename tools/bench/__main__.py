@@ -172,7 +172,7 @@ def page(directory: Path, /, *sections: str) -> int:
     Parameters
     ----------
     directory
-        The root of the documentation.
+        The root of the repository.
     sections
         Write only the parts of these sections, and keep the rest of the pages.
     """

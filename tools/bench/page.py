@@ -42,8 +42,8 @@ PACKAGES: Final = {
 
 NOT_INSTALLED: Final = "not installed"
 
-SUMMARY: Final = "explanation/benchmarks.md"
-MEASUREMENTS: Final = "development/measurements.md"
+SUMMARY: Final = "docs/explanation/benchmarks.md"
+MEASUREMENTS: Final = "tools/bench/measurements.md"
 
 SIMILAR_MAX: Final = 1.1
 """Up to this ratio the summary calls two figures similar, because runs differ by that much."""
@@ -55,7 +55,7 @@ _SUMMARY_INTRODUCTION: Final = f"""\
 # Benchmarks
 
 These figures help you to decide whether liferaft is fast enough. All servers and clients share
-[one machine](../{MEASUREMENTS}#commands-and-versions) and its disk. On a real network,
+[one machine](../../{MEASUREMENTS}#commands-and-versions) and its disk. On a real network,
 each call also waits for its messages to travel.
 
 **Compare figures only within one table.** The speed of the machine varies, so figures of different
@@ -69,19 +69,20 @@ executes all writes on one core. If that is too slow for you, use
 
 The systems take turns for several *rounds*, and most figures are the median of these rounds. A
 column "Against the best" compares liferaft with the best other system in that row. A comparison is
-bold if liferaft is behind. [Measurements](../{MEASUREMENTS}) shows how much the
-figures vary, and has the exact setup, the versions and more cases."""
+bold if liferaft is behind. [Measurements](../../{MEASUREMENTS}) shows how much the
+figures vary, and has the exact setup and the versions. It also covers locks, large states, long
+runs, slow networks and our add-on for etcd's API."""
 
 _MEASUREMENTS_INTRODUCTION: Final = f"""\
 # Measurements
 
 `make bench` repeats these measurements on Linux, and writes this page and
-[its summary](../{SUMMARY}). It leaves out the systems that are not installed.
+[its summary](../../{SUMMARY}). It leaves out the systems that are not installed.
 The comparison with etcd needs Debian's packages etcd-server and nghttp2-client.
 The section `locks` needs the package zookeeper.
 The section `actors` needs PostgreSQL, and npm to download Restate. To renew only some
 sections, run for example `python -m tools.bench compare 'actor*'` and then
-`python -m tools.bench page docs 'actor*'`.
+`python -m tools.bench page . 'actor*'`.
 
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
 and the highest value in parentheses. If a section is run three times, the result of a run is the
@@ -90,7 +91,8 @@ A bold number is the ratio of two medians.
 
 Figures are comparable only within one table, and only for this setup: one machine, without network
 delay unless a row names one. The sections are from [different days](#commands-and-versions).
-[Cost of a write](write-cost.md) explains what limits the throughput."""
+[Cost of a write](../../docs/development/decisions.md#cost-of-a-write) explains what limits the
+throughput."""
 
 
 def installed_versions() -> dict[str, str]:
@@ -127,8 +129,8 @@ def describe_origin(command: str, versions: Mapping[str, str]) -> str:
     return f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {', '.join(facts)}."
 
 
-def write_pages(docs: Path, measured: Mapping[str, Results], only: Collection[str] = ()) -> None:
-    """Write both pages and the plots below `docs`, from the results by section name.
+def write_pages(root: Path, measured: Mapping[str, Results], only: Collection[str] = ()) -> None:
+    """Write both pages and the plots below `root`, from the results by section name.
 
     With `only`, the pages keep their chapters about other sections.
     """
@@ -137,11 +139,11 @@ def write_pages(docs: Path, measured: Mapping[str, Results], only: Collection[st
             f"there are no samples of {missing}. Nothing was written: run `compare` first"
         )
     kept = SECTIONS.keys() - set(only or SECTIONS)
-    origins = _origins_in(docs / MEASUREMENTS) if kept else {}
+    origins = _origins_in(root / MEASUREMENTS) if kept else {}
     results = {name: Results("", []) for name in SECTIONS}
     results |= {name: each for name, each in measured.items() if each.samples}
     results |= {name: Results(origins.get(name, ""), []) for name in kept}
-    steals = _steals_in(docs / MEASUREMENTS) if kept else {}
+    steals = _steals_in(root / MEASUREMENTS) if kept else {}
     steals |= {name: _highest_steal(results[name]) for name in SECTIONS.keys() - kept}
     for page, parts, kept_titles in (
         (SUMMARY, _summary(results, steals), _kept_topics(kept)),
@@ -149,13 +151,13 @@ def write_pages(docs: Path, measured: Mapping[str, Results], only: Collection[st
     ):
         chapters = _chapters("\n\n".join(parts) + "\n")
         if kept:
-            old = _chapters((docs / page).read_text(encoding="utf-8"))
+            old = _chapters((root / page).read_text(encoding="utf-8"))
             chapters |= {title: text for title, text in old.items() if title in kept_titles}
-        (docs / page).parent.mkdir(parents=True, exist_ok=True)
-        (docs / page).write_text("\n## ".join(chapters.values()), encoding="utf-8")
+        (root / page).parent.mkdir(parents=True, exist_ok=True)
+        (root / page).write_text("\n## ".join(chapters.values()), encoding="utf-8")
     for name, section in SECTIONS.items():
         if section.plot is not None and results[name].samples:
-            write_plot(docs / _plot_of(name), section.plot, results[name])
+            write_plot(root / _plot_of(name), section.plot, results[name])
 
 
 def _chapters(page: str) -> dict[str, str]:
@@ -222,7 +224,7 @@ def _kept_topics(kept: set[str]) -> set[str]:
 
 
 def _plot_of(section: str) -> str:
-    return f"explanation/benchmarks-{section}.svg"
+    return f"docs/explanation/benchmarks-{section}.svg"
 
 
 def _summary(results: Mapping[str, Results], steals: Mapping[str, float | None]) -> Iterator[str]:
@@ -322,7 +324,7 @@ def _measurements(
         if results[name].origin:
             origins.setdefault(results[name].origin, []).append(name)
             if section.plot is not None:
-                yield f"![{section.title}](../{_plot_of(name)})"
+                yield f"![{section.title}](../../{_plot_of(name)})"
         yield format_tables(section, results[name])
     yield "## Commands and versions"
     yield from (f"{origin} Sections: {', '.join(names)}." for origin, names in origins.items())

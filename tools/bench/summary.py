@@ -8,11 +8,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from tools.bench.actors.calls import LOADS
-from tools.bench.actors.large_state import BACKUP, FIGURE, FOLLOWER, MEMORY, RESTART, SIZE, SNAPSHOT
-from tools.bench.long_run import WHOLE_RUN
 from tools.bench.replication import ETCD_CPP, ETCD_PYTHON, IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC
-from tools.bench.samples import COUNT
-from tools.bench.stability import CONDITIONS, WRITES_PER_SECOND
 
 
 class Row(NamedTuple):
@@ -44,6 +40,41 @@ class Topic(NamedTuple):
 
 
 TOPICS: Final = (
+    Topic(
+        "The first example",
+        """
+        The table shows the calls per second of a small `def` method, as in the README. One process
+        runs `liferaft serve`, and another process calls the method and waits for each result.
+        Most programs do other work between their calls, so in one row the client sleeps before
+        each call. The time of these pauses does not count for the rate.
+
+        The measurement was run three times, each time with new servers. A speed ratio above 1 means
+        that liferaft is faster. The parentheses give the lowest and the highest ratio of the runs.
+        """,
+        (
+            Row("One thread", "first-call", "1 thread"),
+            Row("One thread with pauses of 30 ms", "first-call", "1 thread with pauses of 30 ms"),
+            Row("8 threads", "first-call", "8 threads"),
+            Row("One thread, TLS", "first-call", "1 thread, TLS"),
+            Row("8 threads, TLS", "first-call", "8 threads, TLS"),
+        ),
+        {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},
+    ),
+    Topic(
+        "Remote calls",
+        """
+        The table shows the calls per second from one Python process to another. Unlike in the
+        first example, each call sends and returns structured data of the given size, and liferaft's
+        client uses asyncio. With one call at a time, both processes share one core. gRPC has a
+        blocking and an async API, and the table shows the faster one.
+        """,
+        (
+            Row("200 bytes, one at a time", "rpc", "200 B, 1 in flight"),
+            Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),
+            Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
+        ),
+        {"gRPC": ("grpcio", "grpc.aio"), "Pyro5": ("Pyro5",), "RPyC": ("RPyC",)},
+    ),
     Topic(
         "Writes and reads",
         """
@@ -114,74 +145,6 @@ TOPICS: Final = (
         {"etcd": ("etcd",)},
     ),
     Topic(
-        "Pauses and network delay",
-        f"""
-        A cluster should not elect a new leader only because a node or the network is slow. Here, a
-        client begins {WRITES_PER_SECOND} writes per second, for about 8 s under each condition.
-        Both systems have their default settings. No node fails, so the best result is 0.
-        """,
-        tuple(
-            Row(f"{case}: {counted}", "stability", f"{case}: {counted}", COUNT)
-            for case in CONDITIONS
-            for counted in ("elections", "failed writes")
-        ),
-        {"etcd": ("etcd",)},
-        rivals=0,
-    ),
-    Topic(
-        "Ten minutes of writes",
-        """
-        This test shows how long a write can take while the nodes regularly save their whole state
-        to disk, as a *snapshot*. 64 clients write at a fixed rate. They do not wait for replies,
-        so a pause of the machine delays all writes that begin during it.
-
-        The fixed rate is half of what this cluster reached in a few seconds just before the test,
-        with no other cluster running. It is not comparable with the rates in
-        [Writes and reads](#writes-and-reads), which were measured at another time.
-        """,
-        (
-            Row("Writes per second", "long-run", WHOLE_RUN),
-            Row("99.9th percentile of the latency, ms", "long-run", WHOLE_RUN, "p999"),
-            Row("Longest wait, ms", "long-run", WHOLE_RUN, "longest"),
-            Row("Highest memory of the three nodes, MiB", "long-run", WHOLE_RUN, "memory"),
-        ),
-    ),
-    Topic(
-        "The first example",
-        """
-        The table shows the calls per second of a small `def` method, as in the README. One process
-        runs `liferaft serve`, and another process calls the method and waits for each result.
-        Most programs do other work between their calls, so in one row the client sleeps before
-        each call. The time of these pauses does not count for the rate.
-
-        The measurement was run three times, each time with new servers. A speed ratio above 1 means
-        that liferaft is faster. The parentheses give the lowest and the highest ratio of the runs.
-        """,
-        (
-            Row("One thread", "first-call", "1 thread"),
-            Row("One thread with pauses of 30 ms", "first-call", "1 thread with pauses of 30 ms"),
-            Row("8 threads", "first-call", "8 threads"),
-            Row("One thread, TLS", "first-call", "1 thread, TLS"),
-            Row("8 threads, TLS", "first-call", "8 threads, TLS"),
-        ),
-        {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},
-    ),
-    Topic(
-        "Remote calls",
-        """
-        The table shows the calls per second from one Python process to another. Unlike in the
-        first example, each call sends and returns structured data of the given size, and liferaft's
-        client uses asyncio. With one call at a time, both processes share one core. gRPC has a
-        blocking and an async API, and the table shows the faster one.
-        """,
-        (
-            Row("200 bytes, one at a time", "rpc", "200 B, 1 in flight"),
-            Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),
-            Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
-        ),
-        {"gRPC": ("grpcio", "grpc.aio"), "Pyro5": ("Pyro5",), "RPyC": ("RPyC",)},
-    ),
-    Topic(
         "Actors",
         """
         An *actor* is an object with a key. The nodes store its state, and a *worker* process runs
@@ -199,68 +162,5 @@ TOPICS: Final = (
         tuple(Row(case, "actors", case) for case in LOADS),
         {"Restate": ("Restate",), "PostgreSQL": ("PostgreSQL",)},
         rivals=1,
-    ),
-    Topic(
-        "Queries of actors",
-        """
-        A *query* is a call that only reads. The table shows the queries per second that read a
-        counter. The nodes, the worker and the clients are set up as in the previous section.
-        """,
-        tuple(Row(case, "actor-queries", case) for case in LOADS),
-    ),
-    Topic(
-        "Large actors",
-        """
-        Three nodes with default settings hold actors of 10 to 50 KB each. Compression halves the
-        size of this data. A node keeps the states of these actors on disk, and their keys in
-        memory.
-        """,
-        tuple(
-            Row(case, "large-state", case, FIGURE)
-            for case in (SIZE, MEMORY, SNAPSHOT, RESTART, FOLLOWER, BACKUP)
-        ),
-    ),
-    Topic(
-        "Locks",
-        """
-        16 clients compete for one lock on three nodes, and each releases it at once. A *handover*
-        passes the lock to the next client. All clients are in one Python process. They call etcd
-        with `grpc.aio`, and ZooKeeper with the package kazoo.
-        """,
-        (
-            Row("Handovers per second", "locks", "16 clients"),
-            Row("99th percentile of the wait, ms", "locks", "16 clients", "p99"),
-        ),
-        {"etcd": ("etcd",), "ZooKeeper": ("ZooKeeper",)},
-    ),
-    Topic(
-        "Size of the key-value store",
-        "Each node holds the whole state in memory. Here a key has 16 bytes, and its value 256.",
-        (
-            Row("Memory of a node with 100,000 keys, MiB", "store-size", "100,000 keys", "memory"),
-            Row("Memory with 1,000,000 keys, MiB", "store-size", "1,000,000 keys", "memory"),
-            Row("Snapshot of 1,000,000 keys, s", "store-size", "1,000,000 keys", "snapshot"),
-            Row("Restart with 1,000,000 keys, s", "store-size", "1,000,000 keys", "restart"),
-        ),
-    ),
-    Topic(
-        "The etcd API",
-        """
-        With the [etcd API](../../addons/etcd/README.md), programs that were written for etcd can
-        use liferaft. It handles HTTP/2 in Python, which limits its speed. Here the C++ client
-        h2load calls both systems. Put writes a key, Range reads it, and Txn writes it if a
-        condition holds.
-
-        [Writes and reads](#writes-and-reads) shows the same store with liferaft's own clients.
-        etcd was measured separately for each of the two tables, so its figures differ between them.
-        """,
-        (
-            Row("Put per second, one at a time", "etcd-api", "Put, 1 in flight"),
-            Row("Put per second, 64 in flight", "etcd-api", "Put, 64 in flight"),
-            Row("Txn per second, 64 in flight", "etcd-api", "Txn, 64 in flight"),
-            Row("Range per second, one at a time", "etcd-api", "Range, 1 in flight"),
-            Row("Range per second, 64 in flight", "etcd-api", "Range, 64 in flight"),
-        ),
-        {"etcd": ("etcd",)},
     ),
 )

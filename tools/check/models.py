@@ -1,7 +1,6 @@
 """The models of the option `--model`: registers, key-value store, queue, lock and others.
 
-docs/development/linearizability-checker.md lists the operations of each. `model.Model` describes
-the methods.
+tools/check/README.md lists the operations of each. `model.Model` describes the methods.
 """
 
 import bisect

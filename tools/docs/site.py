@@ -68,15 +68,15 @@ def build(site: Path = SITE) -> None:
 
 
 def navigation() -> list[dict[str, object]]:
-    """Return an entry for each section of the start page, with the links that begin its rows."""
+    """Return an entry for each section of the start page, with the links of its list."""
     entries: list[dict[str, object]] = [{"Overview": "README.md"}]
     api = [{"All names": api_reference.INDEX}]
     api += [{each.title: each.path} for each in api_reference.sections()]
     for part in (DOCS / "README.md").read_text(encoding="utf-8").split("\n## ")[1:]:
-        links = re.findall(r"^\| \[(.*?)\]\((.*?)\)", part, re.MULTILINE)
+        links = re.findall(r"^- \[(.*?)\]\((.*?)\)", part, re.MULTILINE)
         pages = [{title: api if path == api_reference.INDEX else path} for title, path in links]
         if links:
-            entries.append({part.partition("\n")[0]: pages if len(pages) > 1 else links[0][1]})
+            entries.append({part.partition("\n")[0]: pages})
     return entries
 
 

@@ -2,7 +2,7 @@
 
 The simulator itself is in the library, where `liferaft sim` runs it with a user's class. This
 package adds the workloads, faults and checks that need classes of our own.
-docs/development/simulation.md says what the runs check.
+docs/development/chaos.md says what the runs check.
 
 - `run`: one run. It extends the library's `Simulation`, as `options` and `world` extend its
   options and its `World`.

@@ -259,7 +259,8 @@ def _large_actor(stats: ActorClassStatus, status: ActorsStatus) -> Iterator[Prob
             "actor_large",
             facts={"class": name, "key": largest.key, "size_bytes": largest.size_bytes},
             text=f"{name}[{largest.key!r}] is near its size limit, at {percent} %",
-            action="spread its data over more actors, or remove data that you no longer need",
+            action="keep a growing list in a liferaft.History, spread the data over more actors,"
+            " or remove data that you no longer need",
             command=_command("status", name),
             section="an-actor-is-near-its-size-limit",
         )

@@ -48,7 +48,7 @@ DATA_BYTES_MAX: Final = 256 * 1024
 ERROR_CHARACTERS_MAX: Final = 1000
 TRACEBACK_CHARACTERS_MAX: Final = 4000
 QUOTA_BYTES: Final = 64 * MIB
-"""The default for all queues together. docs/guides/operations/monitoring.md has measurements."""
+"""The default for all queues together. See docs/guides/operations/disk-space.md for sizing."""
 TICKETS_MAX: Final = 10_000
 """The idle workers of one queue."""
 WAIT_MAX: Final = 60.0

@@ -30,30 +30,32 @@ def test_the_measurements_have_tables_and_a_plot(tmp_path: Path) -> None:
     assert "Failed calls of liferaft" not in page
     assert "This section was not measured." in page
     assert "B. Sections: failover." in page
-    plot = "explanation/benchmarks-failover.svg"
-    assert f"(../{plot})" in page
+    plot = "docs/explanation/benchmarks-failover.svg"
+    assert f"(../../{plot})" in page
     assert ">liferaft<" in (tmp_path / plot).read_text(encoding="utf-8")
 
 
 def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path) -> None:
     rates = {"liferaft": 1000, "grpcio": 500, "grpc.aio": 2500, "Pyro5": 200}
     calls = [Sample("200 B, 1 in flight", system, {"rate": rate}) for system, rate in rates.items()]
-    locks = [
-        Sample("16 clients", "liferaft", {"rate": 1050, "p99": 10}, errors=2),
-        Sample("16 clients", "etcd", {"rate": 1000, "p99": 30}),
+    calls += [Sample("64 KiB, 1 in flight", "liferaft", {"rate": rate}) for rate in (100, 900, 200)]
+    gaps = [
+        Sample("kill -9", "liferaft", {"gap": 10}, errors=2),
+        Sample("kill -9", "etcd", {"gap": 30}),
+        Sample("SIGSTOP", "liferaft", {"gap": 1050}),
+        Sample("SIGSTOP", "etcd", {"gap": 1000}),
     ]
-    reads = [Sample("Range, 64 in flight", "liferaft", {"rate": rate}) for rate in (100, 900, 200)]
-    measured = {"rpc": calls, "locks": locks, "etcd-api": reads}
+    measured = {"rpc": calls, "failover": gaps}
 
     write_pages(tmp_path, {name: Results("A.", samples) for name, samples in measured.items()})
 
     lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
     assert "| 200 bytes, one at a time | 1,000 | 2,500 | 200 |  | **2.5 times worse** |" in lines
-    assert "| Handovers per second | 1,050 | 1,000 |  | similar |" in lines
-    assert "| 99th percentile of the wait, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
-    assert "| Range per second, 64 in flight | 200 |  |  |" in lines
+    assert "| The leader is frozen, ms | 1,050 | 1,000 |  | similar |" in lines
+    assert "| The leader is killed, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
+    assert "| 64 KiB, one at a time | 200 |  |  |  |  |" in lines
     assert "| One caller | not measured |  |  |  |" in lines
-    assert lines.count("Failed calls of liferaft, 16 clients: 2.") == 1
+    assert lines.count("Failed calls of liferaft, kill -9: 2.") == 1
 
 
 def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
@@ -105,12 +107,12 @@ def test_each_client_of_etcd_gets_a_ratio_with_its_range_over_the_runs(tmp_path:
 
 
 def test_each_section_keeps_the_day_of_its_own_measurement(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"locks": reads_with(0, "`compare` on 2020-02-03: 2 cores.")})
+    write_pages(tmp_path, {"idle": reads_with(0, "`compare` on 2020-02-03: 2 cores.")})
 
     write_pages(tmp_path, {"rpc": reads_with(0, describe_origin("compare", {}))}, only=["rpc"])
 
-    before, _, locks = (tmp_path / SUMMARY).read_text(encoding="utf-8").partition("## Locks")
-    assert "Measured on 2020-02-03." in locks
+    before, _, idle = (tmp_path / SUMMARY).read_text(encoding="utf-8").partition("## An idle")
+    assert "Measured on 2020-02-03." in idle
     assert before.count("Measured on ") == 1
     assert "2020-02-03" not in before
 
@@ -131,8 +133,7 @@ def test_counts_are_whole_numbers_without_a_ratio(tmp_path: Path) -> None:
 
     write_pages(tmp_path, {"stability": Results("A.", samples)}, only=["stability"])
 
-    for page in (SUMMARY, MEASUREMENTS):
-        assert f"| {case} | 5 | 0 |\n" in (tmp_path / page).read_text(encoding="utf-8")
+    assert f"| {case} | 5 | 0 |\n" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
 
 
 def introduction(page: Path) -> str:
@@ -169,13 +170,13 @@ def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: P
 def test_the_mark_is_explained_only_above_the_limit(
     tmp_path: Path, steal: float, has_legend: bool
 ) -> None:
-    write_pages(tmp_path, {"etcd-api": reads_with(steal)})
+    write_pages(tmp_path, {"rpc": reads_with(steal)})
 
     assert ("†" in introduction(tmp_path / SUMMARY)) == has_legend
 
 
 def test_the_pages_say_that_steal_was_not_measured(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"etcd-api": reads_with(None)})
+    write_pages(tmp_path, {"rpc": reads_with(None)})
 
     for page in (SUMMARY, MEASUREMENTS):
         assert "was not measured" in introduction(tmp_path / page)

@@ -1,4 +1,4 @@
-"""Write the histories that docs/development/linearizability-checker.md measures.
+"""Write the histories that tools/check/README.md measures.
 
 Usage: python -m tests.tools.check.sizes DIRECTORY
 """

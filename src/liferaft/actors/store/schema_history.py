@@ -28,7 +28,7 @@ TYPES_MAX: Final = 4
 TYPES_BYTES_MAX: Final = 256 * 1024
 """The size of all remembered types of one class. A type that does not fit is not compared."""
 
-_GUIDE: Final = "docs/guides/actors/workers-and-class-changes.md"
+_GUIDE: Final = "docs/guides/actors/changing-an-actor-class.md"
 _OLD_CLASS: Final = (
     "If a record or an enum has changed, the migrations need a copy of its old class. See"
     f" Migrations in {_GUIDE}"

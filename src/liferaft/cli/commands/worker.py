@@ -34,7 +34,7 @@ def worker(
 
     The worker waits for the cluster, and survives its outages. After a signal, it finishes the
     running methods and saves their changes in the cluster; a second signal interrupts them. See
-    docs/guides/actors/workers-and-class-changes.md.
+    docs/guides/actors/workers.md.
 
     Parameters
     ----------

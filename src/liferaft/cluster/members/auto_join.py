@@ -38,7 +38,8 @@ from liferaft.storage.directory import (
 from liferaft.storage.disk import Disk
 
 JOIN_TIMEOUT: Final = 10.0
-"""Seconds to wait for the leader, which asks the new node and the members before it answers."""
+"""Seconds to wait for the leader, which asks the new node and the members before it answers.
+That takes three calls over new connections, and a commit."""
 
 RETRY_AFTER: Final = 1.0
 

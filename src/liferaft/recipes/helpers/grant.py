@@ -1,7 +1,16 @@
 """The client's side of a lease: its `Renewal`, and the `Grant` that the user's code gets.
 
-A grant is lost before the cluster gives the same thing to another client.
-docs/development/code-paths.md has the timeline.
+A grant is lost before the cluster gives the same thing to another client. `Renewal` counts the
+`ttl` from before its last successful call. If no renewal succeeds, this happens:
+
+    25 %    The client begins to renew.
+    50 %    The session is suspended.
+    75 %    `cli.guard` sends SIGTERM to the command of `liferaft lock`.
+    90 %    The grant is lost: async code is cancelled, and the guard sends SIGKILL.
+    100 %   A timer in log time ends the session, and the next claim is granted.
+
+A paused holder notices none of this. Only the protected resource can stop it, by checking the
+grant's token.
 """
 
 import asyncio

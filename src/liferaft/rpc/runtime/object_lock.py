@@ -42,7 +42,8 @@ _METHOD_MARK: Final = "__liferaft_concurrent__"
 STALL_MAX: Final = 5.0
 """Seconds for which a stream may wait for its client if another call needs the object.
 
-Behind one such stream, that call still runs within a stub's default timeout of 10 s.
+Behind one such stream, that call still runs within a stub's default timeout of 10 s. A shorter
+limit would not cover a client that reconnects after 3 s of silence.
 """
 
 STALL_CHECK_INTERVAL: Final = 0.1
