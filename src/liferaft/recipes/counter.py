@@ -1,7 +1,7 @@
 """`Counter`: named integers. `Counters` is its helper for clients.
 
-The class needs no protection against repeated calls, because a cluster executes each command
-exactly once.
+The class needs no protection against resent calls, because the cluster recognizes them. A caller's
+own retry counts again.
 """
 
 from typing import Final
