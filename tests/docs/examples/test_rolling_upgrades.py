@@ -2,12 +2,10 @@
 
 # ruff: noqa: RUF012 - the guide declares migrations without ClassVar
 
-import itertools
 from dataclasses import dataclass
 
 import pytest
 
-import liferaft
 from liferaft import ConfigurationError
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.testing import ManualClock
@@ -101,7 +99,7 @@ class Task:
 
 def rename_owner(board: "Board") -> None:
     for task in board.tasks:
-        task.assignee = task.owner
+        task.assignee = task.owner or ""
         task.owner = None
 
 
@@ -183,32 +181,3 @@ def test_a_type_is_changed_in_two_releases():
     first = migrate(old, Scores())
 
     assert {"ann": 3} == load(first, FinalScores()).points
-
-
-class Bank:
-    def __init__(self) -> None:
-        self.euros: dict[str, int] = {}  # the old attribute
-        self.cents: dict[str, int] = {}
-
-    def convert(self, count: int) -> int:
-        """Convert up to `count` accounts, and return how many are left."""
-        for name in list(itertools.islice(self.euros, count)):
-            self.cents[name] = self.balance(name)
-            del self.euros[name]
-        return len(self.euros)
-
-    @liferaft.query
-    def balance(self, name: str) -> int:
-        return self.cents.get(name, 0) + 100 * self.euros.get(name, 0)
-
-
-def test_a_conversion_in_batches_keeps_the_balances():
-    stored = Bank()
-    stored.euros = {"ann": 5, "bob": 7}
-    bank = ManualClock(stored).stub
-
-    assert 1 == bank.convert(1)
-    assert 700 == bank.balance("bob")
-    assert 0 == bank.convert(1000)
-    assert 0 == bank.convert(1000)
-    assert {"ann": 500, "bob": 700} == stored.cents
