@@ -154,3 +154,18 @@ def test_a_third_version_undoes_the_second(release):
     release(SecondCart)
 
     assert ["tea", "tea"] == release(Cart)
+
+
+def test_an_actor_of_the_first_version_goes_through_both_migrations(release):
+    class FirstCart:
+        liferaft_name = "Cart"
+
+        def __init__(self) -> None:
+            self.items: list[str] = []
+
+        def use(self) -> None:
+            self.items = ["tea", "jam", "tea"]
+
+    release(FirstCart)
+
+    assert ["tea", "tea", "jam"] == release(Cart)

@@ -53,3 +53,29 @@ def test_a_client_that_subscribes_again_after_a_restart_gets_each_text_once(monk
 
     assert 1 == output.getvalue().count("Tea is back in stock")
     assert 1 == output.getvalue().count("So is jam")
+
+
+def test_a_failed_subscriber_is_dropped_and_the_next_one_gets_each_text() -> None:
+    gone = Mock(side_effect=liferaft.ConnectionLost("the client has left"))
+    texts: list[str] = []
+    news = News()
+    news.subscribe("ann", gone)
+    news.subscribe("bob", texts.append)
+
+    news.publish("tea")
+    news.publish("jam")
+
+    gone.assert_called_once()
+    assert ["tea", "jam"] == texts
+
+
+def test_a_publisher_that_is_out_of_time_calls_no_subscriber_and_drops_none(monkeypatch) -> None:
+    monkeypatch.setattr(liferaft, "cancelled", Mock(side_effect=[True, False]))
+    texts: list[str] = []
+    news = News()
+    news.subscribe("bob", texts.append)
+
+    news.publish("tea")
+    news.publish("jam")
+
+    assert ["jam"] == texts

@@ -25,13 +25,21 @@ class Customers:
         return self._db.in_transaction
 
 
+class CustomersWithoutCollection(Customers):
+    """Keeps the inner generator, which reference counting would close even without `closing`."""
+
+    def _rows(self) -> Generator[tuple[str], None, None]:
+        self._kept = super()._rows()
+        return self._kept
+
+
 def test_a_dropped_stream_leaves_no_transaction_to_the_next_call() -> None:
     name = "x" * 100_000  # Forty of these are more than the server computes in advance.
     with contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as db:
         db.execute("CREATE TABLE customers (name)")
         db.executemany("INSERT INTO customers VALUES (?)", [(name,)] * 40)
         db.commit()
-        with liferaft.serve(Customers(db), "127.0.0.1:0") as server:
+        with liferaft.serve(CustomersWithoutCollection(db), "127.0.0.1:0") as server:
             customers = liferaft.connect(Customers, server.address)
             first = next(customers.names())
             is_in_transaction = customers.is_in_transaction()
