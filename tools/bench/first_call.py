@@ -1,7 +1,7 @@
 """Measures the form of the README's calls: a `def` method, a blocking stub, default settings.
 
 Each server is a separate process, which for liferaft is `liferaft serve`. Each client thread has
-its own connection.
+its own connection, unless a load says otherwise.
 """
 
 import asyncio
@@ -32,14 +32,21 @@ WARM_UP_CALLS: Final = 50
 
 
 class Load(NamedTuple):
-    """Each of the `threads` sleeps for `pause` seconds before each call."""
+    """Each of the `threads` sleeps for `pause` seconds before each call.
+
+    With `shares_stub`, liferaft's threads use one stub. The other libraries keep a connection for
+    each thread, because a proxy of Pyro5 belongs to one thread.
+    """
 
     threads: int
     pause: float = 0.0
+    shares_stub: bool = False
 
 
 LOADS: Final = {
     "1 thread": Load(1),
+    "2 threads": Load(2),
+    "2 threads that share a stub": Load(2, shares_stub=True),
     "8 threads": Load(8),
     "1 thread with pauses of 30 ms": Load(1, pause=0.03),
 }
@@ -110,15 +117,21 @@ def _rate(system: str, port: int, certificates: str, load: Load, seconds: float)
     # The threads begin together. Otherwise the first would have the server to itself for a while.
     ready = threading.Barrier(load.threads, timeout=WAIT_MAX)
 
-    def rate_of_one_thread(_: int) -> float:
+    def rate_of(add: Callable[[int], object]) -> float:
+        for _ in range(WARM_UP_CALLS):
+            add(1)
+        ready.wait()
+        return calls_per_second(add, seconds, load.pause)
+
+    def rate_with_own_connection(_: int) -> float:
         with _add_of(system, port, certificates) as add:
-            for _ in range(WARM_UP_CALLS):
-                add(1)
-            ready.wait()
-            return calls_per_second(add, seconds, load.pause)
+            return rate_of(add)
 
     with ThreadPoolExecutor(load.threads) as pool:
-        return sum(pool.map(rate_of_one_thread, range(load.threads)))
+        if load.shares_stub and system == "liferaft":
+            with _add_of(system, port, certificates) as add:
+                return sum(pool.map(rate_of, [add] * load.threads))
+        return sum(pool.map(rate_with_own_connection, range(load.threads)))
 
 
 async def first_call(options: Options) -> AsyncIterator[Sample]:

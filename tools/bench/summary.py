@@ -46,7 +46,8 @@ TOPICS: Final = (
         The table shows the calls per second of a small `def` method, as in the README. One process
         runs `liferaft serve`, and another process calls the method and waits for each result.
         Most programs do other work between their calls, so in one row the client sleeps before
-        each call. The time of these pauses does not count for the rate.
+        each call. The time of these pauses does not count for the rate. Each thread has its own
+        connection, except for liferaft's threads in the row with a shared stub.
 
         The measurement was run three times, each time with new servers. A speed ratio above 1 means
         that liferaft is faster. The parentheses give the lowest and the highest ratio of the runs.
@@ -54,6 +55,8 @@ TOPICS: Final = (
         (
             Row("One thread", "first-call", "1 thread"),
             Row("One thread with pauses of 30 ms", "first-call", "1 thread with pauses of 30 ms"),
+            Row("Two threads", "first-call", "2 threads"),
+            Row("Two threads that share a stub", "first-call", "2 threads that share a stub"),
             Row("8 threads", "first-call", "8 threads"),
             Row("One thread, TLS", "first-call", "1 thread, TLS"),
             Row("8 threads, TLS", "first-call", "8 threads, TLS"),
