@@ -6,7 +6,6 @@ from tools.bench.actors import calls, large_state
 from tools.bench.actors.systems import Liferaft, Load
 from tools.bench.samples import Options
 from tools.bench.sections import SECTIONS
-from tools.bench.summary import TOPICS
 
 
 @pytest.mark.slow
@@ -40,12 +39,12 @@ async def test_the_leader_logs_a_command_for_each_call_of_a_separate_client() ->
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_the_section_about_large_actors_has_the_figures_of_the_summary() -> None:
+async def test_the_section_about_large_actors_has_its_main_figures() -> None:
     options = Options(rounds=1, seconds=0.1, state_bytes=3_000_000)
     found = {sample.case: sample.figures["value"] async for sample in large_state.measure(options)}
 
-    (topic,) = (each for each in TOPICS if each.title == "Large actors")
-    assert {row.case for row in topic.rows} <= found.keys()
+    cases = {large_state.SIZE, large_state.SNAPSHOT, large_state.RESTART, large_state.BACKUP}
+    assert cases <= found.keys()
     assert 1.3 < found["Size of a backup, MB"] < 2
     assert found[large_state.FOLLOWER] > 1.3
     assert found[large_state.MEMORY] > 20

@@ -46,7 +46,7 @@ async def test_a_long_run_has_a_point_for_each_interval(tmp_path: Path) -> None:
     *intervals, whole = samples
     assert (long_run.INTERVALS, 0) == (len(intervals), whole.errors)
     assert max(each.figures["longest now"] for each in intervals) == whole.figures["longest"] > 0
-    assert "longest wait" in (tmp_path / "explanation/benchmarks-long-run.svg").read_text()
+    assert "longest wait" in (tmp_path / "docs/explanation/benchmarks-long-run.svg").read_text()
 
 
 def test_the_systems_take_turns_in_changing_order() -> None:

@@ -1,4 +1,4 @@
-"""The benchmarks with idle, killed, frozen and distant nodes measure each row of the summary."""
+"""The benchmarks with idle, killed, frozen and distant nodes measure each row of their tables."""
 
 import asyncio
 from unittest import mock
@@ -6,8 +6,8 @@ from unittest import mock
 import pytest
 
 from tools.bench.replication import IDLE_TRAFFIC, failover, idle
-from tools.bench.samples import Options, Sample
-from tools.bench.stability import stability, writing
+from tools.bench.samples import COUNT, Options, Sample
+from tools.bench.stability import CONDITIONS, stability, writing
 from tools.bench.stores.relay import forward
 from tools.bench.summary import TOPICS
 
@@ -41,7 +41,9 @@ async def test_the_costs_of_an_idle_cluster_include_its_heartbeats() -> None:
 async def test_each_condition_is_measured_and_delays_the_writes() -> None:
     samples = [each async for each in stability(Options(seconds=0.05))]
 
-    check_summary_rows("stability", samples)
+    rows = {f"{case}: {kind}" for case in CONDITIONS for kind in ("elections", "failed writes")}
+    for system in {"liferaft", *(each.system for each in samples)}:
+        assert rows <= {s.case for s in samples if s.system == system and COUNT in s.figures}
     distant = [each for each in samples if each.case.endswith("150 ms between the nodes")]
     assert min(each.figures["longest"] for each in distant) > 140, "the nodes use the relays"
 
