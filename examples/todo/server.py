@@ -1,7 +1,6 @@
 """Serves one to-do list to all clients: `python server.py 127.0.0.1:7400`."""
 
 import argparse
-import contextlib
 import signal
 
 from todo import TodoList
@@ -19,8 +18,9 @@ def main() -> None:
     try:
         with CalleeStub(TodoList(), TodoList, options.address) as server:
             print(f"the list is served at {server.address}", flush=True)
-            with contextlib.suppress(KeyboardInterrupt):
-                server.wait()
+            server.wait()
+    except KeyboardInterrupt:
+        pass  # The `with` block has stopped the server.
     except AddressError as error:
         raise SystemExit(f"server.py: {error}") from None
 

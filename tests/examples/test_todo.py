@@ -29,6 +29,18 @@ def LeakySocket(connection, random, **leaks):
     return connection
 """
 
+# Runs server.py with a `print` that sends SIGTERM, like a parent that reacts without any delay.
+TERMINATE_WHEN_READY = f"""
+import runpy, signal, sys
+
+def print_and_terminate(*words, **options):
+    print(*words, **options)
+    signal.raise_signal(signal.SIGTERM)
+
+sys.path.insert(0, {str(EXAMPLE)!r})
+runpy.run_module("server", {{"print": print_and_terminate}}, "__main__")
+"""
+
 
 @pytest.fixture
 def address() -> Iterator[str]:
@@ -127,6 +139,13 @@ async def test_the_bad_network_returns_leaky_connections(address: str) -> None:
     connection.close()
 
     assert isinstance(connection, liferaft.LeakySocket)
+
+
+def test_the_server_can_be_stopped_as_soon_as_it_has_printed_its_address() -> None:
+    result = run_python("-c", TERMINATE_WHEN_READY, "127.0.0.1:0")
+
+    assert result.stdout.startswith("the list is served at ")
+    assert (0, "") == (result.returncode, result.stderr)
 
 
 def test_an_invalid_address_prints_one_line() -> None:
