@@ -18,12 +18,12 @@ class News:
 
     def publish(self, text: str) -> None:
         for name, callback in list(self._subscribers.items()):
+            if liferaft.cancelled():
+                return  # out of time, which is not the remaining subscribers' fault
             try:
                 with liferaft.deadline(1):
                     callback(text)  # runs in the subscriber's process
             except liferaft.LiferaftError:
-                if liferaft.cancelled():
-                    return  # out of time, which is not this subscriber's fault
                 del self._subscribers[name]
 
 
@@ -69,15 +69,13 @@ def test_a_failed_subscriber_is_dropped_and_the_next_one_gets_each_text() -> Non
     assert ["tea", "jam"] == texts
 
 
-def test_a_publisher_that_runs_out_of_time_during_a_callback_keeps_its_subscriber(
-    monkeypatch,
-) -> None:
-    monkeypatch.setattr(liferaft, "cancelled", lambda: True)
-    callback = Mock(side_effect=[liferaft.CommandTimedOut(), None])
+def test_a_publisher_that_is_out_of_time_calls_no_subscriber_and_drops_none(monkeypatch) -> None:
+    monkeypatch.setattr(liferaft, "cancelled", Mock(side_effect=[True, False]))
+    texts: list[str] = []
     news = News()
-    news.subscribe("bob", callback)
+    news.subscribe("bob", texts.append)
 
     news.publish("tea")
     news.publish("jam")
 
-    callback.assert_called_with("jam")
+    assert ["jam"] == texts
