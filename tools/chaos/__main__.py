@@ -119,8 +119,8 @@ def chaos(
         Fill three nodes with this many MB of actors. Then kill, damage, replace and restore the
         nodes, and read each actor. The disk needs about three times as much space.
     directory
-        Directory for data, logs and histories. By default a temporary directory, which is deleted
-        unless there was a violation.
+        New or empty directory for data, logs and histories. By default a temporary directory, which
+        is deleted unless there was a violation.
     json
         Print only the report, as one JSON object.
     """
@@ -146,6 +146,10 @@ def chaos(
     )
     enter_private_mounts()
     _check(arguments)
+    # The clients would append to the old histories, and the new cluster would seem to have lost
+    # all those writes.
+    if directory is not None and any(directory.glob("*")):
+        raise ConfigurationError(f"{directory} is not empty: choose another --directory")
     try:
         return asyncio.run(_run(arguments, directory, is_json=json))
     except asyncio.CancelledError:  # by SIGTERM, see _run

@@ -132,6 +132,18 @@ def test_invalid_options_are_refused_before_a_cluster_is_started(
 
 
 @pytest.mark.slow
+def test_the_directory_of_an_earlier_run_is_refused(tmp_path: Path) -> None:
+    """Otherwise the writes in its histories would be reported as lost."""
+    (tmp_path / "seed-1").mkdir()
+
+    result = run("--seconds", "0", "--faults", "kill", "--directory", str(tmp_path))
+
+    assert 2 == result.returncode
+    assert f"{tmp_path} is not empty" in result.stderr
+    assert [] == list((tmp_path / "seed-1").iterdir())
+
+
+@pytest.mark.slow
 def test_a_sweep_without_strace_is_refused_with_a_hint(tmp_path: Path) -> None:
     result = subprocess.run(
         [*CHAOS, "--sweep", "all"],
