@@ -74,20 +74,38 @@ func read(file io.Reader) (map[string][]porcupine.Operation, error) {
 	return keys, nil
 }
 
-// withLostWrite returns a copy in which a get finds nothing although a put has been acknowledged.
-// It returns nil if no get follows a put.
-func withLostWrite(operations []porcupine.Operation) []porcupine.Operation {
-	firstAcknowledged := int64(math.MaxInt64)
+// withOverwrittenValue returns a copy in which a get finds a value that has been overwritten: a put
+// began after the time `written`, and was acknowledged before the get began. It returns nil if there
+// is no such get.
+func withOverwrittenValue(
+	operations []porcupine.Operation, value string, written int64,
+) []porcupine.Operation {
+	overwritten := int64(math.MaxInt64)
 	for index, operation := range operations {
 		if operation.Input.(event).Function == "put" {
-			firstAcknowledged = min(firstAcknowledged, operation.Return)
-		} else if operation.Call > firstAcknowledged {
+			if operation.Call > written {
+				overwritten = min(overwritten, operation.Return)
+			}
+		} else if operation.Call > overwritten {
 			falsified := slices.Clone(operations)
-			falsified[index].Output = ""
+			falsified[index].Output = value
 			return falsified
 		}
 	}
 	return nil
+}
+
+// falsify returns up to two copies with one wrong get each. The first get finds nothing, as if a
+// write were lost. The second is stale: it finds the value of the first put, which no other put has.
+func falsify(operations []porcupine.Operation) [][]porcupine.Operation {
+	copies := [][]porcupine.Operation{withOverwrittenValue(operations, "", 0)}
+	for _, operation := range operations {
+		if call := operation.Input.(event); call.Function == "put" {
+			copies = append(copies, withOverwrittenValue(operations, call.Value, operation.Return))
+			break
+		}
+	}
+	return slices.DeleteFunc(copies, func(each []porcupine.Operation) bool { return each == nil })
 }
 
 // check prints the result for a linearizable history, and returns an error for any other.
@@ -112,9 +130,12 @@ func check(path string, timeout time.Duration) error {
 		}
 		count += len(operations)
 		// A mistake in this program could make Porcupine accept every history.
-		if falsified := withLostWrite(operations); falsified != nil {
-			if porcupine.CheckOperationsTimeout(register, falsified, timeout) != porcupine.Illegal {
+		for _, falsified := range falsify(operations) {
+			switch porcupine.CheckOperationsTimeout(register, falsified, timeout) {
+			case porcupine.Ok:
 				return fmt.Errorf("a falsified read of key %q was not detected", key)
+			case porcupine.Unknown:
+				return fmt.Errorf("a control for key %q was not decided in time; raise -timeout", key)
 			}
 			controls++
 		}
