@@ -59,6 +59,7 @@ TOPICS: Final = (
             Row("Two threads that share a stub", "first-call", "2 threads that share a stub"),
             Row("8 threads", "first-call", "8 threads"),
             Row("One thread, TLS", "first-call", "1 thread, TLS"),
+            Row("Two threads, TLS", "first-call", "2 threads, TLS"),
             Row("8 threads, TLS", "first-call", "8 threads, TLS"),
         ),
         {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},

@@ -1,6 +1,7 @@
 """The RPC benchmark measures every library without errors."""
 
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -56,6 +57,25 @@ async def test_the_first_example_is_also_measured_with_tls_and_with_pauses() -> 
     assert ["liferaft", "RPyC"] == [s.system for s in samples if s.case == "1 thread, TLS"]
     assert ["liferaft", "RPyC", "Pyro5"] == [s.system for s in samples if "pauses" in s.case]
     assert all(sample.figures["rate"] > 0 for sample in samples)
+
+
+@pytest.mark.parametrize(
+    ("system", "case", "connections"),
+    [
+        ("liferaft", "2 threads", 2),
+        ("liferaft", "2 threads that share a stub", 1),
+        ("RPyC", "2 threads that share a stub", 2),
+    ],
+)
+def test_only_the_threads_of_liferaft_share_a_connection(
+    system: str, case: str, connections: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connect = MagicMock()
+    monkeypatch.setattr(first_call, "_add_of", connect)
+
+    first_call._rate(system, 7401, "", first_call.LOADS[case], seconds=0.01)
+
+    assert connections == connect.call_count
 
 
 def test_a_pause_does_not_count_as_time_of_the_calls(monkeypatch: pytest.MonkeyPatch) -> None:
