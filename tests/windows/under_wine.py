@@ -170,7 +170,12 @@ def test_the_steps_of_the_readme(folder: Folder) -> None:
         if language == "console":
             _, *parts = re.split(r"^\$ (.*)\n", text, flags=re.MULTILINE)
             for command, shown in zip(parts[::2], parts[1::2], strict=True):
-                if note.startswith("own terminal"):
+                if command.startswith("liferaft worker"):
+                    # On a busy machine, its start can take longer than the next call waits.
+                    terminals.append(
+                        folder.start(command, "liferaft.actors.ready: worker ... runs")
+                    )
+                elif note.startswith("own terminal"):
                     terminals.append(folder.start(command, shown))
                 else:
                     assert matches(shown, folder.run(command))
