@@ -47,7 +47,7 @@ TOPICS: Final = (
         runs `liferaft serve`, and another process calls the method and waits for each result.
         Most programs do other work between their calls, so in one row the client sleeps before
         each call. The time of these pauses does not count for the rate. Each thread has its own
-        connection, except for liferaft's threads in the row with a shared stub.
+        connection, except for liferaft's threads in the rows with a shared stub.
 
         The measurement was run three times, each time with new servers. A speed ratio above 1 means
         that liferaft is faster. The parentheses give the lowest and the highest ratio of the runs.
@@ -60,6 +60,11 @@ TOPICS: Final = (
             Row("8 threads", "first-call", "8 threads"),
             Row("One thread, TLS", "first-call", "1 thread, TLS"),
             Row("Two threads, TLS", "first-call", "2 threads, TLS"),
+            Row(
+                "Two threads that share a stub, TLS",
+                "first-call",
+                "2 threads that share a stub, TLS",
+            ),
             Row("8 threads, TLS", "first-call", "8 threads, TLS"),
         ),
         {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},
