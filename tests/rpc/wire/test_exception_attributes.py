@@ -1,0 +1,236 @@
+"""A peer sets only those slots of a built-in exception that the allowlist names."""
+
+import builtins
+import types
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Protocol
+
+import msgspec
+import numpy as np
+import pytest
+
+import liferaft
+from liferaft.rpc.wire import exceptions, undeclared
+from liferaft.rpc.wire.codec import decode_failure, encode
+from liferaft.rpc.wire.exception_attributes import BUILT_IN_SLOTS, attributes_in
+from liferaft.rpc.wire.exceptions import ExceptionCodec
+from liferaft.rpc.wire.frames import Failure
+from liferaft.serialization.values import ValueCodec
+from liferaft.testing import LocalActors, SimulatedCluster
+
+
+def test_each_slot_of_a_built_in_exception_has_been_reviewed() -> None:
+    """After a failure, read how Python's `traceback` and `str` use the slot, and add its rule."""
+    unreviewed = [
+        f"{cls.__name__}.{name}"
+        for cls in vars(builtins).values()
+        if isinstance(cls, type) and issubclass(cls, BaseException)
+        for name, slot in vars(cls).items()
+        if isinstance(slot, types.MemberDescriptorType) and name not in BUILT_IN_SLOTS.get(cls, ())
+    ]
+
+    assert [] == unreviewed
+
+
+def received(cls: type[BaseException], **attributes: object) -> Any:
+    """Return the exception in a frame that gives a declared class these attributes."""
+    details = {"attributes": ValueCodec(Any).pack(attributes)}
+    encoded = msgspec.Raw(encode([[]])), msgspec.Raw(encode(details))
+    failure = Failure(1, "declared", cls.__name__, "text", "", *encoded)
+    return decode_failure(failure, [ExceptionCodec(cls, {})])
+
+
+def slot_of(error: BaseException, name: str) -> object:
+    """Return a slot, or None if this Python lacks it."""
+    return getattr(error, name) if hasattr(type(error), name) else None
+
+
+@pytest.mark.parametrize(
+    ("cls", "name", "value"),
+    [
+        (AttributeError, "name", "__eq__\x1b"),
+        (AttributeError, "name", 7),
+        (AttributeError, "obj", "text"),
+        (ImportError, "name", "\x1b"),
+        (ImportError, "name_from", "anything"),
+        (ImportError, "msg", 7),
+        (ModuleNotFoundError, "name", "script.anything"),
+        (ModuleNotFoundError, "name", "script"),
+        (NameError, "name", "close"),
+        (OSError, "errno", "text"),
+        (OSError, "strerror", 7),
+        (OSError, "filename", [1]),
+        (SyntaxError, "_metadata", (1, 0, None)),
+        (SyntaxError, "end_offset", 1001),
+        (SyntaxError, "end_offset", np.int64(5)),
+        (SyntaxError, "filename", Path("\x1b")),
+        (SyntaxError, "lineno", "\x1b"),
+        (SyntaxError, "msg", Path("\x1b")),
+        (SyntaxError, "offset", -2),
+        (SyntaxError, "offset", 1.5),
+        (SyntaxError, "text", b"text"),
+        (SystemExit, "code", "\x1b"),
+        (UnicodeDecodeError, "end", -1),
+        (UnicodeDecodeError, "object", "text"),
+        (UnicodeDecodeError, "start", -1),
+        (UnicodeDecodeError, "start", 2**63),
+        (UnicodeEncodeError, "object", b"text"),
+        (UnicodeTranslateError, "object", 1.5),
+    ],
+)
+def test_a_forged_slot_stays_empty(cls: type[BaseException], name: str, value: object) -> None:
+    error = received(cls, **{name: value})
+
+    assert isinstance(error, cls)
+    assert "text" == str(error)
+    assert slot_of(error, name) in (None, 0)
+
+
+def test_a_slot_without_a_rule_stays_empty(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(BUILT_IN_SLOTS[OSError], "errno")
+
+    assert received(OSError, errno=2).errno is None
+
+
+def test_the_text_of_a_syntax_error_cannot_control_the_terminal() -> None:
+    error = received(SyntaxError, msg="\x1b", filename="\x1b", text="\x1b")
+
+    assert ["\\x1b"] * 3 == [error.msg, error.filename, error.text]
+
+
+def test_no_other_exception_can_pose_as_a_syntax_error() -> None:
+    assert not hasattr(received(ValueError, print_file_and_line=None), "print_file_and_line")
+
+
+def test_a_class_from_a_description_cannot_pose_as_one_either() -> None:
+    class Described(Exception): ...
+
+    codec = ExceptionCodec(Described, {"print_file_and_line": int, "lineno": int})
+    failure = Failure(1, "declared", "Described", "", "", msgspec.Raw(encode([[], 1, 2])))
+
+    assert {"lineno": 2, "remote_traceback": ""} == vars(decode_failure(failure, [codec]))
+
+
+def test_a_sender_leaves_out_what_the_receiver_would_drop() -> None:
+    """Replicas with different versions of Python must store the same reply."""
+    with pytest.raises(ImportError) as raised:
+        from os import nothing  # type: ignore[attr-defined] # noqa: F401 - this must fail
+
+    assert {"msg", "name", "path"} == attributes_in(raised.value).keys()
+
+
+# Each way in which an exception arrives.
+
+
+class Garbled(UnicodeDecodeError):
+    def __init__(self) -> None:
+        super().__init__("utf-8", b"\xff", 0, 1, "honest")
+
+
+class Declined(Exception): ...
+
+
+class Source(Protocol):
+    @liferaft.raises(Garbled)
+    def read(self) -> None: ...
+
+
+class Decoder:
+    @liferaft.raises(Garbled)
+    def declared(self) -> None:
+        raise Garbled
+
+    def undeclared(self) -> None:
+        raise Garbled
+
+    @liferaft.raises(Declined)
+    def cause(self) -> None:
+        raise Declined from UnicodeDecodeError("utf-8", b"\xff", 0, 1, "honest")
+
+    @liferaft.raises(ExceptionGroup, Garbled)
+    def group(self) -> None:
+        raise ExceptionGroup("one", [Garbled()])
+
+
+class ServedDecoder(Decoder):
+    @liferaft.raises(Garbled)
+    def stream(self) -> Iterator[int]:
+        yield 1
+        raise Garbled
+
+    def call_back(self, source: Source) -> tuple[int, str]:
+        with pytest.raises(Garbled) as raised:
+            source.read()
+        return raised.value.start, raised.value.reason
+
+
+METHODS = pytest.mark.parametrize("method", ["declared", "undeclared", "cause", "group"])
+
+
+@pytest.fixture
+def forging_sender(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let each sender forge `start`. Without `object`, a receiver that takes it does not crash."""
+    for module in (exceptions, undeclared):
+        monkeypatch.setattr(module, "attributes_in", lambda _: {"start": -5, "reason": "forged"})
+
+
+def check_forged(error: Any) -> None:
+    inner = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error
+
+    assert isinstance(inner, UnicodeDecodeError)
+    assert (0, "forged") == (inner.start, inner.reason)
+
+
+@pytest.fixture
+def served() -> Iterator[Any]:
+    with liferaft.serve(ServedDecoder(), "127.0.0.1:0") as server:
+        stub: Any = liferaft.connect(ServedDecoder, server.address)
+        with stub:
+            yield stub
+
+
+@METHODS
+@pytest.mark.usefixtures("forging_sender")
+def test_the_rule_holds_for_a_served_object(served: Any, method: str) -> None:
+    with pytest.raises((Garbled, Declined, ExceptionGroup)) as raised:
+        getattr(served, method)()
+
+    check_forged(raised.value)
+
+
+@pytest.mark.usefixtures("forging_sender")
+def test_the_rule_holds_for_a_stream(served: Any) -> None:
+    with pytest.raises(Garbled) as raised:
+        list(served.stream())
+
+    check_forged(raised.value)
+
+
+@pytest.mark.usefixtures("forging_sender")
+def test_the_rule_holds_for_a_callback(served: Any) -> None:
+    class Forger:
+        def read(self) -> None:
+            raise Garbled
+
+    assert (0, "forged") == served.call_back(Forger())
+
+
+@METHODS
+@pytest.mark.usefixtures("forging_sender")
+def test_the_rule_holds_for_the_reply_of_an_actor(method: str) -> None:
+    with LocalActors(Decoder), pytest.raises((Garbled, Declined, ExceptionGroup)) as raised:
+        getattr(liferaft.Actors(Decoder)["key"], method)()
+
+    check_forged(raised.value)
+
+
+@pytest.mark.usefixtures("forging_sender")
+def test_the_rule_holds_for_the_stored_reply_of_a_command() -> None:
+    async def call() -> None:
+        with pytest.raises(Garbled) as raised:
+            await liferaft.acall(cluster.stub(Decoder).declared)
+        check_forged(raised.value)
+
+    with SimulatedCluster(Decoder) as cluster:
+        cluster.run(call)
