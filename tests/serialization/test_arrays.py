@@ -120,6 +120,9 @@ def told(element: object, shape: object) -> bytes:
         Ext(1, told("<f8", ["2"]) + bytes(16)),
         Ext(1, told("O", [1]) + bytes(8)),
         Ext(1, told("|V8", [1]) + bytes(8)),
+        Ext(1, told("<U1", [1]) + (0x110000).to_bytes(4, "little")),
+        Ext(1, told(">U1", []) + (0x110000).to_bytes(4, "big")),
+        Ext(1, told("<M8", [1]) + bytes(8)),
         Ext(1, told("__import__", [1]) + bytes(8)),
         Ext(1, told("<f8", [2**62, 4])),
         Ext(1, told(1, [2])),
@@ -136,6 +139,22 @@ def test_an_invalid_array_is_refused(sent: Any) -> None:
     method = Interface.of(Maths).methods["double"]
     with pytest.raises(InvalidArgument, match=r"double\(values\)"):
         method.arguments.decode(encode([sent]))
+
+
+@pytest.mark.parametrize(
+    "array",
+    [
+        np.array(["a", "\U0010ffff"], "<U1"),
+        np.array(["a", "\U0010ffff"], ">U1"),
+        np.empty((2, 0), "U3"),
+        np.full(2, -(2**63)).view("M8"),
+    ],
+)
+def test_the_last_character_of_unicode_and_a_missing_date_are_accepted(array: Any) -> None:
+    arguments = Interface.of(Maths).methods["double"].arguments
+    (received,) = arguments.decode(arguments.encode((array,)))
+
+    assert (array.dtype, array.tobytes()) == (received.dtype, received.tobytes())
 
 
 async def test_a_stub_made_from_a_description_supports_arrays() -> None:
