@@ -225,6 +225,37 @@ def test_values_keep_their_types_order_and_sharing(seed: int) -> None:
     assert_same(values, restored(values), {})
 
 
+def grants_of(*, read: int, write: int, everything: int = 0xFF) -> tuple[Any, Any]:
+    """Return a flag class with these values, and an object that stores such flags."""
+    access = enum.IntFlag("Access", {"READ": read, "WRITE": write, "ALL": everything})  # type: ignore[misc] # the members are computed
+
+    class Grants:
+        def __init__(self) -> None:
+            self.value: list[Any] = []
+
+        def close(self) -> None: ...
+
+    Grants.__annotations__["value"] = list[access]
+    return access, Grants()
+
+
+@pytest.mark.parametrize("everything", [0xFF, -1])
+def test_a_flag_with_a_part_of_a_member_is_stored(everything: int) -> None:
+    access, grants = grants_of(read=1, write=2, everything=everything)
+    flags = [access(everything & ~2), access(0x10), access.ALL]
+    snapshot = snapshot_of(grants, flags * 2)
+
+    assert repr(flags * 2) == repr(loaded(snapshot, type(grants)()).value)
+
+
+def test_the_whole_members_of_such_a_flag_are_stored_by_name() -> None:
+    access, grants = grants_of(read=1, write=2)
+    snapshot = snapshot_of(grants, [access.READ | access(0x10)])
+    renumbered, later = grants_of(read=2, write=1)
+
+    assert [renumbered.READ | renumbered(0x10)] == loaded(snapshot, later).value
+
+
 def test_a_long_chain_needs_no_recursion() -> None:
     chain = None
     for _ in range(3000):

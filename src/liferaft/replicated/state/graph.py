@@ -26,6 +26,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import chain
+from operator import or_
 from types import MemberDescriptorType
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -39,6 +40,7 @@ from liferaft.replicated.state.parts import state_attributes
 from liferaft.replicated.versions.determinism import watch_variables
 from liferaft.serialization import arrays, standard_containers
 from liferaft.serialization.custom import CODECS, codec_of
+from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import NAMED_TYPES, encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import is_record_or_enum, layout_of, record_fields
@@ -118,9 +120,18 @@ class Bytes(msgspec.Struct, frozen=True, array_like=True, tag=5):
     data: bytes
 
 
-Token: TypeAlias = (
-    bool | int | float | str | Bytes | Container | Record | Leaf | LargeInt | Reference | None
-)
+class PartialFlag(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """A flag with only a part of a member, such as `ALL & ~WRITE` if `ALL` is 0xFF.
+
+    `members` is the `Leaf` of the members that it has entirely. `bits` are its other bits.
+    """
+
+    members: Leaf
+    bits: int
+
+
+_Object: TypeAlias = Container | Record | Leaf | LargeInt | PartialFlag
+Token: TypeAlias = bool | int | float | str | Bytes | Reference | _Object | None
 
 
 class GraphHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -315,7 +326,9 @@ class _Walk:
             fields = record_fields(cls)
             undeclared = tuple(each for each in attributes if each not in fields)
             return Record(name, tuple(attributes), undeclared), attributes.values()
-        return LargeInt(hex(value)) if cls is int else self._leaf(value), ()
+        if cls is int:
+            return LargeInt(hex(value)), ()
+        return self._flag(value) if issubclass(cls, enum.Flag) else self._leaf(value), ()
 
     def _items(self, container: Collection[object]) -> Iterable[object]:
         if isinstance(container, dict):
@@ -327,6 +340,15 @@ class _Walk:
         # Any order will do that the loaded set has too. A digest needs less memory than a text.
         self._budget.spend(_OBJECT_BYTES * len(container))
         return sorted(container, key=lambda each: hashlib.sha256(ascii(each).encode()).digest())
+
+    def _flag(self, flag: enum.Flag) -> Leaf | PartialFlag:
+        try:
+            return self._leaf(flag)
+        except Mismatch:
+            cls = type(flag)
+            contained = (each for each in cls.__members__.values() if each in flag)
+            members = functools.reduce(or_, contained, cls(0))
+            return PartialFlag(self._leaf(members), flag.value & ~members.value)
 
     def _leaf(self, value: object) -> Leaf:
         cls = type(value)
@@ -426,6 +448,10 @@ class GraphReader:
                 self._begin_record(token)
             case Leaf(name, data):
                 self._objects.append(self._known.codec(name).decode(data))
+                self._put(self._objects[-1])
+            case PartialFlag(Leaf(name, data), bits):
+                members = self._known.codec(name).decode(data)
+                self._objects.append(type(members)(members.value | bits))
                 self._put(self._objects[-1])
             case LargeInt(hexadecimal):
                 self._objects.append(int(hexadecimal, 16))
