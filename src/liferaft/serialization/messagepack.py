@@ -32,8 +32,10 @@ _STANDARD_NAMES: Final = {each.value.data: each for each in StandardName}
 
 def make_extension(code: int, data: bytes | memoryview) -> Any:
     """Return an `Ext`, or the member of `StandardName` that stands for it."""
-    member = _STANDARD_NAMES.get(bytes(data)) if code == TYPE_EXTENSION else None
-    return member or Ext(code, data)
+    if code != TYPE_EXTENSION:
+        return Ext(code, data)
+    name = bytes(data)  # A view would keep all the encoded data in memory.
+    return _STANDARD_NAMES.get(name) or Ext(code, name)
 
 
 def make_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
