@@ -210,6 +210,14 @@ def test_a_validation_error_keeps_its_errors(is_hidden: bool) -> None:
     assert is_hidden == ("secret" not in received.json())
 
 
+def test_a_validation_error_with_a_forged_title_is_a_remote_error() -> None:
+    fields = msgspec.Raw(encode([[7, "[]"]]))
+    failure = Failure(1, "declared", "ValidationError", "text", "", fields)
+    received = decode_failure(failure, [ExceptionCodec(pydantic.ValidationError, {})])
+
+    assert "RemoteError('ValidationError', 'text')" == repr(received)
+
+
 def test_an_invalid_retry_delay_is_left_out() -> None:
     delay: Any = "soon"
 
