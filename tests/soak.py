@@ -1,9 +1,10 @@
 """All long-running tests with new random seeds: `python -m tests.soak --seconds 3600`.
 
 The parts share the time and run one after the other: simulations of clusters, the schedules for
-replicated objects and for `--auto-join`, the state machines of hypothesis, fuzzing, bit flips in
-files of a node, hostile clients, and fault injection on real processes. `--part` gives all the time
-to one part. The exit status is 1 if a part has found a fault; its output shows how to repeat it.
+replicated objects and for `--auto-join`, the state machines of hypothesis, fuzzing, forged values
+and exceptions, bit flips in files of a node, hostile clients, and fault injection on real
+processes. `--part` gives all the time to one part. The exit status is 1 if a part has found a
+fault; its output shows how to repeat it.
 
 The first part, `core`, runs random schedules of the Raft core. `--part core` also takes `--seeds`,
 `--first-seed` and `--jobs`.
@@ -27,10 +28,11 @@ from tests.replicated.schedules.harness import SEEDS
 
 SHARES = {
     "core": 0.05,
-    "clusters": 0.25,
+    "clusters": 0.2,
     "schedules": 0.1,
     "machines": 0.1,
     "fuzz": 0.1,
+    "forged": 0.05,
     "flips": 0.05,
     "hostile": 0.1,
     "chaos": 0.2,
@@ -84,6 +86,11 @@ def _core(seconds: float, *arguments: str) -> bool:
 
 def _age(seconds: float, *arguments: str) -> bool:
     return _run("tests.age", "--seconds", str(round(seconds)), *arguments)
+
+
+def _forged(seconds: float) -> bool:
+    seed = time.time_ns() // 1_000_000 % 10**9
+    return _run("tests.fuzz.forged", "--seed", str(seed), "--seconds", str(round(seconds)))
 
 
 def _clusters(seconds: float) -> bool:
@@ -159,6 +166,7 @@ _PARTS: Mapping[str, Callable[[float], bool]] = {
     "fuzz": lambda seconds: _run(
         "tests.fuzz.run", "--seconds", str(max(1, round(seconds / len(TARGETS))))
     ),
+    "forged": _forged,
     "flips": lambda seconds: _run(
         "tests.storage.byte_flips", "--flips", str(max(1_000, round(seconds * 600)))
     ),
