@@ -34,8 +34,6 @@ for name in node admin worker client; do
 done
 
 mkdir -p "$folder"
-# The pattern also matches a temporary file such as .authority.key.new, which a killed run may leave.
-grep -qsxF '*.key*' "$folder/.gitignore" || printf '\n*.key*\n' >> "$folder/.gitignore"
 echo "$namespace" > "$folder/namespace"
 if [ -e "$folder/authority.key" ] && [ ! -e "$folder/authority.crt" ]; then
     fail "$folder has authority.key without authority.crt. If an interrupted run has left that key, delete it, and repeat this command."

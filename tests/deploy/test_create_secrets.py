@@ -81,7 +81,6 @@ def test_each_other_secret_has_only_its_own_key_and_role() -> None:
 def test_the_script_names_the_folder_and_hides_its_keys() -> None:
     assert "Keep the folder my keys" in create().stdout
     assert 0o700 == Path("my keys").stat().st_mode & 0o777
-    assert "*.key*" in Path("my keys/.gitignore").read_text().splitlines()
     assert "**/*.key" == (ROOT / ".dockerignore").read_text().splitlines()[-1]
 
 

@@ -1,7 +1,7 @@
 """A small certificate authority, and certificates that it signs. Needs `liferaft[tls]`.
 
-Keys use the curve P-256, and only their owner can read them. The authority publishes no
-revocation list: a cluster keeps its own (`cluster.members.revocation`).
+Keys use the curve P-256. Only their owner can read them, and git ignores them. The authority
+publishes no revocation list: a cluster keeps its own (`cluster.members.revocation`).
 """
 
 import datetime as dt
@@ -28,6 +28,10 @@ AUTHORITY_DAYS: Final = 3_650
 CLOCK_SKEW: Final = dt.timedelta(minutes=5)
 """A new certificate is backdated by this much, so that a machine whose clock is behind accepts
 it."""
+
+_IGNORE_RULES: Final = ("/*.key", "/.*.key.new")
+"""The patterns for the keys in one directory, and for those that an interrupted `_replace` leaves.
+They match nothing below that directory, because it may be the root of the user's project."""
 
 
 def make_authority(directory: Path, *, name: str, force: bool = False) -> Path:
@@ -154,6 +158,23 @@ def unique_name(path: Path) -> str:
     return Certificate(_common_name(found), found.serial_number).unique_name
 
 
+def hide_keys_from_git(directory: Path) -> None:
+    """Add rules for keys to a directory's `.gitignore`. Call this before a key is put there.
+
+    Each directory with a key has its own file, so the rules also apply to a copy of it.
+    """
+    path = directory / ".gitignore"
+    present = path.read_text(errors="replace").splitlines() if path.exists() else []
+    if set(_IGNORE_RULES) <= set(present):
+        return
+    path.touch(mode=0o644)
+    # Append, because the last rule that matches a file decides. The user's rules stay as they are.
+    with path.open("a") as file:
+        if present:
+            file.write("\n")  # The last line may lack its end.
+        print("# Private keys, written by liferaft", *_IGNORE_RULES, sep="\n", file=file)
+
+
 def _load(path: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(path.read_bytes())
@@ -270,6 +291,7 @@ def _write(
     key: ec.EllipticCurvePrivateKey,
 ) -> None:
     certificate_path.parent.mkdir(parents=True, exist_ok=True)
+    hide_keys_from_git(key_path.parent)
     secret = key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,

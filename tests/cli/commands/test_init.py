@@ -44,13 +44,14 @@ def test_only_the_owner_can_read_secrets_and_each_folder_has_only_its_own() -> N
     assert 0 == init("n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3")
 
     for path in Path().rglob("*"):
-        is_public = path.suffix in (".crt", ".toml", ".service")
+        is_public = path.suffix in (".crt", ".toml", ".service") or path.name == ".gitignore"
         assert not stat.S_IMODE(path.stat().st_mode) & (0o033 if is_public else 0o077), path
     keys = {str(path) for path in Path("cluster").rglob("*.key")}
     folders = ("n1", "n2", "n3", "admin", "client", "authority")
     assert {f"cluster/{each}/{each}.key" for each in folders} == keys
     assert 6 == len({path.read_text() for path in Path("cluster").rglob("*.key")})
     assert {
+        ".gitignore",
         "authority.crt",
         "n1.crt",
         "n1.key",
