@@ -15,6 +15,7 @@ import pytest
 import liferaft
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, line_of
+from tests.support.certificates import Files
 from tests.support.running import output_of, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -172,6 +173,36 @@ def test_a_server_does_not_take_the_address_of_a_node_by_default(up: Up) -> None
     up.env["LIFERAFT_PEERS"] = f"n1={up.address}"
     with up.start(*LIFERAFT, "serve", "model:model", "--json") as server:
         assert up.address != json.loads(line_of(server))["address"]
+
+
+@pytest.mark.parametrize(
+    ("of_server", "of_client"),
+    [
+        ("--tls-certificate=host.crt --tls-key=host.key", "--tls-authority=AUTHORITY.crt"),
+        ("--tls-certificate=host.crt --tls-key=host.key --tls", "--tls"),
+        (
+            "--tls-certificate=host.crt --tls-key=host.key --tls-authority=authority.crt",
+            "--tls-authority=authority.crt --tls-certificate=CLIENT.crt --tls-key=CLIENT.key",
+        ),
+        ("--token-file=host.token", "--token-file=CLIENT.token"),
+        ("--config=host.toml", "--config=CLIENT/liferaft.toml"),
+        ("--config=plain.toml", "--config=plain.toml"),
+    ],
+)
+def test_the_examples_for_clients_name_no_credentials_of_the_server(
+    up: Up, tmp_path: Path, of_server: str, of_client: str
+) -> None:
+    Files(tmp_path)
+    (tmp_path / "host.token").write_text(liferaft.new_token())
+    (tmp_path / "host.toml").write_text(
+        'tls_certificate = "host.crt"\ntls_key = "host.key"\ntls_authority = "authority.crt"'
+    )
+    (tmp_path / "plain.toml").write_text("timeout = 20")
+    with up.start(*LIFERAFT, "serve", "model:model", *of_server.split()) as server:
+        *_, command, python = (line_of(server) for _ in range(4))
+
+    assert f"liferaft describe {of_client}" == command.strip()
+    assert "host." not in python
 
 
 def test_mistakes_are_reported_with_advice(up: Up) -> None:

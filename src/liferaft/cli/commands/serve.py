@@ -11,7 +11,7 @@ from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Final, Literal, NoReturn
+from typing import Annotated, Any, Final, Literal, NoReturn
 
 import msgspec
 from cyclopts import Parameter
@@ -232,9 +232,9 @@ def _announcement(
     connection: ConnectionOptions,
     configured: ConnectionOptions,
 ) -> str:
-    """Return the text for the terminal, whose examples repeat the given connection options."""
+    """Return the text for the terminal, whose examples show how a client connects."""
     name = type(implementation).__name__
-    given = connection.differences(configured)
+    given = _client_options(connection, configured)
     cluster = given.pop("address", None)
     options = [
         f"--{key.replace('_', '-')}{'' if value is True else f'={value}'}"
@@ -267,6 +267,29 @@ def _announcement(
         f"  {variable}{shlex.join(command + options)}\n"
         f"  liferaft.connect({', '.join(arguments)})  # in Python"
     )
+
+
+def _client_options(connection: ConnectionOptions, configured: ConnectionOptions) -> dict[str, Any]:
+    """Return the given connection options, with placeholders for the server's own credentials.
+
+    Users pass the examples on. A client with these files could pose as the server.
+    """
+    given = connection.differences(configured)
+    placeholders = {
+        "tls_certificate": "CLIENT.crt",
+        "tls_key": "CLIENT.key",
+        "token_file": "CLIENT.token",
+    }
+    if configured.tls_key or configured.token_file:
+        placeholders["config"] = "CLIENT/liferaft.toml"
+    given |= {name: text for name, text in placeholders.items() if given.get(name)}
+    if connection.tls_certificate and not connection.tls_authority:
+        # The server asks for no certificate, but the client must verify that of the server.
+        given.pop("tls_certificate", None)
+        given.pop("tls_key", None)
+        if not connection.tls:
+            given["tls_authority"] = "AUTHORITY.crt"
+    return given
 
 
 def _literal(value: object) -> str:
