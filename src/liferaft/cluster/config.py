@@ -46,7 +46,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `compare_interval`: seconds of log time between two comparisons of the replicas, 0 for none.
       It must be the same on all nodes. A large state is compared less often.
     - `tls`: keys and certificates for connections between nodes and with clients.
-    - `insecure`: whether the node may listen on non-loopback addresses without TLS.
+    - `insecure`: whether the node may listen on non-loopback addresses, and send its token to them,
+      without TLS.
     - `tokens`: the file with the tokens that the node accepts (`liferaft.Tokens.from_file`).
     - `token`: the file with the node's own token, which needs the role "peer" on the other nodes.
     - `former_names`: the objects that the node no longer hosts under their stored names, each with
@@ -91,6 +92,11 @@ class NodeConfig(msgspec.Struct, frozen=True):
     def is_authenticating(self) -> bool:
         """Whether the node knows its clients by certificates or tokens."""
         return bool(self.tokens or (self.tls is not None and self.tls.authority))
+
+    @property
+    def is_token_exposed(self) -> bool:
+        """Whether the node has a token that it must not send to another machine."""
+        return bool(self.token) and self.tls is None and not self.insecure
 
     @property
     def configuration(self) -> Configuration:

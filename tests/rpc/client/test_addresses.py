@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from liferaft.errors import AddressError
+from liferaft.errors import AddressError, Overloaded
 from liferaft.rpc.client.addresses import (
     ADDRESSES_MAX,
     BACKOFF_FIRST,
@@ -14,6 +14,7 @@ from liferaft.rpc.client.addresses import (
     AddressBook,
 )
 from liferaft.rpc.transport.address import Address, parse_address, parse_addresses
+from liferaft.rpc.transport.checked import TokenExposed
 
 A, B, C = (parse_address(f"memory:{name}") for name in "abc")
 
@@ -231,3 +232,11 @@ def test_a_client_adds_the_members_of_its_cluster_and_drops_those_that_have_left
 def test_a_connection_of_a_balanced_stub_stays_with_its_node_until_that_leaves() -> None:
     assert "a" == hosts_after("abc", "abd", is_pinned=True)
     assert "abd" == hosts_after("abc", "bd", is_pinned=True)
+
+
+def test_an_exposed_token_does_not_hide_the_answer_of_another_server() -> None:
+    book = book_of(A, B)
+    book.failed(Overloaded("too many clients"))
+    book.choose_next(0.0, is_gone=False)
+
+    assert isinstance(book.failed(TokenExposed("no encryption")), Overloaded)

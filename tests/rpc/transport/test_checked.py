@@ -1,4 +1,4 @@
-"""Nodes and the clients of a cluster refuse a server whose certificate is not that of a node."""
+"""Nodes and clients send their tokens neither to an impostor nor over a plain connection."""
 
 import asyncio
 import os
@@ -288,3 +288,119 @@ def test_the_roles_of_a_certificate_that_has_ended_are_read(
 def test_a_missing_certificate_is_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"missing\.crt"):
         own_roles(Tls(str(tmp_path / "missing.crt"), "missing.key"))
+
+
+# Tokens without TLS.
+
+FAR = "10.0.0.2:7400"
+
+
+@pytest.fixture
+def dialed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The addresses to which any client connects. `FAR` leads to the server at memory:far."""
+    addresses: list[str] = []
+    connect = MemoryNetwork.connect
+
+    async def record(network: MemoryNetwork, address: Address) -> Transport:
+        addresses.append(str(address))
+        return await connect(network, Address("memory", "far") if str(address) == FAR else address)
+
+    monkeypatch.setattr(MemoryNetwork, "connect", record)
+    return addresses
+
+
+@pytest.fixture
+def token_file(tmp_path: Path) -> str:
+    (tmp_path / "token").write_text(TOKEN)
+    return str(tmp_path / "token")
+
+
+async def test_a_token_does_not_follow_a_redirect_to_another_machine(
+    network: MemoryNetwork, dialed: list[str]
+) -> None:
+    await Scripted(wire.Redirect(0, FAR)).listen(network, "node")
+
+    with pytest.raises(Unreachable) as refused:
+        await liferaft.aconnect(Model, "memory:node", token=TOKEN)
+
+    assert FAR not in dialed
+    assert str(refused.value).startswith(
+        f"memory:node: redirected to {FAR}; the token would be sent to {FAR} without encryption."
+        " Use TLS, or pass insecure=True"
+    )
+    assert "liferaft serve" not in str(refused.value)
+
+
+@pytest.mark.usefixtures("dialed")
+@pytest.mark.parametrize(
+    "options", [{"token": TOKEN, "insecure": True}, {"token": TOKEN, "tls": Tls()}, {"token": ""}]
+)
+async def test_a_client_follows_a_redirect_unless_that_exposes_its_token(
+    network: MemoryNetwork, options: dict[str, Any]
+) -> None:
+    await Scripted(wire.Redirect(0, FAR)).listen(network, "node")
+    far = await Scripted(REPLICATED).listen(network, "far")
+
+    await liferaft.aclose(await liferaft.aconnect(Model, "memory:node", name="x", **options))
+
+    assert [options["token"]] == far.tokens
+
+
+async def test_a_client_with_a_tunnel_to_each_node_finds_the_leader(
+    network: MemoryNetwork, dialed: list[str]
+) -> None:
+    await Scripted(wire.Redirect(0, FAR)).listen(network, "node")
+    leader = await Scripted(REPLICATED).listen(network, "far")
+
+    stub = await liferaft.aconnect(Model, "memory:node,memory:far", name="x", token=TOKEN)
+    await liferaft.aclose(stub)
+
+    assert [TOKEN] == leader.tokens
+    assert FAR not in dialed
+
+
+async def test_a_token_does_not_go_to_a_member_on_another_machine(
+    network: MemoryNetwork, dialed: list[str]
+) -> None:
+    node = await Scripted(REPLICATED, wire.Members((FAR,))).listen(network, "node")
+    stub = await liferaft.aconnect(Model, "memory:node", name="x", token=TOKEN)
+
+    await node.stop()
+    await asyncio.sleep(3)
+    await liferaft.aclose(stub)
+
+    assert FAR not in dialed
+
+
+async def test_a_node_keeps_its_token_from_another_machine_and_logs_why(
+    dialed: list[str], token_file: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = NodeCluster(2)
+    cluster.given["n1"]["n2"] = FAR
+    cluster.own_tokens["n1"] = token_file
+
+    await cluster.start("n1")
+    await asyncio.sleep(30)
+    await cluster.stop()
+
+    assert FAR not in dialed
+    assert f"the token would be sent to {FAR} without encryption" in caplog.text
+
+
+@pytest.mark.parametrize("insecure", [False, True])
+async def test_auto_join_sends_a_token_to_another_machine_only_with_insecure(
+    network: MemoryNetwork, dialed: list[str], token_file: str, *, insecure: bool
+) -> None:
+    peers = {"n1": "memory:n1", "n2": FAR}
+    config = NodeConfig(
+        node_id="n1", peers=peers, data="/data", token=token_file, insecure=insecure
+    )
+
+    joining = asyncio.create_task(
+        with_auto_join(config, network=network, disk=FaultyDisk(Random(1)), random=Random(1))
+    )
+    await asyncio.sleep(3)
+    joining.cancel()
+    await asyncio.wait([joining])
+
+    assert insecure == (FAR in dialed)

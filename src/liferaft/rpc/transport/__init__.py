@@ -12,7 +12,7 @@ does not know which transport is in use: a `Network` makes the connections, from
     names        host names with several IP addresses
     tls          certificates
     reloading    WatchedFiles: loads certificates or tokens again when their files change
-    checked      CheckedNetwork: refuses revoked certificates, and servers that pose as nodes
+    checked      CheckedNetwork: refuses revoked servers and false nodes, and protects a token
     tls_session  TlsSession: the encryption of one connection, without I/O
     tls_stream   TlsStream: runs the handshake and a TlsSession below a StreamTransport
     stream       StreamTransport: one connected socket. Batches writes, limits memory and time

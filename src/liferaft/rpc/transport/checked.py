@@ -1,16 +1,25 @@
-"""`CheckedNetwork`: refuses servers whose certificates are revoked, or are not those of nodes."""
+"""`CheckedNetwork`: refuses revoked servers, false nodes, and connections that expose a token."""
 
 from collections.abc import Callable
 from typing import Final
 
-from liferaft.errors import TlsFailed
+from liferaft.errors import TlsFailed, Unreachable
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.base import Listener, Network, Transport
 from liferaft.rpc.transport.tls import PEER_ROLE, Certificate, Tls, own_roles
 
+ENCRYPTION_ADVICE: Final = (
+    "Use TLS, or pass insecure=True to connect, Client or Node (--insecure) to allow this. Anyone"
+    " who reads the traffic can then use the token"
+)
+
 
 class NotANode(TlsFailed):
     """The server must be a node of a cluster, but its certificate lacks the role `peer`."""
+
+
+class TokenExposed(Unreachable):
+    """The client has not connected to another machine, because its token would not be encrypted."""
 
 
 class CheckedNetwork:
@@ -22,24 +31,35 @@ class CheckedNetwork:
     With `is_cluster`, it also refuses a certificate that has roles, but not `peer`. A worker on the
     host of a node has a certificate for that host, and can take the port while the node is stopped.
     With `needs_role`, it refuses a certificate without roles too.
+
+    With `is_token_exposed`, the client has a token, but neither TLS nor `insecure`. The network
+    then connects only to this machine, also if a redirect or a list of members names another one.
     """
 
     def __init__(
-        self, network: Network, *, is_cluster: bool = False, needs_role: bool = False
+        self,
+        network: Network,
+        *,
+        is_cluster: bool = False,
+        needs_role: bool = False,
+        is_token_exposed: bool = False,
     ) -> None:
         self.certificates: Final[dict[Address, Certificate]] = {}
         """The certificate that the server at each address has presented last."""
         self.inner: Final = network
         self.is_cluster = is_cluster
         self._needs_role = needs_role
+        self._is_token_exposed = is_token_exposed
         self._revoked = frozenset[str]()
         self._open: list[Transport] = []
 
     @staticmethod
-    def of_node(network: Network, tls: Tls | None) -> "CheckedNetwork":
+    def of_node(network: Network, tls: Tls | None, *, is_token_exposed: bool) -> "CheckedNetwork":
         """Return the network on which a node with these certificates reaches other nodes."""
         is_peer = tls is not None and bool(tls.certificate) and PEER_ROLE in own_roles(tls)
-        return CheckedNetwork(network, is_cluster=True, needs_role=is_peer)
+        return CheckedNetwork(
+            network, is_cluster=True, needs_role=is_peer, is_token_exposed=is_token_exposed
+        )
 
     def note_cluster(self, transport: Transport) -> None:
         """Accept only nodes from now on, because this server says that it is one.
@@ -61,6 +81,9 @@ class CheckedNetwork:
 
     async def connect(self, address: Address) -> Transport:
         """See `Network`."""
+        if self._is_token_exposed and not address.is_loopback:
+            # The client tries its other addresses, because one may be a tunnel to this server.
+            raise TokenExposed(f"the token would be sent to {address} without encryption")
         transport = await self.inner.connect(address)
         if self._is_revoked(transport):
             transport.abort()
