@@ -88,8 +88,6 @@ def test_a_connect_that_is_cancelled_after_the_handshake_does_not_wait_for_the_p
     new_loop: Callable[[], asyncio.AbstractEventLoop], files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = Credentials(files.host(), is_server=True).context
-    # Without session tickets, the server sends nothing after the client's part of the handshake.
-    context.num_tickets = 0
 
     def wait_for_the_end_without_answering(listening: socket.socket) -> None:
         with listening.accept()[0] as raw:
@@ -324,3 +322,21 @@ def test_only_the_owner_can_read_keys_and_no_file_is_overwritten(tmp_path: Path)
         files.issue("../outside")
     with pytest.raises(ConfigurationError, match="there is no authority"):
         issue_certificate(tmp_path / "empty", "host", hosts=LOCAL, days=1)
+
+
+def test_a_client_gets_no_session_that_could_outlive_its_certificate(files: Files) -> None:
+    """The dashboard and the etcd API use this context without `SystemNetwork`."""
+    to_client = ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    server_context = Credentials(files.both(), is_server=True).context
+    client_context = Credentials(files.caller("caller"), is_server=False).context
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    client = client_context.wrap_bio(to_client, to_server, server_hostname="localhost")
+    for end in (client, server, client, server):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    server.write(b"after the tickets")
+
+    assert b"after the tickets" == client.read()
+    assert client.session is not None
+    assert not client.session.has_ticket

@@ -115,10 +115,6 @@ async def listen_tcp(
     """Call `accept` with each new connection; raises `AddressError` if it cannot listen there."""
     shares = StreamShares()
     handshakes = Handshakes()
-    if credentials is not None:
-        # Send no session tickets; clients do not use them. A client that closes its socket before
-        # it has read them would reset the connection, and lose the frames that it has sent.
-        credentials.context.num_tickets = 0
 
     def make_protocol() -> asyncio.Protocol:
         transport = StreamTransport(

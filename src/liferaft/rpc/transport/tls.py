@@ -190,6 +190,10 @@ def _new_context(tls: Tls, *, is_server: bool) -> ssl.SSLContext:
     if is_server:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED if tls.authority else ssl.CERT_NONE
+        # Send no session tickets. A client that resumes a session shows no certificate, so it would
+        # keep its access after the certificate has expired. Also, a client that closes its socket
+        # before it has read the tickets would reset the connection, and lose its last frames.
+        context.num_tickets = 0
     else:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if not tls.authority:
