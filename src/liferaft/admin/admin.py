@@ -76,6 +76,7 @@ class AsyncAdmin:
     async def revoke(self, name: str) -> None:
         """Refuse the certificates and tokens with this name for good, and close their connections.
 
+        A node with an id such as n4.5a78 has a certificate with the name n4.
         See docs/guides/operations/revocation-and-key-changes.md.
         """
         async with self._leader(NodeAdmin, NODE_OBJECT) as leader:

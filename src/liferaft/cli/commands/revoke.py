@@ -1,5 +1,6 @@
 """`liferaft revoke`: locks a client, or a single certificate, out of a cluster."""
 
+import sys
 from pathlib import Path
 
 from liferaft.admin.admin import Admin
@@ -7,6 +8,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.client.settings import find_config
+from liferaft.cluster.members.bootstrap import configured_name
 from liferaft.errors import ConfigurationError
 
 
@@ -45,6 +47,14 @@ def revoke(
         _check_issued(name, connection.config)
     admin.revoke(name)
     report(json, {"revoked": [name]}, f"{name} is revoked")
+    # Only warn: a token may have a name such as ci.2024 too, and revoking ci could not be undone.
+    node = configured_name(name)
+    if node != name and node not in admin.revoked():
+        print(
+            f"Warning: if {name} is the id of a node, its certificate and its token have the name"
+            f" {node}, and are still valid. To lock that node out, run: liferaft revoke {node}",
+            file=sys.stderr,
+        )
     return ExitStatus.OK
 
 
