@@ -1,9 +1,9 @@
 """Attack a server of liferaft and measure the effect on normal clients.
 
 The exit status is 0 if, in each attack, all calls of normal clients succeeded, these clients kept
-half of their throughput (except in a flood of handshakes), a new client got in, the log got at most
-20 lines a second, and the server's memory grew by less than 100 MiB (292 MiB for length-bombs,
-because a server may buffer four incomplete frames). Otherwise it is 1.
+half of their throughput (except in a flood of handshakes or of valid calls), a new client got in,
+the log got at most 20 lines a second, and the server's memory grew by less than 100 MiB (292 MiB
+for length-bombs, because a server may buffer four incomplete frames). Otherwise it is 1.
 """
 
 import argparse

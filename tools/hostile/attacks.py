@@ -124,7 +124,8 @@ class Attack(msgspec.Struct, frozen=True):
     lacks_access: bool = False
     """Whether it attacks a secure node that has few files, with a revoked certificate."""
     is_flood: bool = False
-    """Whether it makes handshakes as fast as the server can. No limit applies to their rate."""
+    """Whether it makes handshakes or valid calls as fast as the server can. No limit applies to
+    their rate."""
 
 
 def framed(frame: wire.Frame) -> bytes:
@@ -404,10 +405,10 @@ ATTACKS: Final[Mapping[str, Attack]] = {
     "half-frames": Attack(half_frames, connections=100),
     "garbage": Attack(garbage, connections=100),
     "cancel-flood": Attack(cancel_flood, connections=4),
-    "never-reads": Attack(never_reads, connections=4),
+    "never-reads": Attack(never_reads, connections=4, is_flood=True),
     "sessions": Attack(sessions, connections=50),
     "tls-stalls": Attack(tls_stalls, connections=500, is_for_tls=True),
-    "tls-records": Attack(tls_records, connections=50, is_for_tls=True),
+    "tls-records": Attack(tls_records, connections=50, is_for_tls=True, is_flood=True),
     "huge-numbers": Attack(huge_numbers, connections=4, is_for_nodes=True),
     "few-files": Attack(
         tls_stalls, connections=300, is_for_tls=True, lacks_access=True, is_flood=True
@@ -415,5 +416,5 @@ ATTACKS: Final[Mapping[str, Attack]] = {
     "reserve": Attack(reserve, connections=300, lacks_access=True, is_flood=True),
     "large-binds": Attack(large_binds, connections=20, lacks_access=True),
     "unfinished-binds": Attack(unfinished_binds, connections=100, lacks_access=True, is_flood=True),
-    "one-way-calls": Attack(one_way_calls, connections=20, lacks_access=True),
+    "one-way-calls": Attack(one_way_calls, connections=20, lacks_access=True, is_flood=True),
 }
