@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from liferaft.serialization.values import CONVERTED_NESTING_MAX
-from tests.fuzz.forged.samples import OWN_CLASSES, Money
+from tests.fuzz.forged.samples import OWN_CLASSES, Dog, Money, Site
 
 
 class Failure(NamedTuple):
@@ -65,23 +65,18 @@ def _has_nan_in_set(failure: Failure) -> bool:
 def _has_part_of_member(value: object) -> bool:
     if not isinstance(value, enum.Flag):
         return False
-    unnamed = value.value
-    for member in type(value).__members__.values():
+    members = type(value).__members__.values()
+    rest = value.value
+    for member in members:
         if member in value:
-            unnamed &= ~member.value
-    return unnamed < 0 or any(unnamed & max(0, each.value) for each in _members_of(value))
-
-
-def _members_of(flag: enum.Flag) -> Collection[enum.Flag]:
-    return type(flag).__members__.values()
+            rest &= ~member.value
+    return rest < 0 or any(rest & each.value for each in members if each.value > 0)
 
 
 def _is_untyped(failure: Failure) -> bool:
-    """Return whether the annotation has `Any`. Of the records, only models have it."""
+    """Return whether the annotation has `Any`, if only for a field or for further fields."""
     hints = typing.get_args(failure.hint) or (failure.hint,)
-    return any(
-        each in (Any, list, set, dict, tuple) or hasattr(each, "model_fields") for each in hints
-    )
+    return any(each in (Any, list, set, dict, tuple, Dog, Site) for each in hints)
 
 
 def _has_untyped_part(*classes: type) -> Callable[[Failure], bool]:
@@ -112,8 +107,18 @@ def _has_extreme_time_in_set(failure: Failure) -> bool:
     return _has_set(failure) and any(year in (dt.MINYEAR, dt.MAXYEAR) for year in years)
 
 
-def _is_numpy_time(value: object) -> bool:
-    return isinstance(value, np.ndarray | np.generic) and value.dtype.kind in "mM"
+def _is_distant_date(value: object) -> bool:
+    if not isinstance(value, np.ndarray | np.generic) or value.dtype.kind not in "mM":
+        return False
+    try:
+        repr(value)
+    except OverflowError:
+        return True
+    return False
+
+
+def _is_duration_without_unit(value: object) -> bool:
+    return isinstance(value, np.timedelta64) and np.datetime_data(value.dtype)[0] == "generic"
 
 
 _STATES = ("actor's state", "replicated state")
@@ -180,10 +185,15 @@ LIMITS = (
         _has_extreme_time_in_set,
     ),
     Limit(
-        "NumPy cannot print a date that is billions of years away, or hash a duration without a"
-        " unit. Only its own conversion could tell which values these are.",
-        ("print", "hash"),
-        _with_part(_is_numpy_time),
+        "Newer versions of NumPy cannot print a date that is billions of years away. An actor"
+        " compares arrays by their text, so its call is undone.",
+        ("print", "hash", "actor's state"),
+        _with_part(_is_distant_date),
+    ),
+    Limit(
+        "NumPy has no hash for a duration without a unit.",
+        ("hash",),
+        _with_part(_is_duration_without_unit),
     ),
 )
 
