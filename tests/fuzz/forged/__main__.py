@@ -1,4 +1,4 @@
-"""Forge values and exceptions, and check that whatever liferaft accepts is safe to keep.
+"""Forge values and exceptions, and check that each accepted one is safe to keep.
 
 A fuzzer that changes single bytes never reaches most of these inputs, because each needs several
 names, lengths and numbers to fit at once. So this test parses valid encodings into trees, and

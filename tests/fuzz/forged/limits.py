@@ -1,7 +1,7 @@
 """The values that liferaft accepts although a check fails for them, each with the reason.
 
-A limit names the steps that may fail, and recognizes the value. None of them allows the step
-"snapshot" to fail for a value that a node can receive: no argument may stop the snapshots.
+A limit names the steps that may fail, and recognizes the value. A replicated state that has become
+invalid must still pass the step "snapshot", unless a limit names that step too.
 """
 
 import datetime as dt
@@ -22,7 +22,7 @@ class Failure(NamedTuple):
 
     step: str
     use: str
-    """What the step has made of the value, such as "in a set"; "" for the value itself."""
+    """How the step uses the value, such as "in a set"; "" for the value itself."""
     hint: Any
     parts: list[Any]
     """The value, and all values inside it."""
@@ -80,7 +80,12 @@ def _is_untyped(failure: Failure) -> bool:
 
 
 def _has_untyped_part(*classes: type) -> Callable[[Failure], bool]:
-    return lambda failure: _is_untyped(failure) and any(type(p) in classes for p in failure.parts)
+    def applies_to(failure: Failure) -> bool:
+        # Any other annotation names the class of the outermost value.
+        parts = failure.parts if failure.hint is Any else failure.parts[1:]
+        return _is_untyped(failure) and any(type(each) in classes for each in parts)
+
+    return applies_to
 
 
 def _has_untyped_flag(failure: Failure) -> bool:
@@ -154,8 +159,10 @@ LIMITS = (
         _has_untyped_flag,
     ),
     Limit(
-        "An actor cannot store a memoryview or its own classes under `Any`. Its call is undone.",
-        ("actor's state",),
+        "A state cannot have a memoryview, a record or an enum under `Any`. An actor's call is"
+        " undone. A replicated state can have `Any` only inside a pydantic model, and"
+        " SECURITY.md warns of that.",
+        (*_STATES, "snapshot"),
         _has_untyped_part(memoryview, *OWN_CLASSES),
     ),
     Limit(

@@ -26,7 +26,7 @@ def forge(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("kind", ["exception", "MessagePack", "JSON"])
-def test_whatever_is_accepted_is_safe_to_keep(kind: str) -> None:
+def test_each_accepted_input_is_safe_to_keep(kind: str) -> None:
     done = forge("--only", f"^{kind} ")
 
     assert 0 == done.returncode, done.stdout + done.stderr
