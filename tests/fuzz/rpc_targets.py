@@ -5,7 +5,7 @@ import datetime as dt
 import decimal
 import enum
 import uuid
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Iterable
 from random import Random
 from typing import Any, Protocol
 
@@ -22,7 +22,7 @@ from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.frames import FrameSplitter, joined
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_failure
-from liferaft.testing.sim.environment.loop import VirtualLoop
+from liferaft.testing.sim.environment.loop import run_simulated
 from tests.fuzz.target import Broken, Target, join, pieces
 from tests.rpc.manual_client import RecordedCalls, deliver
 from tests.support.frames import encode_frame
@@ -319,25 +319,13 @@ def caller_examples() -> Iterable[bytes]:
 
 # server: a server whose client sends arbitrary frames.
 
-_loop: VirtualLoop | None = None
-
-
-def run_on_loop(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run on a virtual loop that all inputs share; raise the errors of its callbacks."""
-    global _loop  # noqa: PLW0603 - making a loop for each input would cost more than the input
-    if _loop is None:
-        _loop = VirtualLoop()
-    failures: list[dict[str, Any]] = []
-    _loop.set_exception_handler(lambda _, context: failures.append(context))
-    _loop.run_until_complete(main())
-    if failures:
-        error = failures[0].get("exception")
-        raise Broken(str(failures[0].get("message"))) from error
-
 
 def run_server(data: bytes) -> None:
-    """Send frames over one connection. Afterwards the server still serves another client."""
-    run_on_loop(lambda: _attack_server(pieces(data)))
+    """Send frames over one connection. Afterwards the server still serves another client.
+
+    `run_simulated` also raises the exception of a callback, or of a task that is not awaited.
+    """
+    run_simulated(lambda: _attack_server(pieces(data)))
 
 
 async def _attack_server(frames: list[bytes]) -> None:

@@ -20,7 +20,7 @@ from liferaft.storage.wal.records import (
 )
 from liferaft.storage.wal.recovery import Recovery, recover
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
-from tests.fuzz.rpc_targets import run_on_loop
+from liferaft.testing.sim.environment.loop import run_simulated
 from tests.fuzz.target import Broken, Target, join, pieces
 
 DIRECTORY = "/data"
@@ -144,7 +144,7 @@ def run_identity(data: bytes) -> None:
         directory.close()
         await asyncio.sleep(0)
 
-    run_on_loop(open_and_close)
+    run_simulated(open_and_close)
 
 
 def identity_examples() -> Iterable[bytes]:
