@@ -19,7 +19,10 @@ _FILE = Path(_directory.name) / "history"
 def run_history(data: bytes) -> None:
     """The input is a history file. Each model that accepts its operations checks it."""
     _FILE.write_bytes(data)
-    operations = read_history(_FILE)
+    try:
+        operations = read_history(_FILE)
+    except HistoryError:
+        return
     for name in MODELS:
         try:
             check(MODELS[name](), operations[:20], timeout=0.05, memory_bytes=10_000_000)
@@ -28,7 +31,7 @@ def run_history(data: bytes) -> None:
 
 
 def histories() -> Iterable[bytes]:
-    """Return a small history in each format."""
+    """Return a small history in each format, and one with an invalid argument."""
     yield (
         b'{"process": 1, "type": "invoke", "f": "put", "key": "k", "value": "v", "time": 1}\n'
         b'{"process": 2, "type": "invoke", "f": "get", "key": "k", "value": null, "time": 2}\n'
@@ -47,6 +50,7 @@ def histories() -> Iterable[bytes]:
         b'{:process 1, :type :invoke, :f :get, :key "0", :value nil}\n'
         b'{:process 1, :type :ok, :f :get, :key "0", :value "x"}\n'
     )
+    yield b'{"process": 1, "type": "invoke", "f": "cas", "value": 3}\n'
 
 
-TARGETS = (Target("histories", run_history, (HistoryError,), histories),)
+TARGETS = (Target("histories", run_history, histories),)

@@ -1,7 +1,7 @@
 """Fuzz one target in a child process with limited memory and time; started by tests.fuzz.run.
 
 The process never returns from `main`: libFuzzer ends it, with status 0 when the time is up, and
-with another status at the first input that raised an undeclared error, took too long or needed too
+with another status at the first input that raised an exception, took too long or needed too
 much memory.
 """
 
@@ -66,7 +66,7 @@ def inherited_bytes() -> int:
 def try_in_time(target: "Target", data: bytes) -> None:
     """Try one input, and check that it stays within its time limit."""
     began = time.process_time()
-    target.try_on(data)
+    target.run(data)
     seconds = time.process_time() - began
     if seconds > INPUT_SECONDS_MAX:
         raise TimeoutError(f"{len(data)} bytes took {seconds:.1f} s")

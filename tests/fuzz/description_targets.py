@@ -29,13 +29,21 @@ def run_description(data: bytes) -> None:
         plain = msgspec.msgpack.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         return  # read_result rejects these
-    Interface.of(interface_class(read_description(plain)))
+    try:
+        generated = interface_class(read_description(plain))
+    except ProtocolError:
+        return
+    Interface.of(generated)
 
 
 def run_http_body(data: bytes) -> None:
-    """The pieces are bodies of HTTP requests."""
+    """The pieces are bodies of HTTP requests. The gateway can send on each call that it accepts."""
     for body in pieces(data):
-        _ROUTE.decode(body)
+        try:
+            arguments = _ROUTE.decode(body)
+        except InvalidArgument:
+            continue
+        _ROUTE.method.arguments.encode(arguments)
 
 
 def description_examples() -> Iterable[bytes]:
@@ -46,6 +54,11 @@ def description_examples() -> Iterable[bytes]:
         yield encode(described)
         described["interface"] = "x: import os"
         yield encode(described)
+    yield encode({})
+    # Python accepts this class, but a one-way method cannot have a result.
+    counter = describe("thing", Interface.of(Counter))
+    oneway = [msgspec.structs.replace(each, is_oneway=True) for each in counter.methods]
+    yield encode(msgspec.structs.replace(counter, methods=oneway))
 
 
 def http_examples() -> Iterable[bytes]:
@@ -58,9 +71,8 @@ TARGETS = (
     Target(
         "description",
         run_description,
-        (ProtocolError,),
         description_examples,
         input_bytes_max=16 * 1024,
     ),
-    Target("http_body", run_http_body, (InvalidArgument,), http_examples),
+    Target("http_body", run_http_body, http_examples),
 )

@@ -57,10 +57,18 @@ def heads() -> list[tuple[SectionKind, bytes]]:
 
 
 def run_graph(data: bytes) -> None:
-    """The pieces are the sections of an object. The first byte of each selects its kind."""
+    """The pieces are the sections of an object. A state that loads can be stored again.
+
+    The first byte of each piece selects the kind of its section.
+    """
     sections = [(KINDS[piece[0] % len(KINDS)], piece[1:]) for piece in pieces(data)]
     machine = ReplicatedMachine({"Holder": Holder()})
-    machine.prepare(write_sections(heads() + sections)).install()
+    chunks = write_sections(heads() + sections)
+    try:
+        prepared = machine.prepare(chunks)
+    except (DamagedSnapshot, ConfigurationError):
+        return
+    prepared.install()
     list(machine.snapshot())
 
 
@@ -78,4 +86,4 @@ def graph_examples() -> Iterable[bytes]:
         yield join(bytes([KINDS.index(kind)]) + body for kind, body in own)
 
 
-TARGETS = (Target("graph", run_graph, (DamagedSnapshot, ConfigurationError), graph_examples),)
+TARGETS = (Target("graph", run_graph, graph_examples),)

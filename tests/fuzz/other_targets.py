@@ -7,6 +7,7 @@ import msgspec
 from liferaft.client.settings import parse_peers
 from liferaft.errors import (
     AddressError,
+    CannotApply,
     ConfigurationError,
     DamagedSnapshot,
     InvariantViolated,
@@ -14,7 +15,7 @@ from liferaft.errors import (
 )
 from liferaft.raft.types import Entry
 from liferaft.recipes.todo import TodoList
-from liferaft.replicated.command import CommandKind, pack, pieces_of_calls
+from liferaft.replicated.command import CommandKind, pack, pieces_of_calls, unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import SectionKind, read_sections, write_sections
 from liferaft.rpc.transport.address import parse_addresses
@@ -26,13 +27,31 @@ from tools.sim.dictionary import Dictionary
 
 SESSION = b"s" * 16
 NO_SNAPSHOT = (DamagedSnapshot, ConfigurationError)
+WITHOUT_BODY = (CommandKind.OPEN_SESSION, CommandKind.TIME)
 
 
 def run_entry(data: bytes) -> None:
     """Apply the pieces of the input as the data of committed entries."""
     machine = new_machine()
+    may_halt = False
     for index, piece in enumerate(pieces(data), 1):
-        machine.apply(Entry(1, index, 0, piece))
+        try:
+            envelope = unpack(piece)
+        except InvariantViolated:
+            continue
+        # `apply` itself decodes a verdict or a change of code, and refuses an unknown kind.
+        is_decoded = bool(envelope.calls) or (envelope.kind in WITHOUT_BODY and not envelope.body)
+        # A verdict or a change of code can halt the node at this entry, or at a later one.
+        may_halt = may_halt or not is_decoded
+        try:
+            machine.apply(Entry(1, index, 0, piece))
+        except InvariantViolated:
+            if is_decoded:
+                raise
+        except (CannotApply, ConfigurationError):
+            if not may_halt:
+                raise
+            break
     machine.digest()
 
 
@@ -108,16 +127,27 @@ def entry_examples() -> Iterable[bytes]:
 
 def run_snapshot(data: bytes) -> None:
     """The pieces are snapshot sections; the first byte is the kind. Valid checksums are added."""
-    sections = ((SectionKind(1 + piece[0] % 4), piece[1:]) for piece in pieces(data))
+    kinds = len(SectionKind) - 1  # `write_sections` adds the section `END`.
+    sections = ((SectionKind(1 + piece[0] % kinds), piece[1:]) for piece in pieces(data))
     machine = new_machine()
-    machine.install(machine.prepare(write_sections(sections)))
+    try:
+        prepared = machine.prepare(write_sections(sections))
+    except NO_SNAPSHOT:
+        return
+    machine.install(prepared)
     machine.digest()
+    if machine.can_snapshot:  # It cannot if the snapshot names other code.
+        list(machine.snapshot())
 
 
 def run_snapshot_bytes(data: bytes) -> None:
     """Change part of a valid snapshot; the reader must reject it or return the original state."""
     machine = new_machine()
-    machine.install(machine.prepare([data[:7], data[7:]]))
+    try:
+        prepared = machine.prepare([data[:7], data[7:]])
+    except NO_SNAPSHOT:
+        return
+    machine.install(prepared)
     if b"".join(machine.snapshot()) != data:
         raise Broken("the restored state differs from the written one")
 
@@ -131,7 +161,9 @@ def snapshot_examples() -> Iterable[bytes]:
 
 def snapshot_bytes_examples() -> Iterable[bytes]:
     yield b"".join(new_machine().snapshot())
-    yield b"".join(written_machine().snapshot())
+    written = b"".join(written_machine().snapshot())
+    yield written
+    yield written.replace(b"buy milk", b"buy silk")
 
 
 def written_machine() -> ReplicatedMachine:
@@ -149,14 +181,20 @@ def written_machine() -> ReplicatedMachine:
 def run_addresses(data: bytes) -> None:
     """Parsed addresses stay equal when they are formatted and parsed again."""
     text = data.decode("utf-8", "surrogateescape")
-    addresses = parse_addresses(text)
+    try:
+        addresses = parse_addresses(text)
+    except AddressError:
+        return
     if parse_addresses(",".join(map(str, addresses))) != addresses:
         raise Broken(f"{text!r} is read as {addresses}")
 
 
 def run_peers(data: bytes) -> None:
     """Every node of the list has a name and an address."""
-    peers = parse_peers(data.decode("utf-8", "surrogateescape"))
+    try:
+        peers = parse_peers(data.decode("utf-8", "surrogateescape"))
+    except ConfigurationError:
+        return
     if not all(name and address for name, address in peers.items()):
         raise Broken(f"{peers}")
 
@@ -176,14 +214,15 @@ def peer_examples() -> Iterable[bytes]:
     yield b"n1=127.0.0.1:7401,n2=127.0.0.1:7402"
     yield b"n1=[::1]:7401"
     yield b"n1,n1="
+    yield b"n1="
     yield b",,"
 
 
 TARGETS = (
-    Target("entry", run_entry, (InvariantViolated,), entry_examples),
-    Target("commands", run_commands, (), command_examples),
-    Target("snapshot", run_snapshot, NO_SNAPSHOT, snapshot_examples),
-    Target("snapshot_bytes", run_snapshot_bytes, NO_SNAPSHOT, snapshot_bytes_examples),
-    Target("addresses", run_addresses, (AddressError,), address_examples, input_bytes_max=512),
-    Target("peers", run_peers, (ConfigurationError,), peer_examples, input_bytes_max=512),
+    Target("entry", run_entry, entry_examples),
+    Target("commands", run_commands, command_examples),
+    Target("snapshot", run_snapshot, snapshot_examples),
+    Target("snapshot_bytes", run_snapshot_bytes, snapshot_bytes_examples),
+    Target("addresses", run_addresses, address_examples, input_bytes_max=512),
+    Target("peers", run_peers, peer_examples, input_bytes_max=512),
 )

@@ -14,6 +14,7 @@ from liferaft.raft.effects import Persist, Send
 from liferaft.raft.events import Received, Stored, TimePassed
 from liferaft.raft.log import LogSummary
 from liferaft.raft.messages import (
+    NUMBER_MAX,
     AppendEntries,
     AppendEntriesReply,
     Message,
@@ -126,8 +127,8 @@ def _check_alive(core: RaftCore) -> None:
     """A node must still be able to campaign: its next term can be written and sent."""
     carry_out(core, TimePassed(), now=20.0)
     carry_out(core, TimePassed(), now=30.0)
-    if core.current_term >= 2**63:
-        raise Broken(f"the term is {core.current_term}: later terms would overflow")
+    if core.current_term >= NUMBER_MAX:
+        raise Broken(f"the term is {core.current_term}: the next term would be invalid")
 
 
 def message_examples() -> Iterable[bytes]:
@@ -138,6 +139,7 @@ def message_examples() -> Iterable[bytes]:
         append(term=6, prev=1, prev_term=1, commit=2**63),
         append(term=2**63 - 1, prev=2**63 - 1, prev_term=2**63 - 2),
         append(term=6, prev=0, prev_term=0, entries=(Entry(1, 1, 300, b""),)),
+        append(term=NUMBER_MAX, prev=4, prev_term=5),
         RequestVote(6, "b", "a", 9, 5),
         RequestVote(7, "b", "a", 9, 5, is_prevote=True),
         RequestVote(2**63 - 1, "b", "a", 2**63 - 1, 2**63 - 2, is_transfer=True),
@@ -153,4 +155,4 @@ def message_examples() -> Iterable[bytes]:
     yield encode_envelope(NodeInfo(), "", (msgspec.structs.replace(messages[0], target="z"),))
 
 
-TARGETS = (Target("raft_messages", run_raft_messages, (), message_examples),)
+TARGETS = (Target("raft_messages", run_raft_messages, message_examples),)

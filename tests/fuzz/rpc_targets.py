@@ -4,6 +4,7 @@ import asyncio
 import datetime as dt
 import decimal
 import enum
+import traceback
 import uuid
 from collections.abc import Iterable
 from random import Random
@@ -21,9 +22,16 @@ from liferaft.rpc.server.server import Limits, Server
 from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.frames import FrameSplitter, joined
 from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_failure
+from liferaft.rpc.wire.codec import (
+    decode_failure,
+    decode_frame,
+    encode,
+    encode_failure,
+    encode_raised,
+)
 from liferaft.testing.sim.environment.loop import run_simulated
 from tests.fuzz.target import Broken, Target, join, pieces
+from tests.fuzz.value_targets import array_without_data
 from tests.rpc.manual_client import RecordedCalls, deliver
 from tests.support.frames import encode_frame
 from tools.memory_network import MemoryNetwork
@@ -173,7 +181,10 @@ def splitter_examples() -> Iterable[bytes]:
 
 def run_wire_frame(data: bytes) -> None:
     """A decoded frame stays equal when it is encoded and decoded again."""
-    frame = decode_frame(data)
+    try:
+        frame = decode_frame(data)
+    except ProtocolError:
+        return
     if decode_frame(encode(frame)) != frame and not _has_nan(frame):
         raise Broken(f"{frame} changes when it is encoded again")
 
@@ -218,23 +229,34 @@ def run_arguments(data: bytes) -> None:
     method = (
         INTERFACE.methods[methods[data[0] % len(methods)]] if data else INTERFACE.methods["raw"]
     )
-    method.arguments.encode(method.arguments.decode(data[1:]))
+    try:
+        arguments = method.arguments.decode(data[1:])
+    except InvalidArgument:
+        return
+    method.arguments.encode(arguments)
 
 
 def argument_examples() -> Iterable[bytes]:
     for position, method in enumerate(sorted(INTERFACE.methods)):
         yield bytes([position]) + encode(ARGUMENTS[method])
     yield bytes([sorted(INTERFACE.methods).index("anything")]) + b"\x93\xc0\x91\x81\x01\x02\x80"
+    unsupported = array_without_data("|V1", 0)
+    yield bytes([sorted(INTERFACE.methods).index("vectors")]) + encode((unsupported, {}))
+
+
+_EXCEPTION_PACKAGES = {"builtins", "liferaft", "tests", "asyncio", "decimal", "msgspec", "numpy"}
+"""The packages of the exceptions that this module, which has the interface, can name."""
 
 
 def run_outcome(data: bytes) -> None:
     """Any answer from a server becomes a value or an exception that the client expects."""
-    frame = decode_frame(data)
+    try:
+        frame = decode_frame(data)
+    except ProtocolError:
+        return
     for method in INTERFACE.methods.values():
         if isinstance(frame, wire.Failure):
-            error = decode_failure(frame, method.declared)
-            if not isinstance(error, LiferaftError | NotThere | Full):
-                raise Broken(f"the client gets {error!r}")
+            _check_exception(decode_failure(frame, method.declared, method.undeclared))
         elif isinstance(frame, wire.Reply):
             try:
                 _READER.read(CallRequest(method, ()), None, frame)
@@ -242,8 +264,17 @@ def run_outcome(data: bytes) -> None:
                 continue
 
 
+def _check_exception(error: BaseException) -> None:
+    """The server chooses no class that the interface lacks, and the client can print the error."""
+    packages = {cls.__module__.partition(".")[0] for cls in type(error).__mro__}
+    if not isinstance(error, LiferaftError | NotThere | Full) or packages - _EXCEPTION_PACKAGES:
+        raise Broken(f"the client gets {error!r}")
+    traceback.format_exception(error)
+
+
 def outcome_examples() -> Iterable[bytes]:
     declared = INTERFACE.methods["times"].declared
+    undeclared = INTERFACE.methods["plain"].undeclared
     missing = NotThere("no such key")
     missing.key, missing.when = "k", NOW
     for error in (
@@ -253,9 +284,23 @@ def outcome_examples() -> Iterable[bytes]:
         InvalidArgument("n"),
     ):
         yield encode_failure(1, error, declared)
+        yield encode_raised(1, error, (), undeclared)
     for arguments in ARGUMENTS.values():
         yield encode(wire.Reply(1, msgspec.Raw(encode(arguments[0] if arguments else None))))
     yield encode(wire.Failure(1, "declared", "Full", "", "", msgspec.Raw(b"\x91\x92\xa1a\x90")))
+    yield encode(wire.Failure(1, "liferaft", "NoSuchClass", "", "", wire.NOTHING))
+    yield encode(wire.Failure(1, "declared", "ValueError", "", "", msgspec.Raw(b"\x91\x90")))
+    for details in (
+        {"classes": ["subprocess:SubprocessError"]},
+        {
+            "classes": [":NotThere"],
+            "built_in": "SyntaxError",
+            "attributes": {"text": 1, "lineno": 1},
+        },
+    ):
+        yield encode(
+            wire.Failure(1, "remote", "E", "", "", wire.NOTHING, msgspec.Raw(encode(details)))
+        )
 
 
 _READER = ClientConnection([HOST], interface=INTERFACE, network=MemoryNetwork(), random=Random(1))
@@ -385,6 +430,7 @@ def server_examples() -> Iterable[bytes]:
         yield join([*bound, encode(call("hang")), encode(frame)])
         yield join([encode(frame)])
     yield join([*bound, *(encode(call("plain", number, number)) for number in (1, 9, 3, 1))])
+    yield join([*first_step, encode(wire.Bind("Missing", {}, is_resumed=False))])
     yield join([*first_step, encode(wire.Bind("x" * 300, {"m": "t" * 300}, is_resumed=False))])
 
 
@@ -393,7 +439,10 @@ def server_examples() -> Iterable[bytes]:
 
 def run_handshake(data: bytes) -> None:
     """Each side reads any first bytes as frames, or closes the connection."""
-    frames = FrameSplitter(FRAME_BYTES_MAX).feed(data)[:8]
+    try:
+        frames = FrameSplitter(FRAME_BYTES_MAX).feed(data)[:8]
+    except ProtocolError:
+        return
     run_caller(join(frames))
     run_server(join(frames))
 
@@ -408,11 +457,11 @@ def handshake_examples() -> Iterable[bytes]:
 
 
 TARGETS = (
-    Target("frames", run_splitter, (), splitter_examples),
-    Target("wire_frame", run_wire_frame, (ProtocolError,), wire_examples),
-    Target("arguments", run_arguments, (InvalidArgument,), argument_examples),
-    Target("outcome", run_outcome, (ProtocolError,), outcome_examples),
-    Target("caller", run_caller, (), caller_examples),
-    Target("server", run_server, (), server_examples),
-    Target("handshake", run_handshake, (ProtocolError,), handshake_examples),
+    Target("frames", run_splitter, splitter_examples),
+    Target("wire_frame", run_wire_frame, wire_examples),
+    Target("arguments", run_arguments, argument_examples),
+    Target("outcome", run_outcome, outcome_examples),
+    Target("caller", run_caller, caller_examples),
+    Target("server", run_server, server_examples),
+    Target("handshake", run_handshake, handshake_examples),
 )

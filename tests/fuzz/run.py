@@ -38,7 +38,7 @@ def main(arguments: Sequence[str]) -> int:
     chosen = [TARGETS[name] for name in options.target or TARGETS]
     if options.input is not None:
         for target in chosen:
-            target.try_on(options.input.read_bytes())
+            target.run(options.input.read_bytes())
         return 0
     if importlib.util.find_spec("atheris") is None:
         print("atheris is not there: python -m pip install --group fuzz", file=sys.stderr)
@@ -54,7 +54,7 @@ def fuzz(target: Target, seconds: int, *, keep: bool) -> bool:
         found, seeds = Path(scratch) / "found", Path(scratch) / "seeds"
         found.mkdir()
         seeds.mkdir()
-        _write_all(seeds, [*target.examples(), *known_inputs(target.name)])
+        _write_all(seeds, inputs_of(target))
         log = FINDINGS / f"{target.name}.log"
         status = _run_child(
             target,
@@ -69,6 +69,11 @@ def fuzz(target: Target, seconds: int, *, keep: bool) -> bool:
         if keep and status == 0:
             _keep(target, found, seeds)
     return status == 0
+
+
+def inputs_of(target: Target) -> list[bytes]:
+    """Return the examples and the corpus of a target."""
+    return [*target.examples(), *known_inputs(target.name)]
 
 
 def known_inputs(target_name: str) -> list[bytes]:

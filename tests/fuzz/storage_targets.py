@@ -4,11 +4,22 @@ import asyncio
 from collections.abc import Iterable
 from random import Random
 
+import msgspec
+from msgspec.structs import replace
+
 from liferaft.errors import DamagedLog, DataDirectoryError, InvariantViolated
 from liferaft.raft.log import LogSummary, RaftLog
-from liferaft.raft.types import Configuration, Entry, HardState
+from liferaft.raft.types import Entry, HardState
 from liferaft.storage.checksum import checksum
-from liferaft.storage.directory import Identity, open_directory, segment_path
+from liferaft.storage.directory import (
+    Founding,
+    Identity,
+    open_directory,
+    read_identity,
+    segment_path,
+    write_identity,
+)
+from liferaft.storage.disk import read_file
 from liferaft.storage.wal.index import EMPTY
 from liferaft.storage.wal.records import (
     SEGMENT_HEADER_BYTES,
@@ -18,13 +29,12 @@ from liferaft.storage.wal.records import (
     encode_record,
     encode_segment_header,
 )
-from liferaft.storage.wal.recovery import Recovery, recover
+from liferaft.storage.wal.recovery import recover
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from liferaft.testing.sim.environment.loop import run_simulated
 from tests.fuzz.target import Broken, Target, join, pieces
 
 DIRECTORY = "/data"
-REFUSALS = (DamagedLog, DataDirectoryError)
 
 
 def entries(first: int, last: int, term: int = 1) -> list[Entry]:
@@ -42,9 +52,13 @@ def disk_with(contents: dict[str, bytes]) -> FaultyDisk:
     return disk
 
 
-def check_recovery(recovery: Recovery) -> None:
-    """Check that a node can start from the recovered log."""
-    recovered = recovery.recovered
+def check_recovery(files: dict[str, bytes]) -> None:
+    """Check that recovery refuses the files, or that a node can start from the recovered log."""
+    disk = disk_with(files)
+    try:
+        recovered = recover(disk, DIRECTORY, base=EMPTY, tail_bytes=100).recovered
+    except (DamagedLog, DataDirectoryError):
+        return
     summary = LogSummary(
         first=recovered.first, last=recovered.last, runs=recovered.runs, tail=recovered.tail
     )
@@ -62,7 +76,7 @@ def check_recovery(recovery: Recovery) -> None:
 def run_log_files(data: bytes) -> None:
     """Each piece is a segment file. Few checksums are correct, so this tests damaged files."""
     files = {segment_path(DIRECTORY, n): content for n, content in enumerate(pieces(data)[:4], 1)}
-    check_recovery(recover(disk_with(files), DIRECTORY, base=EMPTY, tail_bytes=100))
+    check_recovery(files)
 
 
 # log_records: records with correct checksums.
@@ -90,7 +104,7 @@ def run_log_records(data: bytes) -> None:
         whole += record
         offset = len(whole)
     files[segment_path(DIRECTORY, number)] = whole
-    check_recovery(recover(disk_with(files), DIRECTORY, base=EMPTY, tail_bytes=100))
+    check_recovery(files)
 
 
 def record_examples() -> Iterable[bytes]:
@@ -102,6 +116,14 @@ def record_examples() -> Iterable[bytes]:
     yield join([first, encode_hard_state(HardState(3, None)) + encode_entries(entries(1, 2, 3))])
     yield join([first + encode_entries([*entries(1, 2)]), encode_entries(entries(9, 9))])
     yield join([encode_hard_state(HardState(2**64 - 1, "n" * 99)), first])
+    yield from (join([body]) for body in contradictory_bodies())
+
+
+def contradictory_bodies() -> Iterable[bytes]:
+    """Return the bodies of a first record that leaves a gap, and of one from a later term."""
+    hard_state = encode_hard_state(HardState(1, "n1"))
+    yield hard_state + encode_entries(entries(3, 4))
+    yield hard_state + encode_entries(entries(1, 2, term=2))
 
 
 def file_examples() -> Iterable[bytes]:
@@ -118,12 +140,14 @@ def file_examples() -> Iterable[bytes]:
     yield join([segment[:-1]])
     yield join([encode_segment_header(header)])
     yield join([bytes(300)])
+    for body in contradictory_bodies():
+        record, _ = encode_record(body, segment=1, offset=SEGMENT_HEADER_BYTES, previous_crc=0)
+        yield join([encode_segment_header(header) + record])
 
 
 # identity: the file that names the owner of the data directory.
 
 IDENTITY = Identity("blue", "n1")
-CONFIGURATION = Configuration(voters=("n1", "n2"))
 
 
 def line_file(data: bytes) -> bytes:
@@ -136,32 +160,43 @@ def line_file(data: bytes) -> bytes:
 
 
 def run_identity(data: bytes) -> None:
-    """Open a data directory whose identity file is `line_file` of the input."""
+    """The identity file is `line_file` of the input. A directory that opens belongs to the node."""
     disk = disk_with({f"{DIRECTORY}/identity": line_file(data)})
 
     async def open_and_close() -> None:
-        directory = await open_directory(disk, DIRECTORY, IDENTITY, disk_id="d1")
+        try:
+            directory = await open_directory(disk, DIRECTORY, IDENTITY, disk_id="d1")
+        except DataDirectoryError:
+            return
         directory.close()
         await asyncio.sleep(0)
+        owner, _ = read_identity(disk, DIRECTORY)
+        if owner != IDENTITY:
+            raise Broken(f"the node has opened the directory of {owner}")
 
     run_simulated(open_and_close)
 
 
 def identity_examples() -> Iterable[bytes]:
-    line = (
-        b'{"version":1,"cluster_name":"blue","node_id":"n1",'
-        b'"configuration":{"voters":["n1","n2"],"voters_outgoing":[],"learners":[]}}\n'
-    )
-    yield b"\x00" + line + b"crc32c %08x\n" % checksum(line)
-    yield b"\x01" + line
-    yield b"\x01" + line.replace(b'"version":1', b'"version":2')
-    yield b'\x01{"version":1}'
+    # The library writes the file. A copy of its text would be refused after a change of the format.
+    disk = disk_with({})
+    written = write_identity(disk, DIRECTORY, IDENTITY, disk_id="d1")
+    yield b"\x00" + read_file(disk, f"{DIRECTORY}/identity")
+    founding = Founding.of("blue", {"n1": "d1", "n2": "d2"})
+    for content in (
+        replace(written, founding=founding),
+        replace(written, founding=founding, node_id="n2"),
+        replace(written, node_id="n2"),
+        replace(written, version=written.version + 1),
+        {"version": written.version},
+    ):
+        yield b"\x01" + msgspec.json.encode(content)
     yield b"\x01[]"
     yield b"\x01\xff"
 
 
 TARGETS = (
-    Target("log_files", run_log_files, REFUSALS, file_examples),
-    Target("log_records", run_log_records, REFUSALS, record_examples),
-    Target("identity", run_identity, (DataDirectoryError,), identity_examples),
+    Target("log_files", run_log_files, file_examples),
+    Target("log_records", run_log_records, record_examples),
+    Target("identity", run_identity, identity_examples),
 )

@@ -18,23 +18,17 @@ class Broken(Exception):
 class Target(msgspec.Struct, frozen=True):
     """One parser of untrusted bytes.
 
-    `run` accepts arbitrary bytes and may raise the `declared` errors. Any other exception,
-    including `Broken`, is a bug. `examples` are valid inputs that seed the corpus. Inputs longer
-    than `input_bytes_max` are not tried.
+    `run` accepts arbitrary bytes, and any exception that it raises is a bug. It catches the errors
+    with which the parser refuses an input, but only around the step that may raise them. A later
+    check often fails with the same class of error, and that failure must not look like a refusal.
+
+    `examples` seed the corpus. Inputs longer than `input_bytes_max` are not tried.
     """
 
     name: str
     run: Callable[[bytes], None]
-    declared: tuple[type[Exception], ...]
     examples: Callable[[], Iterable[bytes]]
     input_bytes_max: int = 4096
-
-    def try_on(self, data: bytes) -> None:
-        """Run a target on one input; suppress declared errors, and raise all others."""
-        try:
-            self.run(data)
-        except self.declared:
-            return
 
 
 def pieces(data: bytes) -> list[bytes]:

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.fuzz.run import known_inputs
+from tests.fuzz.run import inputs_of, known_inputs
 from tests.fuzz.target import Target, join, pieces
 from tests.fuzz.targets import TARGETS
 
@@ -34,10 +34,6 @@ def without_log(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logging.getLogger("liferaft.cluster"), "disabled", True)
 
 
-def inputs_of(target: Target) -> list[bytes]:
-    return [*target.examples(), *known_inputs(target.name)]
-
-
 @EACH_TARGET
 def test_every_target_has_a_corpus(target: Target) -> None:
     assert known_inputs(target.name)
@@ -46,9 +42,9 @@ def test_every_target_has_a_corpus(target: Target) -> None:
 
 @EACH_TARGET
 @pytest.mark.slow
-def test_known_inputs_raise_only_declared_errors(target: Target) -> None:
+def test_known_inputs_break_no_parser(target: Target) -> None:
     for data in inputs_of(target):
-        target.try_on(data)
+        target.run(data)
 
 
 @EACH_TARGET
@@ -68,7 +64,7 @@ def test_known_inputs_need_bounded_memory(target: Target) -> None:
         for data in inputs_of(target):
             tracemalloc.reset_peak()
             before, _ = tracemalloc.get_traced_memory()
-            target.try_on(data)
+            target.run(data)
             _, peak = tracemalloc.get_traced_memory()
             assert peak - before <= MEMORY_BYTES_MAX + MEMORY_PER_BYTE_MAX * len(data), data
     finally:
@@ -77,14 +73,14 @@ def test_known_inputs_need_bounded_memory(target: Target) -> None:
 
 @EACH_TARGET
 @pytest.mark.slow
-def test_mutations_of_known_inputs_raise_only_declared_errors(target: Target) -> None:
+def test_mutations_of_known_inputs_break_no_parser(target: Target) -> None:
     known = st.sampled_from(inputs_of(target))
 
     @settings(max_examples=200, deadline=None, derandomize=True)
     @given(known, known, st.data())
     def try_changes(one: bytes, other: bytes, data: st.DataObject) -> None:
         changed = data.draw(changes(one, other))
-        target.try_on(changed[: target.input_bytes_max])
+        target.run(changed[: target.input_bytes_max])
 
     try_changes()
 
@@ -124,7 +120,7 @@ def count_calls(target: Target, data: bytes) -> int:
     before = sys.getprofile()
     sys.setprofile(count)
     try:
-        target.try_on(data)
+        target.run(data)
     finally:
         sys.setprofile(before)
     return calls

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.fuzz import run
-from tests.fuzz.target import Broken, Target, join, pieces
+from tests.fuzz.target import join, pieces
 
 pytestmark = pytest.mark.slow
 
@@ -40,16 +40,6 @@ def test_new_inputs_are_added_to_the_corpus_until_it_is_full(
     run.add_inputs("new", [b"", b"third", b"fourth"])
 
     assert [b"\n\xff", b"", b"third"] == run.known_inputs("new")
-
-
-def test_only_declared_errors_are_accepted() -> None:
-    def fail(data: bytes) -> None:
-        raise KeyError(data) if data else Broken("nothing")
-
-    target = Target("fails", fail, (KeyError,), list)
-    target.try_on(b"declared")
-    with pytest.raises(Broken):
-        target.try_on(b"")
 
 
 def test_pieces_reverses_join_and_accepts_arbitrary_bytes() -> None:
