@@ -1,5 +1,7 @@
 """The list of all fuzz targets. Add each new parser of untrusted bytes to `TARGETS`.
 
+Each check of a target also needs a planted fault in faults.py, which shows that the check can fail.
+
 `python -m tests.fuzz.run` looks for new inputs; test_corpus.py tries the known ones in every run
 of the tests.
 """
