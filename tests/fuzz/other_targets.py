@@ -45,7 +45,7 @@ def run_entry(data: bytes) -> None:
         may_halt = may_halt or not is_decoded
         try:
             machine.apply(Entry(1, index, 0, piece))
-        except InvariantViolated:
+        except (InvariantViolated, msgspec.DecodeError):  # Both stop the node.
             if is_decoded:
                 raise
         except (CannotApply, ConfigurationError):
@@ -157,6 +157,8 @@ def snapshot_examples() -> Iterable[bytes]:
         sections = list(read_sections(machine.snapshot()))
         yield join(bytes([kind - 1]) + body for kind, body in sections)
         yield join(bytes([kind - 1]) + body for kind, body in sections[:-1])
+    # No record can have a field with this name.
+    yield join(bytes([kind - 1]) + body.replace(b"text", b'te"t') for kind, body in sections)
 
 
 def snapshot_bytes_examples() -> Iterable[bytes]:
