@@ -123,6 +123,7 @@ def told(element: object, shape: object) -> bytes:
         Ext(1, told("<U1", [1]) + (0x110000).to_bytes(4, "little")),
         Ext(1, told(">U1", []) + (0x110000).to_bytes(4, "big")),
         Ext(1, told("<M8", [1]) + bytes(8)),
+        Ext(1, told(">M8", [1]) + bytes(7) + b"\x80"),
         Ext(1, told("__import__", [1]) + bytes(8)),
         Ext(1, told("<f8", [2**62, 4])),
         Ext(1, told(1, [2])),
@@ -147,7 +148,8 @@ def test_an_invalid_array_is_refused(sent: Any) -> None:
         np.array(["a", "\U0010ffff"], "<U1"),
         np.array(["a", "\U0010ffff"], ">U1"),
         np.empty((2, 0), "U3"),
-        np.full(2, -(2**63)).view("M8"),
+        np.full(2, -(2**63), "<i8").view("<M8"),
+        np.full(2, -(2**63), ">i8").view(">M8"),
     ],
 )
 def test_the_last_character_of_unicode_and_a_missing_date_are_accepted(array: Any) -> None:
