@@ -40,7 +40,8 @@ class Address(msgspec.Struct, frozen=True):
         try:
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
-            return self.host.lower().rstrip(".") == "localhost"
+            # "localhost." is not in the file of hosts, so a name server would choose its address.
+            return self.host.lower() == "localhost"
 
     def __str__(self) -> str:
         if self.kind != "tcp":
