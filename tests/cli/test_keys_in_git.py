@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -115,3 +116,13 @@ def test_the_rules_are_added_only_once() -> None:
     run("certs issue certs server")
 
     assert before == Path("certs/.gitignore").read_text()
+
+
+def test_git_takes_neither_the_data_nor_the_backups_of_a_node() -> None:
+    run("init n1=10.0.0.1")
+    settings = tomllib.loads(Path("cluster/n1/liferaft.toml").read_text())
+    for name in (settings["data"], settings["backup_directory"]):
+        Path("cluster/n1", name).mkdir()
+        Path("cluster/n1", name, "private").write_text("data")
+
+    assert [] == [name for name in staged() if name.endswith("private")]

@@ -29,7 +29,7 @@ CLOCK_SKEW: Final = dt.timedelta(minutes=5)
 """A new certificate is backdated by this much, so that a machine whose clock is behind accepts
 it."""
 
-_IGNORE_RULES: Final = ("/*.key", "/.*.key.new")
+_KEY_PATTERNS: Final = ("/*.key", "/.*.key.new")
 """The patterns for the keys in one directory, and for those that an interrupted `_replace` leaves.
 They match nothing below that directory, because it may be the root of the user's project."""
 
@@ -158,21 +158,21 @@ def unique_name(path: Path) -> str:
     return Certificate(_common_name(found), found.serial_number).unique_name
 
 
-def hide_keys_from_git(directory: Path) -> None:
-    """Add rules for keys to a directory's `.gitignore`. Call this before a key is put there.
+def hide_from_git(directory: Path, patterns: Sequence[str] = _KEY_PATTERNS) -> None:
+    """Add patterns to a directory's `.gitignore`. Call this before a key is put there.
 
     Each directory with a key has its own file, so the rules also apply to a copy of it.
     """
     path = directory / ".gitignore"
     present = path.read_text(errors="replace").splitlines() if path.exists() else []
-    if set(_IGNORE_RULES) <= set(present):
+    if set(patterns) <= set(present):
         return
     path.touch(mode=0o644)
     # Append, because the last rule that matches a file decides. The user's rules stay as they are.
     with path.open("a") as file:
         if present:
             file.write("\n")  # The last line may lack its end.
-        print("# Private keys, written by liferaft", *_IGNORE_RULES, sep="\n", file=file)
+        print("# Private files of liferaft", *patterns, sep="\n", file=file)
 
 
 def _load(path: Path) -> list[x509.Certificate]:
@@ -291,7 +291,7 @@ def _write(
     key: ec.EllipticCurvePrivateKey,
 ) -> None:
     certificate_path.parent.mkdir(parents=True, exist_ok=True)
-    hide_keys_from_git(key_path.parent)
+    hide_from_git(key_path.parent)
     secret = key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
