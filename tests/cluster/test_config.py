@@ -1,11 +1,14 @@
 """The settings of a node are checked before it starts, and the errors say how to correct them."""
 
+from typing import Any
+
 import pytest
 
 from liferaft.client.settings import parse_peers
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.raft.types import Configuration
+from liferaft.rpc.transport.tls import Tls
 
 THREE = {"n1": "127.0.0.1:7401", "n3": "127.0.0.1:7403", "n2": "127.0.0.1:7402"}
 
@@ -71,3 +74,20 @@ def test_an_invalid_wait_max_is_refused(wait_max: float) -> None:
 
     with pytest.raises(ConfigurationError, match="wait_max must be a positive number of seconds"):
         checked(config)
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_exposed"),
+    [
+        ({"token": "n1.token"}, True),
+        ({"token": "n1.token", "tls": Tls(authority="authority.crt")}, False),
+        ({"token": "n1.token", "insecure": True}, False),
+        ({}, False),
+    ],
+)
+def test_only_a_token_without_tls_or_insecure_must_stay_on_the_machine(
+    settings: dict[str, Any], is_exposed: bool
+) -> None:
+    config = NodeConfig(node_id="n1", peers=THREE, data="/data", **settings)
+
+    assert is_exposed == config.is_token_exposed
