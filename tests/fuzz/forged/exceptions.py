@@ -6,6 +6,7 @@ version adds is forged too.
 
 import builtins
 import contextlib
+import copy
 import io
 import itertools
 import logging
@@ -66,6 +67,14 @@ UNDECLARED = UndeclaredCodec(__name__)
 
 
 class Declined(Exception): ...
+
+
+class Named(Exception):
+    """An application's class that computes an attribute with the name of a built-in slot."""
+
+    @property
+    def name(self) -> object:
+        return self.args[-1]
 
 
 def slots_of(cls: type) -> list[str]:
@@ -158,6 +167,15 @@ def uncaught(error: BaseException) -> str:
     return output.getvalue()
 
 
+def copied(error: BaseException) -> str:
+    """Return the log of a copy, such as a process pool makes with the constructor."""
+    try:
+        duplicate = copy.copy(error)
+    except (TypeError, ValueError):
+        return ""  # The constructors of many honest exceptions refuse their `args` too.
+    return logged(duplicate)
+
+
 def failure(
     name: str, details: dict[str, Node], args: Sequence[Node] = (), text: str = ""
 ) -> list[Node]:
@@ -201,6 +219,7 @@ class _ExceptionBatch:
         yield "log", printing(logged)
         yield "uncaught", printing(uncaught)
         yield "send on", printing(self._sent_on)
+        yield "copy", lambda: check_size(SIDE_EFFECTS.forbid_in(lambda: copied(value)), data)
 
     def _sent_on(self, error: BaseException) -> str:
         (again,) = self.decode(encode_raised(1, error, self._declared, UNDECLARED))
@@ -233,6 +252,8 @@ class BuiltInBatch(_ExceptionBatch):
                 ways = self._ways(valid | change, ["text"], "")
                 yield trees.to_messagepack(ways[0])
                 yield trees.to_messagepack(chance.choice(ways))
+                if frame := self._only_with_args(valid | change):
+                    yield trees.to_messagepack(frame)
         names = [*slots * 8, *ALL_SLOTS, *SPECIAL_NAMES]
         for _ in range(RANDOM_INPUTS * (10 if has_own else 1)):
             attributes = dict(valid)
@@ -244,6 +265,17 @@ class BuiltInBatch(_ExceptionBatch):
                 frame = trees.mutated(frame, chance, FORGED, [frame])
             yield trees.to_messagepack(frame)
 
+    def _only_with_args(self, slots: dict[str, Node]) -> Node:
+        """Return a frame whose `args` would give a constructor these slots, or None."""
+        name = self._cls.__name__
+        if self._cls is SyntaxError:
+            place = ("filename", "lineno", "offset", "text", "end_lineno", "end_offset")
+            return failure(name, {}, [slots["msg"], [slots.get(each) for each in place]], "None")
+        if self._cls in (UnicodeDecodeError, UnicodeEncodeError):
+            args = [slots[each] for each in ("encoding", "object", "start", "end", "reason")]
+            return failure(name, {}, args)
+        return None
+
     def _ways(self, attributes: dict[str, Node], args: list[Node], text: str) -> list[Node]:
         """Return a frame for each way in which an exception with these attributes can arrive."""
         name = self._cls.__name__
@@ -253,9 +285,10 @@ class BuiltInBatch(_ExceptionBatch):
             args = [*args[:1], None]
         alone = failure(name, details, args, text)
 
-        def undeclared(*classes: str) -> Node:
+        def undeclared(*classes: str, left_out: Sequence[str] = ()) -> Node:
             sent = map_of({"args": named("tuple", args), **attributes}.items())
             fields = {"attributes": sent, "built_in": name, "errno": 2, "classes": list(classes)}
+            fields["left_out"] = list(left_out)
             return [8, 1, "remote", name, text, text, None, map_of(fields.items())]
 
         return [
@@ -267,7 +300,9 @@ class BuiltInBatch(_ExceptionBatch):
             holding("__cause__", group_of(alone)),
             undeclared(),
             undeclared(f":Own{name}"),
-            undeclared(":Declined"),  # The peer chooses the built-in base of this class.
+            undeclared(f":Own{name}", left_out=ALL_SLOTS),
+            undeclared(":Declined"),  # The peer chooses the built-in base of these two classes.
+            undeclared(":Named"),
         ]
 
 
@@ -277,6 +312,9 @@ def _changes_of(slots: list[str], valid: dict[str, Node]) -> Iterator[dict[str, 
     positions = [name for name, value in valid.items() if type(value) is int]
     for first, second in itertools.permutations(positions, 2):
         yield from ({first: start, second: start + 1} for start in (2**26, 2**46, -(2**46)))
+    # It compares a position with the length of a text, but may take any object for that text.
+    if "object" in slots:
+        yield from ({"object": value, "start": 2**40, "end": 2**40 + 1} for value in FORGED)
 
 
 class LibraryBatch(_ExceptionBatch):
@@ -300,6 +338,7 @@ class LibraryBatch(_ExceptionBatch):
                 yield trees.to_messagepack(trees.replaced(tree, path, value))
             for _ in range(10 * RANDOM_INPUTS):
                 yield trees.to_messagepack(trees.mutated(tree, chance, FORGED, valid))
+        yield trees.to_messagepack(_validation_error([_GROWING_LINE]))
         for _ in range(20 * RANDOM_INPUTS):
             lines = trees.mutated(_LINES, chance, trees.JSON_EDGES, [ESCAPE, "value_error"])
             yield trees.to_messagepack(_validation_error(lines))
@@ -309,6 +348,13 @@ _LINES = trees.from_json(
     b'[{"type": "greater_than", "loc": ["age", 0], "msg": "", "ctx": {"gt": 0}, "url": ""},'
     b' {"type": "own", "loc": [], "msg": "not {value}", "input": 1, "ctx": {"value": 1}}]'
 )
+_GROWING_LINE = Map(
+    [
+        *("type", "own", "loc", [], "msg", "{0}"),
+        *("ctx", map_of((str(key), f"{{{key + 1}}}" * 8) for key in range(7))),
+    ]
+)
+"""pydantic would insert each value of this context eight times into the previous one."""
 
 
 def _validation_error(lines: Node) -> Node:

@@ -1,6 +1,9 @@
 """A peer sets only those slots of a built-in exception that the allowlist names."""
 
 import builtins
+import copy
+import enum
+import pickle
 import types
 from collections.abc import Iterator
 from pathlib import Path
@@ -87,6 +90,38 @@ def test_a_forged_slot_stays_empty(cls: type[BaseException], name: str, value: o
     assert slot_of(error, name) in (None, 0)
 
 
+@pytest.mark.parametrize(
+    ("cls", "args", "text", "name"),
+    [
+        (UnicodeDecodeError, ["utf-8", b"x", -5, -4, "reason"], "", "start"),
+        (UnicodeEncodeError, ["ascii", "x", -5, -4, "reason"], "", "start"),
+        (UnicodeTranslateError, ["x", -5, -4, "reason"], "", "start"),
+        (UnicodeDecodeError, ["too few"], "", "start"),
+        (SyntaxError, ["bad", ["file.py", 1, 1, "x", 1, 2**26]], "None", "end_offset"),
+    ],
+)
+def test_a_copy_does_not_fill_the_slots_from_forged_args(
+    cls: type[BaseException], args: list[object], text: str, name: str
+) -> None:
+    failure = Failure(1, "declared", cls.__name__, text, "", msgspec.Raw(encode([args])))
+    error = decode_failure(failure, [ExceptionCodec(cls, {})])
+
+    assert not getattr(copy.copy(error), name)
+    assert not getattr(pickle.loads(pickle.dumps(error)), name)  # noqa: S301 - as a process pool does
+
+
+def test_an_error_code_may_be_an_enum() -> None:
+    class Code(enum.IntEnum):
+        FULL = 28
+
+    class DiskError(OSError): ...
+
+    failure = Failure(1, "declared", "DiskError", "", "", msgspec.Raw(encode([[], 28])))
+    error: Any = decode_failure(failure, [ExceptionCodec(DiskError, {"errno": Code})])
+
+    assert Code.FULL is error.errno
+
+
 def test_a_slot_without_a_rule_stays_empty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(BUILT_IN_SLOTS[OSError], "errno")
 
@@ -118,6 +153,10 @@ def test_a_sender_leaves_out_what_the_receiver_would_drop() -> None:
         from os import nothing  # type: ignore[attr-defined] # noqa: F401 - this must fail
 
     assert {"msg", "name", "path"} == attributes_in(raised.value).keys()
+
+
+def test_a_sender_keeps_the_object_of_an_attribute_error() -> None:
+    assert {"name": "size"} == attributes_in(AttributeError(name="size", obj={"password": "x"}))
 
 
 # Each way in which an exception arrives.

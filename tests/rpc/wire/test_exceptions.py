@@ -218,6 +218,27 @@ def test_a_validation_error_with_a_forged_title_is_a_remote_error() -> None:
     assert "RemoteError('ValidationError', 'text')" == repr(received)
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        {"type": "own", "msg": "{a}", "ctx": {"a": "{b}{b}", "b": "{c}{c}", "c": "large"}},
+        {
+            "type": "union_tag_invalid",
+            "url": "",
+            "msg": "{a}",
+            "ctx": {"discriminator": "{tag}", "tag": "{expected_tags}", "expected_tags": "large"},
+        },
+    ],
+)
+def test_a_validation_error_does_not_expand_its_message(line: dict[str, Any]) -> None:
+    fields = msgspec.Raw(encode([["Form", json.dumps([{"loc": [], **line}])]]))
+    failure = Failure(1, "declared", "ValidationError", "text", "", fields)
+    received = decode_failure(failure, [ExceptionCodec(pydantic.ValidationError, {})])
+
+    assert isinstance(received, pydantic.ValidationError)
+    assert [(line["type"], "{a}")] == [(each["type"], each["msg"]) for each in received.errors()]
+
+
 def test_an_invalid_retry_delay_is_left_out() -> None:
     delay: Any = "soon"
 

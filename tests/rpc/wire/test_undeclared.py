@@ -141,6 +141,29 @@ def forged(name: object = ":SoldOut", **details: object) -> Any:
     return decode_failure(Failure(1, "remote", "a.SoldOut", "no\x1b", "", NOTHING, data), (), CODEC)
 
 
+class UnknownUser(Exception):
+    @property
+    def name(self) -> object:
+        return self.args[0]
+
+
+class NoSuchSetting(AttributeError): ...
+
+
+@pytest.mark.parametrize("base", [ModuleNotFoundError, NameError, AttributeError])
+def test_a_server_cannot_add_a_base_for_which_python_trusts_a_property(base: type) -> None:
+    error = forged(":UnknownUser", built_in=base.__name__)
+
+    assert isinstance(error, UnknownUser)
+    assert not isinstance(error, base)
+
+
+def test_a_server_cannot_make_a_built_in_slot_raise() -> None:
+    error = forged(":NoSuchSetting", attributes={"name": "size"}, left_out=["obj"])
+
+    assert ("size", None) == (error.name, error.obj)
+
+
 def test_an_own_exception_keeps_its_class_text_and_public_attributes() -> None:
     error = transfer(SoldOut("tea"))
     unpickled = pickle.loads(pickle.dumps(error))  # noqa: S301 - our own data

@@ -6,6 +6,7 @@ names. So a slot that is implemented in C travels only if `BUILT_IN_SLOTS` allow
 Otherwise it stays empty, and the exception keeps its class and its text.
 """
 
+import enum
 import sys
 import types
 from collections.abc import Callable, Mapping
@@ -41,8 +42,11 @@ def _is_name(value: object) -> bool:
     return type(value) is str and value.isprintable()
 
 
+def _is_code(value: object) -> bool:
+    return type(value) is int or isinstance(value, enum.IntEnum)
+
+
 _TEXT: Final = _of_type(str)
-_NUMBER: Final = _of_type(int)
 _FILE: Final = _of_type(str, bytes, int, type(Path()), PurePosixPath, PureWindowsPath)
 _POSITION: Final = _between(0, sys.maxsize)
 _COLUMN: Final = _between(-1, 1000)
@@ -80,8 +84,8 @@ BUILT_IN_SLOTS: Final[Mapping[type, Mapping[str, _Rule]]] = {
         "name": _never,  # A traceback reads this attribute of a local `self` (Python 3.12).
     },
     OSError: {
-        "errno": _NUMBER,
-        "winerror": _NUMBER,
+        "errno": _is_code,
+        "winerror": _is_code,
         "strerror": _TEXT,
         "filename": _FILE,
         "filename2": _FILE,
@@ -112,6 +116,13 @@ BUILT_IN_SLOTS: Final[Mapping[type, Mapping[str, _Rule]]] = {
 A slot without a row stays empty too. But a new version of Python may begin to trust an old slot, so
 run `tests.fuzz.forged` with each one.
 """
+
+_WITH_POSITIONS: Final[tuple[type[Exception], ...]] = (
+    SyntaxError,
+    UnicodeDecodeError,
+    UnicodeEncodeError,
+    UnicodeTranslateError,
+)
 
 _RESERVED: Final = (
     TRACEBACK_ATTRIBUTE,
@@ -149,6 +160,22 @@ def set_attributes(error: BaseException, attributes: Mapping[str, Any]) -> None:
             vars(error)[name] = value
         elif _may_hold(cls, slots[name], value):
             slots[name].__set__(error, value)
+
+
+def has_fitting_args(error: BaseException) -> bool:
+    """Return False if a copy of an exception would get other positions or texts than it has.
+
+    `copy` and process pools pass `args` to the constructor, which puts them into the slots.
+    """
+    base = next((each for each in _WITH_POSITIONS if isinstance(error, each)), None)
+    if base is None:
+        return True
+    try:
+        copy = base(*error.args)
+    except (TypeError, ValueError, OverflowError):
+        return False
+    pairs = ((getattr(copy, name), getattr(error, name, None)) for name in _slots_of(base))
+    return all(new is None or (type(new) is type(old) and new == old) for new, old in pairs)
 
 
 def _slots_of(cls: type) -> dict[str, types.MemberDescriptorType]:
