@@ -3,6 +3,7 @@
 import dataclasses
 import datetime as dt
 from collections import Counter
+from types import GenericAlias
 from typing import Annotated, Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -20,13 +21,15 @@ from liferaft.serialization.values import JsonCodec, ValueCodec
 
 BERLIN = ZoneInfo("Europe/Berlin")
 SUMMER = dt.datetime(2030, 7, 1, 9, tzinfo=BERLIN)
+REPEATED = dt.datetime(2030, 10, 27, 2, 30, tzinfo=BERLIN, fold=1)
+INDIA = dt.timezone(dt.timedelta(hours=5.5))
 AWARE_TIMES = [
     SUMMER,
-    dt.datetime(2030, 10, 27, 2, 30, tzinfo=BERLIN, fold=1),  # This hour repeats.
+    REPEATED,
     dt.datetime(2030, 3, 31, 2, 30, tzinfo=BERLIN, fold=1),  # This hour is skipped.
     dt.datetime(1880, 1, 1, tzinfo=BERLIN),  # Its UTC offset is 0:53:28.
     dt.datetime(2031, 1, 1, tzinfo=dt.UTC),
-    dt.datetime(2032, 1, 1, tzinfo=dt.timezone(dt.timedelta(hours=5.5))),
+    dt.datetime(2032, 1, 1, tzinfo=INDIA),
 ]
 NAIVE = SUMMER.replace(tzinfo=None)
 TIMES = [*AWARE_TIMES, NAIVE, NAIVE.replace(year=2031, fold=1)]
@@ -65,12 +68,42 @@ def test_a_time_from_another_time_zone_database_keeps_its_local_time(offset: str
     assert repr(SUMMER) == repr(stored(dt.datetime, received))
 
 
-@pytest.mark.parametrize("offset", ["Z", "+01:00", "+01:00:07"])
-def test_a_fold_with_a_fixed_offset_is_refused(offset: str) -> None:
-    data = encode(Ext(3, f"2030-07-01T09:00:00{offset}[_fold=1]".encode()))
+def test_the_offset_alone_selects_the_second_reading_of_a_repeated_hour() -> None:
+    data = encode(Ext(3, b"2030-10-27T02:30:00+01:00[Europe/Berlin]"))
 
-    with pytest.raises(Mismatch, match="cannot have `fold=1`"):
-        ValueCodec(dt.datetime).decode(data)
+    assert repr(REPEATED) == repr(ValueCodec(dt.datetime).decode(data))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        REPEATED.replace(hour=0, minute=0),
+        REPEATED.replace(tzinfo=dt.UTC),
+        REPEATED.replace(tzinfo=INDIA),
+        REPEATED.time(),
+        REPEATED.replace(tzinfo=INDIA).timetz(),
+    ],
+)
+def test_a_value_that_is_derived_from_a_repeated_hour_keeps_its_fold(value: object) -> None:
+    cls = type(value)
+    keys = GenericAlias(dict, (cls, int))
+
+    assert repr(value) == repr(stored(cls, value))
+    assert repr({value: 1}) == repr(stored(keys, {value: 1}))
+    assert repr([value, {value: 1}]) == repr(stored(Any, [value, {value: 1}], ACTOR))
+
+
+@pytest.mark.parametrize(
+    ("cls", "text", "reason"),
+    [
+        (dt.datetime, "2030-07-01T09:00:00+01:00:07[_fold=1]", "has seconds"),
+        (dt.datetime, "2030-07-01T09:00:00+01:00:07", "has seconds"),
+        (dt.time, "09:00:00[Europe/Berlin]", "cannot have a named time zone"),
+    ],
+)
+def test_a_time_that_could_not_be_sent_again_is_refused(cls: type, text: str, reason: str) -> None:
+    with pytest.raises(Mismatch, match=reason):
+        ValueCodec(cls).decode(encode(Ext(3, text.encode())))
 
 
 @pytest.mark.parametrize(
@@ -95,9 +128,10 @@ def test_a_key_keeps_its_time_zone(hint: Any, calendar: object) -> None:
 @pytest.mark.parametrize(
     "calendar", [dict.fromkeys(TIMES, 1), {("hall", each): 1 for each in TIMES}]
 )
-def test_a_key_without_an_annotation_keeps_its_time_zone(calendar: object) -> None:
-    assert repr(calendar) == repr(sent(Any, calendar))
-    assert repr(calendar) == repr(stored(Any, calendar, ACTOR))
+@pytest.mark.parametrize("hint", [Any, dict, dict[Any, int]])
+def test_a_key_without_an_annotation_keeps_its_time_zone(hint: Any, calendar: object) -> None:
+    assert repr(calendar) == repr(sent(hint, calendar))
+    assert repr(calendar) == repr(stored(hint, calendar, ACTOR))
 
 
 def test_a_key_has_the_text_of_the_extension() -> None:
@@ -106,10 +140,9 @@ def test_a_key_has_the_text_of_the_extension() -> None:
     assert {"2030-07-01T09:00:00+02:00[Europe/Berlin]": 1} == msgspec.msgpack.decode(data)
 
 
-def test_a_key_in_json_has_only_its_offset() -> None:
-    assert b'{"2030-07-01T09:00:00+02:00":1}' == JsonCodec(dict[dt.datetime, int]).encode(
-        {SUMMER: 1}
-    )
+@pytest.mark.parametrize("hint", [dict[dt.datetime, int], dict, Any])
+def test_a_key_in_json_has_only_its_offset(hint: Any) -> None:
+    assert b'{"2030-07-01T09:00:00+02:00":1}' == JsonCodec(hint).encode({SUMMER: 1})
 
 
 @pytest.mark.parametrize(

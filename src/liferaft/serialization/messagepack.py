@@ -13,7 +13,7 @@ TYPE_EXTENSION: Final = 2
 """The MessagePack extension that names the type of a value whose annotation is `Any`."""
 
 ZONED_TIME_EXTENSION: Final = 3
-"""The MessagePack extension for a `datetime` with a named time zone, as text (RFC 9557)."""
+"""The MessagePack extension for a time with a named time zone or `fold=1`, as text (RFC 9557)."""
 
 encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
 
@@ -32,12 +32,19 @@ _STANDARD_NAMES: Final = {each.value.data: each for each in StandardName}
 
 def make_extension(code: int, data: bytes | memoryview) -> Any:
     """Return an `Ext`, or the member of `StandardName` that stands for it."""
-    if code != TYPE_EXTENSION:
-        return Ext(code, data)
-    name = bytes(data)  # A view would keep all the encoded data in memory.
-    return _STANDARD_NAMES.get(name) or Ext(code, name)
+    member = _STANDARD_NAMES.get(bytes(data)) if code == TYPE_EXTENSION else None
+    return member or Ext(code, data)
 
 
 def make_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
     """Return a decoder for a wire type."""
     return msgspec.msgpack.Decoder(wire_type, dec_hook=arrays.decode_array, ext_hook=make_extension)
+
+
+def make_copying_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
+    """Return a decoder whose extensions are no views, which would keep all the data in memory."""
+    return msgspec.msgpack.Decoder(
+        wire_type,
+        dec_hook=arrays.decode_array,
+        ext_hook=lambda code, data: make_extension(code, bytes(data)),
+    )

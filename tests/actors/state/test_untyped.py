@@ -137,7 +137,7 @@ SCALARS = (
     | st.binary(max_size=5)
     | st.decimals(allow_nan=False)
     | st.dates()
-    | st.datetimes().map(lambda each: each.replace(fold=0))
+    | st.datetimes()
     | st.uuids()
     | st.fractions(max_denominator=9, min_value=-9, max_value=9)
 )

@@ -34,6 +34,13 @@ PLANTED = {
         "SIGSEGV",
         range(11, 12),  # Later versions check it, depending on their patch release.
     ),
+    "text": Planted(_trusting("object"), "exception UnicodeDecodeError", "SIGSEGV", range(11, 12)),
+    "copy": Planted(
+        Edit("exceptions:_recreate", "has_fitting_args(error)", "True"),
+        "exception UnicodeDecodeError",
+        "'copy'",
+        range(11, 12),
+    ),
     "column": Planted(
         _trusting("end_offset"), "exception SyntaxError", "MemoryError", range(11, 12)
     ),
@@ -47,8 +54,19 @@ PLANTED = {
         "exception others",
         "PanicException",
     ),
+    "template": Planted(
+        Edit("_create_validation_error", "line.get('ctx') or {}", "{}"),
+        "exception others",
+        "characters of output",
+    ),
+    "base": Planted(
+        Edit("_remote_subclass", "ImportError | NameError | AttributeError", "()"),
+        "exception NameError",
+        "read of `self",
+        range(12, 100),
+    ),
     "fold": Planted(
-        Edit("unpack_time", "later.utcoffset() == sent.utcoffset()", "True"),
+        Edit("_pack_time", "text += _FOLD", "pass"),
         "MessagePack datetime",
         "comes back as",
     ),

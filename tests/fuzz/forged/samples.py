@@ -157,7 +157,7 @@ STANDARD_KEYS: _Samples = {
     bytes: [b"ab"],
     dt.datetime: [NOW, ZONED, NAIVE, NAIVE.replace(fold=1)],
     dt.date: [NOW.date()],
-    dt.time: [dt.time(9, 30), NOW.timetz()],
+    dt.time: [dt.time(9, 30), NOW.timetz(), dt.time(2, fold=1)],
     dt.timedelta: [dt.timedelta(1, 2, 3)],
     UUID: [UUID(int=7)],
     Decimal: [Decimal("1.5e3")],

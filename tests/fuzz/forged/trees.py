@@ -123,7 +123,7 @@ _LOCAL_TIMES = (
 )
 _OFFSETS = ("", "Z", "+01:00", "+02:00", "-23:59", "+23:59", "+00:53:28")
 _TIMES = [time + offset for time in _LOCAL_TIMES for offset in _OFFSETS]
-_ZONES = ("Europe/Berlin", "Europe/Dublin", "Pacific/Kiritimati", "_fold=1")
+_ZONES = ("Europe/Berlin", "Europe/Dublin", "Pacific/Kiritimati][_fold=1", "_fold=1")
 _ZONED_TIMES = [f"{time}[{zone}]" for time in _TIMES for zone in _ZONES]
 _TEXTS = (
     *("", " ", "a", "\0", "\x1b[2J", "\U0010ffff", "é" * 300),
@@ -143,7 +143,7 @@ _TOKENS = (
 )
 _ELEMENTS = (
     *("|b1", "<i1", ">i4", "<u8", "<f2", ">f4", "<f8", "<c8", ">c16", "|O8", "|V4"),
-    *("<M8", "<M8[ns]", ">M8[Y]", "<M8[999999Y]", "<M8[as]", "<M8[2generic]", "<M8[μs]"),
+    *("<M8", ">M8", "<M8[ns]", ">M8[Y]", "<M8[999999Y]", "<M8[as]", "<M8[2generic]", "<M8[μs]"),
     *("<m8", "<m8[999999W]", "<m8[generic]", "|S0", "|S2", "<U0", "<U1", ">U2"),
 )
 _FILLS = (b"\x7f", b"\xff", b"\0\xd8\0\0", b"\0", b"\2", b"\0" * 7 + b"\x80", b"\xff" * 7 + b"\x7f")

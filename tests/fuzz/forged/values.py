@@ -169,6 +169,7 @@ def _destinations_of(hint: Any, sample: object) -> Iterator[_Destinations]:
         yield _Destinations(", in a key", pair, lambda value: _as_key((1, value)), sample)
     if hint in STANDARD_KEYS:
         yield _Destinations(", as a key under Any", Any, _as_key, sample)
+        yield _Destinations(", as a key of a plain dict", dict, _as_key, sample)
 
 
 def _as_key(value: Hashable) -> dict[Hashable, int]:
