@@ -168,9 +168,9 @@ def uncaught(error: BaseException) -> str:
 
 
 def copied(error: BaseException) -> str:
-    """Return the log of a copy, such as a process pool makes with the constructor."""
+    """Return the log of a copy of a copy, as after the way to a process pool and back."""
     try:
-        duplicate = copy.copy(error)
+        duplicate = copy.copy(copy.copy(error))
     except (TypeError, ValueError):
         return ""  # The constructors of many honest exceptions refuse their `args` too.
     return logged(duplicate)

@@ -1,11 +1,12 @@
 """A peer sets only those slots of a built-in exception that the allowlist names."""
 
 import builtins
+import contextlib
 import copy
 import enum
 import pickle
 import types
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -16,7 +17,7 @@ import pytest
 import liferaft
 from liferaft.rpc.wire import exceptions, undeclared
 from liferaft.rpc.wire.codec import decode_failure, encode
-from liferaft.rpc.wire.exception_attributes import BUILT_IN_SLOTS, attributes_in
+from liferaft.rpc.wire.exception_attributes import BUILT_IN_SLOTS, attributes_in, has_fitting_args
 from liferaft.rpc.wire.exceptions import ExceptionCodec
 from liferaft.rpc.wire.frames import Failure
 from liferaft.serialization.values import ValueCodec
@@ -96,7 +97,6 @@ def test_a_forged_slot_stays_empty(cls: type[BaseException], name: str, value: o
         (UnicodeDecodeError, ["utf-8", b"x", -5, -4, "reason"], "", "start"),
         (UnicodeEncodeError, ["ascii", "x", -5, -4, "reason"], "", "start"),
         (UnicodeTranslateError, ["x", -5, -4, "reason"], "", "start"),
-        (UnicodeDecodeError, ["too few"], "", "start"),
         (SyntaxError, ["bad", ["file.py", 1, 1, "x", 1, 2**26]], "None", "end_offset"),
     ],
 )
@@ -108,6 +108,40 @@ def test_a_copy_does_not_fill_the_slots_from_forged_args(
 
     assert not getattr(copy.copy(error), name)
     assert not getattr(pickle.loads(pickle.dumps(error)), name)  # noqa: S301 - as a process pool does
+
+
+def test_a_copy_does_not_take_its_args_from_an_attribute() -> None:
+    failure = Failure(1, "declared", "UnicodeDecodeError", "", "", msgspec.Raw(encode([[]])))
+    details = {"attributes": {"args": ["utf-8", b"x", -5, -4, "reason"]}}
+    failure = msgspec.structs.replace(failure, details=msgspec.Raw(encode(details)))
+
+    assert "args" not in vars(decode_failure(failure, [ExceptionCodec(UnicodeDecodeError, {})]))
+
+
+def test_args_must_have_the_types_of_the_slots_that_they_repeat() -> None:
+    error = SyntaxError("bad", ("file.py", 1, 2, "text"))
+    assert has_fitting_args(error)
+
+    error.args = ("bad", ("file.py", 1, np.int64(2), "text"))
+    assert not has_fitting_args(error)
+
+
+@pytest.mark.parametrize("cls", [SyntaxError, ExceptionGroup])
+def test_a_lazy_sequence_in_args_is_not_read(cls: type[Exception]) -> None:
+    read = []
+
+    class Lazy(Sequence[Exception]):
+        def __len__(self) -> int:
+            return 4
+
+        def __getitem__(self, index: Any) -> Any:
+            read.append(index)
+            raise IndexError
+
+    with contextlib.suppress(TypeError):
+        assert not has_fitting_args(exceptions.create_exception(cls, ("text", Lazy()), {}))
+
+    assert [] == read
 
 
 def test_an_error_code_may_be_an_enum() -> None:

@@ -222,6 +222,7 @@ def test_a_validation_error_with_a_forged_title_is_a_remote_error() -> None:
     "line",
     [
         {"type": "own", "msg": "{a}", "ctx": {"a": "{b}{b}", "b": "{c}{c}", "c": "large"}},
+        {"type": "own", "msg": "{a}", "ctx": {str(key): 1 for key in range(17)}},
         {
             "type": "union_tag_invalid",
             "url": "",
@@ -237,6 +238,7 @@ def test_a_validation_error_does_not_expand_its_message(line: dict[str, Any]) ->
 
     assert isinstance(received, pydantic.ValidationError)
     assert [(line["type"], "{a}")] == [(each["type"], each["msg"]) for each in received.errors()]
+    assert "ctx" not in received.errors()[0]
 
 
 def test_an_invalid_retry_delay_is_left_out() -> None:

@@ -117,15 +117,17 @@ A slot without a row stays empty too. But a new version of Python may begin to t
 run `tests.fuzz.forged` with each one.
 """
 
-_WITH_POSITIONS: Final[tuple[type[Exception], ...]] = (
-    SyntaxError,
-    UnicodeDecodeError,
-    UnicodeEncodeError,
-    UnicodeTranslateError,
-)
+_PARAMETERS: Final[Mapping[type, tuple[str, ...]]] = {
+    SyntaxError: ("msg", "filename", "lineno", "offset", "text", "end_lineno", "end_offset"),
+    UnicodeDecodeError: ("encoding", "object", "start", "end", "reason"),
+    UnicodeEncodeError: ("encoding", "object", "start", "end", "reason"),
+    UnicodeTranslateError: ("object", "start", "end", "reason"),
+}
+"""The slots that a constructor fills from its arguments, for the classes that have positions."""
 
 _RESERVED: Final = (
     TRACEBACK_ATTRIBUTE,
+    "args",  # A copy would take its `args` from this entry of `__dict__`.
     # Before version 3.13, Python prints any exception with this attribute like a `SyntaxError`.
     "print_file_and_line",
 )
@@ -163,19 +165,22 @@ def set_attributes(error: BaseException, attributes: Mapping[str, Any]) -> None:
 
 
 def has_fitting_args(error: BaseException) -> bool:
-    """Return False if a copy of an exception would get other positions or texts than it has.
+    """Return False for an exception with positions, unless its `args` only repeat its slots.
 
     `copy` and process pools pass `args` to the constructor, which puts them into the slots.
     """
-    base = next((each for each in _WITH_POSITIONS if isinstance(error, each)), None)
-    if base is None:
+    names = next((_PARAMETERS[base] for base in type(error).__mro__ if base in _PARAMETERS), None)
+    if names is None:
         return True
-    try:
-        copy = base(*error.args)
-    except (TypeError, ValueError, OverflowError):
-        return False
-    pairs = ((getattr(copy, name), getattr(error, name, None)) for name in _slots_of(base))
-    return all(new is None or (type(new) is type(old) and new == old) for new, old in pairs)
+    args = error.args
+    if isinstance(error, SyntaxError) and len(args) == 2:
+        message, place = args
+        if type(place) not in (tuple, list):
+            return False
+        args = (message, *place)
+    slots = [getattr(error, name, None) for name in names[: len(args)]]
+    # Compare the types first, because a NumPy integer equals an `int`.
+    return list(map(type, args)) == list(map(type, slots)) and list(args) == slots
 
 
 def _slots_of(cls: type) -> dict[str, types.MemberDescriptorType]:
