@@ -91,6 +91,7 @@ def test_a_value_that_is_derived_from_a_repeated_hour_keeps_its_fold(value: obje
     assert repr(value) == repr(stored(cls, value))
     assert repr({value: 1}) == repr(stored(keys, {value: 1}))
     assert repr([value, {value: 1}]) == repr(stored(Any, [value, {value: 1}], ACTOR))
+    assert repr(value) == repr(ValueCodec(Any).decode(encode(ValueCodec(cls).pack(value))))
 
 
 @pytest.mark.parametrize(

@@ -221,6 +221,7 @@ def test_a_validation_error_with_a_forged_title_is_a_remote_error() -> None:
 @pytest.mark.parametrize(
     "line",
     [
+        {"type": "own", "msg": "{a}", "ctx": {"a": "large"}},
         {"type": "own", "msg": "{a}", "ctx": {"a": "{b}{b}", "b": "{c}{c}", "c": "large"}},
         {"type": "own", "msg": "{a}", "ctx": {str(key): 1 for key in range(17)}},
         {

@@ -260,6 +260,14 @@ class BadDisk(OSError):
     pass
 
 
+def test_a_file_name_that_stayed_in_the_server_does_not_read_as_none() -> None:
+    error = transfer(BadDisk(36, "too long", "x" * 20_000))
+
+    assert 36 == error.errno
+    with pytest.raises(AttributeError, match="filename has stayed in the server"):
+        _ = error.filename
+
+
 def test_a_client_with_another_interface_reads_the_errno_of_an_imported_class(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
