@@ -3,6 +3,7 @@
 import builtins
 import contextlib
 import copy
+import dataclasses
 import enum
 import pickle
 import types
@@ -116,6 +117,33 @@ def test_a_copy_does_not_take_its_args_from_an_attribute() -> None:
     failure = msgspec.structs.replace(failure, details=msgspec.Raw(encode(details)))
 
     assert "args" not in vars(decode_failure(failure, [ExceptionCodec(UnicodeDecodeError, {})]))
+
+
+@pytest.mark.parametrize("has_slots", [False, True])
+def test_a_field_that_is_named_args_keeps_its_value(has_slots: bool) -> None:
+    @dataclasses.dataclass(slots=has_slots)
+    class CommandFailed(Exception):
+        args: tuple[str, ...] = ()
+
+    declared = [ExceptionCodec(CommandFailed, {"args": tuple[str, ...]})]
+    failure = exceptions.failure_of(1, CommandFailed(("-l",)), declared, has_traceback=False)
+
+    assert ("-l",) == decode_failure(failure, declared).args
+
+
+def test_a_field_that_is_named_args_does_not_hide_forged_args() -> None:
+    class Hiding(SyntaxError):
+        args = ()
+
+    assert not has_fitting_args(Hiding.__new__(Hiding, "bad", ("file.py", 1, 2**26, "text")))
+
+
+def test_args_must_have_the_values_of_the_slots_that_they_repeat() -> None:
+    error = SyntaxError("bad", ["file.py", 1, 2, "text"])
+    assert has_fitting_args(error)
+
+    error.args = ("bad", ["file.py", 1, 2**26, "text"])
+    assert not has_fitting_args(error)
 
 
 def test_args_must_have_the_types_of_the_slots_that_they_repeat() -> None:

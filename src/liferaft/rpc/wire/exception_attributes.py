@@ -10,6 +10,7 @@ import enum
 import sys
 import types
 from collections.abc import Callable, Mapping
+from inspect import getattr_static
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from typing import Any, Final, TypeAlias
 
@@ -127,7 +128,6 @@ _PARAMETERS: Final[Mapping[type, tuple[str, ...]]] = {
 
 _RESERVED: Final = (
     TRACEBACK_ATTRIBUTE,
-    "args",  # A copy would take its `args` from this entry of `__dict__`.
     # Before version 3.13, Python prints any exception with this attribute like a `SyntaxError`.
     "print_file_and_line",
 )
@@ -135,6 +135,10 @@ _RESERVED: Final = (
 
 def is_state(cls: type, name: str) -> bool:
     """Return whether a peer may set this attribute. A peer must not replace methods."""
+    if name == "args":
+        # A copy would take its `args` from this entry of `__dict__`, unless the class has a field
+        # of that name.
+        return getattr_static(cls, name) is not vars(BaseException)[name]
     is_special = name.startswith("__") or name in _RESERVED or not name.isidentifier()
     return not is_special and not callable(getattr(cls, name, None))
 
@@ -172,7 +176,7 @@ def has_fitting_args(error: BaseException) -> bool:
     names = next((_PARAMETERS[base] for base in type(error).__mro__ if base in _PARAMETERS), None)
     if names is None:
         return True
-    args = error.args
+    args = vars(BaseException)["args"].__get__(error)  # A field of the class may hide them.
     if isinstance(error, SyntaxError) and len(args) == 2:
         message, place = args
         if type(place) not in (tuple, list):
