@@ -1,6 +1,7 @@
 """`AsyncLock` in virtual time."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -101,7 +102,29 @@ async def test_a_task_that_has_lost_a_shared_lock_never_gets_the_grant_of_the_ne
         assert lock.grant.is_lost
         with pytest.raises(LockLost):
             await asyncio.create_task(lock.release())
+        assert not lock.grant.is_lost
+
+
+@coordination
+async def test_a_lock_is_acquired_only_in_the_task_that_holds_it(cluster: SimulatedCluster) -> None:
+    async def ask() -> bool:
+        return lock.is_acquired
+
+    async with AsyncSession(cluster.client()) as session:
+        lock = session.lock("a")
+        assert await asyncio.wait_for(lock.acquire(), 60)
+
         assert lock.is_acquired
+        assert not await asyncio.create_task(ask())
+
+
+def test_a_lock_is_acquired_only_in_the_thread_that_holds_it() -> None:
+    with LocalActors(), Session() as session, ThreadPoolExecutor(1) as other:
+        lock = session.lock("a")
+        assert lock.acquire()
+
+        assert lock.is_acquired
+        assert not other.submit(lambda: lock.is_acquired).result()
 
 
 def test_a_thread_that_waits_for_its_own_lock_is_warned_once(

@@ -73,9 +73,10 @@ class _Holds(Generic[BlockT]):
     def add(self, owner: object, grant: Grant, block: BlockT | None = None) -> None:
         self._holds[_Hold(owner, grant, block)] = True
 
-    @property
-    def is_acquired(self) -> bool:
-        return any(not hold.grant.is_lost for hold in list(self._holds))
+    def is_acquired_by(self, owner: object) -> bool:
+        # Only the owner's grants count, or `if lock.is_acquired: lock.release()` would release the
+        # grant of another thread or task.
+        return any(hold.owner == owner and not hold.grant.is_lost for hold in list(self._holds))
 
     def grant(self, owner: object) -> Grant:
         holds = [hold for hold in self._ordered(owner) if hold.pid == os.getpid()]
@@ -153,8 +154,8 @@ class AsyncLock(AsyncContextDecorator):
 
     @property
     def is_acquired(self) -> bool:
-        """Whether this object holds a grant that is not lost."""
-        return self._holds.is_acquired
+        """Whether this task has a grant from this object that is not lost."""
+        return self._holds.is_acquired_by(_caller())
 
     def acquire(
         self, blocking: bool = True, timeout: float | None = None
@@ -263,8 +264,8 @@ class Lock(ContextDecorator):
 
     @property
     def is_acquired(self) -> bool:
-        """Whether this object holds a grant that is not lost."""
-        return self._holds.is_acquired
+        """Whether this thread has a grant from this object that is not lost."""
+        return self._holds.is_acquired_by(threading.get_ident())
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Wait for a grant, and hold it until `release`.
