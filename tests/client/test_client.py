@@ -12,7 +12,7 @@ import pytest
 import liferaft
 from liferaft.http.dashboard import Dashboard
 from liferaft.node.local_cluster import free_addresses
-from liferaft.recipes import AsyncJobs, AsyncStore
+from liferaft.recipes import AsyncJobs, AsyncStore, KeyValue, Store
 from liferaft.recipes.registry import Servers
 from tests.cli.harness import DEADLINE
 from tests.docs.pages import wait_until
@@ -179,3 +179,16 @@ async def test_the_dashboard_and_admin_show_the_new_cluster(node: liferaft.Node)
             assert [] == (await read("actor-letters?name=Cart"))["rows"]
             assert (await admin.take_snapshot()).index > 0
     await app.aclose()
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda node: Store(cluster=node),
+        lambda node: liferaft.Admin(node),
+        lambda node: liferaft.connect(KeyValue, cluster=node),
+    ],
+)
+def test_a_cluster_of_another_type_is_refused(use: Callable[[Any], object]) -> None:
+    with pytest.raises(liferaft.ConfigurationError, match=r"is a Node: .* `node.address`"):
+        use(liferaft.Node(KeyValue))

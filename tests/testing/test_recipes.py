@@ -112,9 +112,9 @@ def test_a_test_that_has_not_called_the_fixture_reaches_no_cluster(
     local_actors: LocalActorsFactory,
 ) -> None:
     with Store() as store:
-        with pytest.raises(liferaft.UsageError, match="has not called it"):
+        with pytest.raises(liferaft.UsageError, match="has no other one yet"):
             store.put("key", "value")
-        with pytest.raises(liferaft.UsageError, match="has not called it"):
+        with pytest.raises(liferaft.UsageError, match="has no other one yet"):
             orders["a"].ship()
         local_actors()
         assert store.get("key") is None

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from typing_extensions import TypeForm, override
 
 from liferaft.admin.monitor import AsyncMonitor
-from liferaft.client.client import Client
+from liferaft.client.client import Client, as_client
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.status.report import NODE_OBJECT, Membership, VersionStatus
@@ -51,7 +51,7 @@ class AsyncAdmin:
     """
 
     def __init__(self, cluster: str | Client = "") -> None:
-        self._client = Client(cluster) if isinstance(cluster, str) else cluster
+        self._client = as_client(cluster)
 
     async def members(self) -> Membership:
         """Return the members with their states."""

@@ -1,0 +1,90 @@
+"""A test with one of the fixtures never reaches the configured cluster."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+import liferaft
+from liferaft.interceptors import Invocation, Proceed
+from liferaft.recipes import KeyValue, Store
+from liferaft.testing import LocalClusterFactory, SimulatedClusterFactory
+
+
+class Note:
+    def __init__(self) -> None:
+        self.text = ""
+
+    def write(self, text: str) -> None:
+        self.text = text
+        Store().put("actor", text)
+
+
+def put_and_close(stub: KeyValue) -> None:
+    stub.put(b"key", b"value")
+    liferaft.close(stub)
+
+
+USES: dict[str, Callable[[], object]] = {
+    "helper": lambda: Store().put("key", "value"),
+    "actor": lambda: liferaft.Actors(Note)["a"].write("value"),
+    "connect": lambda: put_and_close(liferaft.connect(KeyValue)),
+    "client": lambda: put_and_close(liferaft.Client().connect(KeyValue)),
+    "admin": lambda: liferaft.Admin().revoke("web"),
+}
+
+
+@pytest.fixture(autouse=True)
+def configured(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Configure a server in place of the developer's cluster, and check that it gets no call."""
+    calls: list[str] = []
+
+    async def record(call: Invocation, proceed: Proceed) -> object:
+        calls.append(call.method)
+        return await proceed(call)
+
+    with liferaft.serve(Note(), "127.0.0.1:0", name="KeyValue", interceptors=[record]) as server:
+        monkeypatch.setenv("LIFERAFT_ADDRESS", server.address)
+        monkeypatch.setenv("LIFERAFT_TIMEOUT", "5")
+        yield
+    assert [] == calls
+
+
+@pytest.mark.parametrize("use", USES)
+@pytest.mark.usefixtures("local_cluster")
+def test_each_use_is_refused_before_the_local_cluster_starts(use: str) -> None:
+    with pytest.raises(liferaft.UsageError, match="must not reach the configured cluster"):
+        USES[use]()
+
+
+@pytest.mark.parametrize("use", USES)
+def test_each_use_is_refused_in_a_simulation_without_a_worker(
+    simulated_cluster: SimulatedClusterFactory, use: str
+) -> None:
+    simulated_cluster(liferaft.RECIPES, size=1)
+
+    with pytest.raises(liferaft.UsageError, match="must not reach the configured cluster"):
+        USES[use]()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_the_newest_local_cluster_takes_the_place_of_the_configured_one(
+    local_cluster: LocalClusterFactory,
+) -> None:
+    older = local_cluster(liferaft.RECIPES, size=1)
+    newer = local_cluster(liferaft.RECIPES, size=1)
+    with Store() as store:
+        store.put("helper", "value")
+    with liferaft.Worker([Note]):
+        USES["actor"]()
+    for key, stub in [
+        (b"connect", liferaft.connect(KeyValue)),
+        (b"client", liferaft.Client().connect(KeyValue)),
+    ]:
+        stub.put(key, b"value")
+        liferaft.close(stub)
+
+    with Store(cluster=older.address) as store:
+        assert [] == list(store.items(""))
+    with Store(cluster=newer.address) as store:
+        assert ["actor", "client", "connect", "helper"] == [key for key, _ in store.items("")]
