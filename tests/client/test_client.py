@@ -185,7 +185,7 @@ async def test_the_dashboard_and_admin_show_the_new_cluster(node: liferaft.Node)
     "use",
     [
         lambda node: Store(cluster=node),
-        lambda node: liferaft.Admin(node),
+        liferaft.Admin,
         lambda node: liferaft.connect(KeyValue, cluster=node),
     ],
 )

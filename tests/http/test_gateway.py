@@ -454,6 +454,25 @@ async def test_a_remote_object_is_called_over_a_leaky_socket() -> None:
         await liferaft.aclose(stub)
 
 
+@pytest.mark.parametrize(("is_busy", "status"), [(False, 403), (True, 500)])
+async def test_only_permission_denied_keeps_its_status_if_a_remote_method_raises_it(
+    gateway: Gateway, is_busy: bool, status: int
+) -> None:
+    class Door:
+        async def open(self) -> None:
+            raise Overloaded("not now") if is_busy else liferaft.PermissionDenied("not you")
+
+    network = MemoryNetwork()
+    async with (
+        await liferaft.aserve(Door(), "memory:door", network=network),
+        await liferaft.aconnect(Door, "memory:door", network=network) as stub,
+        client_of(gateway) as client,
+    ):
+        gateway.host(stub, Door)
+
+        assert status == (await client.post("/Door/open")).status_code
+
+
 @pytest.mark.looptime
 async def test_a_stopped_server_causes_status_502() -> None:
     class Items(Protocol):

@@ -416,9 +416,10 @@ def test_an_invalid_call_is_refused(
     method: object, arguments: tuple[Any, ...], message: str
 ) -> None:
     pending = Timers({"object": METHODS})
-    with pytest.raises(InvalidArgument, match=message):
+    with pytest.raises(InvalidArgument, match=message) as refused:
         pending.arm(0, 1.0, method, arguments)
 
+    assert refused.value.is_call_error, "the command's client must not get this class"
     assert 0 == len(pending)
 
 
@@ -426,8 +427,29 @@ def test_an_invalid_call_is_refused(
 def test_an_invalid_delay_leaves_the_timer_as_it_was(seconds: float) -> None:
     replica = Replica().arm("a")
 
-    assert "InvalidArgument" == failure_of(replica.call("arm", "a", seconds)).type_name
+    assert "delay of a timer" in failure_of(replica.call("arm", "a", seconds)).message
     assert ["a"] == replica.rung_at(1.0)
+
+
+@pytest.mark.parametrize(
+    ("name", "seconds"), [("a", -1.0), ("x" * timers.TIMER_BYTES_MAX, 1.0)], ids=["past", "large"]
+)
+def test_a_command_with_a_refused_timer_is_logged_and_counts_as_executed(
+    name: str, seconds: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    failure = failure_of(Replica().call("arm", name, seconds))
+
+    assert ("remote", "liferaft.errors.InvalidArgument") == (failure.kind, failure.type_name)
+    assert "Its changes so far stay" in caplog.text
+
+
+def test_a_wrong_argument_of_the_command_itself_is_still_refused(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    failure = failure_of(Replica().call("arm", 7, 1.0))
+
+    assert ("raised", "InvalidArgument") == (failure.kind, failure.type_name)
+    assert [] == caplog.messages
 
 
 @pytest.mark.parametrize(("limit", "value"), [("TIMERS_MAX", 2), ("ALL_TIMERS_BYTES_MAX", 16)])

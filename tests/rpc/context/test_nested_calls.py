@@ -1,7 +1,7 @@
 """The error of a call describes this call, not the calls that its method made."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from random import Random
 from typing import Any, Protocol
@@ -11,10 +11,11 @@ import pytest
 import liferaft
 from liferaft.errors import (
     InvalidArgument,
+    LiferaftError,
+    NoLeader,
     NoSuchObject,
     Overloaded,
     PermissionDenied,
-    Refused,
     RemoteError,
 )
 from liferaft.interceptors.retries import retry
@@ -43,7 +44,7 @@ class BackObject:
 
 
 class FrontObject:
-    def __init__(self, back: Back, error: type[Refused]) -> None:
+    def __init__(self, back: Back, error: type[LiferaftError]) -> None:
         self._back: Any = back
         self._error = error
         self.charged = 0
@@ -53,6 +54,7 @@ class FrontObject:
         return int(await self._back.work(amount))
 
     async def refuse(self, pause: float) -> None:
+        self.charged += 1
         await asyncio.sleep(pause)
         raise self._error("not to you")
 
@@ -72,7 +74,9 @@ async def _refuse(_: Invocation, __: Proceed) -> Any:
 
 
 @asynccontextmanager
-async def fronted(*, error: type[Refused] = Overloaded) -> AsyncIterator[tuple[Front, FrontObject]]:
+async def fronted(
+    *, error: type[LiferaftError] = Overloaded
+) -> AsyncIterator[tuple[Front, FrontObject]]:
     """Yield the stub and the object of a server that calls a second, refusing server."""
     network = MemoryNetwork()
     async with await liferaft.aserve(
@@ -135,13 +139,65 @@ async def test_a_refusal_that_is_declared_is_passed_on() -> None:
     assert 0.5 == refused.value.retry_after
 
 
-@pytest.mark.parametrize("error", [NoSuchObject, PermissionDenied, Overloaded])
+@pytest.mark.parametrize("error", [PermissionDenied, InvalidArgument])
 @pytest.mark.parametrize("pause", [0.0, 3.0])
-async def test_a_method_can_refuse_its_own_call(error: type[Refused], pause: float) -> None:
+async def test_a_method_can_refuse_its_own_call(error: type[LiferaftError], pause: float) -> None:
     """The client receives this refusal even if it has repeated the call in the meantime."""
-    async with fronted(error=error) as (front, _):
+    async with fronted(error=error) as (front, implementation):
         with pytest.raises(error, match="not to you"):
             await front.refuse(pause)
+
+    assert 1 == implementation.charged
+
+
+@pytest.mark.parametrize("error", [NoSuchObject, NoLeader, Overloaded])
+async def test_another_refusal_of_a_method_is_logged_and_not_repeated(
+    error: type[LiferaftError], caplog: pytest.LogCaptureFixture
+) -> None:
+    async with fronted(error=error) as (front, implementation):
+        with pytest.raises(RemoteError, match=f"{error.__name__}: not to you"):
+            await front.refuse(0.0)
+
+    assert 1 == implementation.charged
+    assert "does not declare" in caplog.text
+
+
+async def test_a_refusal_of_an_interceptor_after_the_method_is_not_repeated() -> None:
+    async def refuse_afterwards(call: Invocation, proceed: Proceed) -> Any:
+        amounts.append(await proceed(call))
+        raise Overloaded("too late")
+
+    amounts: list[int] = []
+    network = MemoryNetwork()
+    async with await liferaft.aserve(
+        BackObject(), Back, "memory:back", network=network, interceptors=[refuse_afterwards]
+    ):
+        back = await liferaft.aconnect(Back, "memory:back", network=network, interceptors=[retry()])
+        with pytest.raises(RemoteError, match="Overloaded: too late"):
+            await back.work(5)
+        await liferaft.aclose(back)
+
+    assert [5] == amounts
+
+
+class Notifier:
+    async def notify(self, callback: Callable[[], Awaitable[None]]) -> str:
+        try:
+            await callback()
+        except LiferaftError as error:
+            return type(error).__name__
+        return ""
+
+
+async def test_a_callback_that_has_begun_is_not_refused() -> None:
+    async def callback() -> None:
+        raise Overloaded("too late")
+
+    network = MemoryNetwork()
+    async with await liferaft.aserve(Notifier(), "memory:notifier", network=network):
+        notifier = await liferaft.aconnect(Notifier, "memory:notifier", network=network)
+        assert "RemoteError" == await notifier.notify(callback)
+        await liferaft.aclose(notifier)
 
 
 async def test_an_invalid_argument_of_the_outer_call_raises_invalid_argument() -> None:

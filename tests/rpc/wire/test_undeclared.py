@@ -592,7 +592,7 @@ def test_the_exception_of_a_stream_keeps_its_class(counter: Counter) -> None:
 def test_a_callback_cannot_choose_a_class_in_the_server(
     counter: Counter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def forge(number: int, error: BaseException, *_: object) -> bytes:
+    def forge(number: int, error: BaseException, *_: object, **__: object) -> bytes:
         return encode_raised(number, error, (), CODEC)
 
     monkeypatch.setattr("liferaft.rpc.runtime.object_dispatcher.encode_raised", forge)
@@ -603,8 +603,8 @@ def test_a_callback_cannot_choose_a_class_in_the_server(
 def test_a_callback_sends_no_attributes(counter: Counter, monkeypatch: pytest.MonkeyPatch) -> None:
     frames = []
 
-    def record(*arguments: Any) -> bytes:
-        frames.append(encode_raised(*arguments))
+    def record(*arguments: Any, **options: Any) -> bytes:
+        frames.append(encode_raised(*arguments, **options))
         return frames[-1]
 
     monkeypatch.setattr("liferaft.rpc.runtime.object_dispatcher.encode_raised", record)
