@@ -84,9 +84,21 @@ class Cursor:
         raise StopIteration
 
 
-def test_an_object_that_is_its_own_iterator_must_name_its_items() -> None:
+class NamedCursor:
+    def __iter__(self) -> "NamedCursor":
+        return self
+
+    def __next__(self) -> int:
+        raise StopIteration
+
+    def position(self) -> int:
+        return 0
+
+
+@pytest.mark.parametrize("cls", [Cursor, NamedCursor])
+def test_an_object_that_is_its_own_iterator_must_name_its_items(cls: type) -> None:
     with pytest.raises(liferaft.InterfaceError, match=r"write `Iterator\[Item\]`"):
-        Interface.of(Cursor)
+        Interface.of(cls)
 
 
 @dataclasses.dataclass
