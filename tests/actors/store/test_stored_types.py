@@ -4,6 +4,7 @@ import copy
 import dataclasses
 import enum
 import re
+import uuid
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -26,6 +27,18 @@ from liferaft.actors.store.stored_types import TypeComparison
 from liferaft.errors import BadInput
 from liferaft.serialization.stored.type_graph import Kind
 from liferaft.testing import ManualClock
+
+
+@dataclasses.dataclass
+class WithId:
+    count: int
+    id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+
+
+@dataclasses.dataclass
+class WithTags:
+    count: int
+    tags: list[str] = dataclasses.field(default_factory=list)
 
 
 class Bare(NamedTuple):
@@ -122,6 +135,7 @@ def of(origin: Any, *arguments: Any) -> Any:
         (Line, record("Renamed", count=int | None, note=(str, ""))),
         (Line, pydantic.create_model("Line", count=(int, ...))),
         (Line, Line | None),
+        (Line, WithTags),
         (model(Literal[Status.NEW]), model(Status)),
         (model(Literal["a"]), model(Literal["a", Status.NEW])),
         (Tree, LabelledTree),
@@ -168,14 +182,15 @@ def test_a_type_that_allows_more_needs_no_migration(old: Any, new: Any) -> None:
         (dict[str, int], Counter[str], "`value` may be dict"),
         (deque[str], deque[int], "`value[]` may be str"),
         (tuple[int, int], tuple[int], "it lacks `value[1]`"),
-        (tuple[int], tuple[int, int], "`value[1]` is new, and has no default"),
+        (tuple[int], tuple[int, int], "`value[1]` is new, and has no constant default"),
         (Status, str, "`value` may be an enum"),
         (Wider, Status, "it lacks `value.LOST`"),
         (model(Literal["a", Status.NEW]), model(str), "`value.field` may be an enum"),
         (Literal["a", "b"], Literal["a"], "it lacks `value == 'b'`"),
         (of(list, Line), of(list, record("Line", count=str)), "`value[].count` may be int"),
         (Line, record("Line", amount=(int, 0)), "it lacks `value.count`"),
-        (Line, record("Line", count=int, note=str), "`value.note` is new, and has no default"),
+        (Line, record("Line", count=int, id=str), "`value.id` is new, and has no constant default"),
+        (Line, WithId, "`value.id` is new, and has no constant default"),
         (LabelledTree, Tree, "it lacks `value.label`"),
         (Lent, Lent | Returned, "`value` may be a record"),
         (Lent | Returned, Lent | Lost, "`value` may be Returned with the name of its class"),

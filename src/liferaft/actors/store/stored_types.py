@@ -49,7 +49,7 @@ class TypeComparison:
                         seen.add(pair)
                         waiting.append((*pair, (place + label)[-_PLACE_CHARACTERS_MAX:]))
                 if added := [label for label in kind.required if label not in old.parts]:
-                    return f"`{place}{added[0]}` is new, and has no default"
+                    return f"`{place}{added[0]}` is new, and has no constant default"
         if stored.form is not Form.ANY and forms_differ(stored.form, new.form):
             return "only one of them is a complete annotation"
         return None

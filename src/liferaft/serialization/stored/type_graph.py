@@ -31,6 +31,7 @@ from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.unions import TaggedConverter, UnionConverter
 from liferaft.serialization.converters.untyped import AnyConverter
 from liferaft.serialization.standard_types import STANDARD_CODECS
+from liferaft.serialization.stored.field_check import has_constant_default
 
 NAMED: Final = " with the name of its class"
 """Follows the name of a kind that a union stores with a tag."""
@@ -175,7 +176,7 @@ def _record_kind(record: RecordConverter, children: list[int]) -> tuple[str, Kin
     if config.array_like:
         labels = [f"[{index}]{label}" for index, label in enumerate(labels)]
     fields = zip(labels, record.layout.fields, strict=True)
-    required = tuple(label for label, field in fields if field.is_required)
+    required = tuple(label for label, field in fields if not has_constant_default(field))
     name = "dict" if record.layout.cls is dict else "a record"
     if config.tag is not None:
         name += f" with {config.tag_field}={config.tag!r}"
