@@ -102,6 +102,11 @@ class Doubling:
         self.value = [self.value, self.value]
 
 
+@dataclass
+class Computed:
+    total: Any = property(lambda _: 1, lambda *_: None)  # noqa: RUF009 - the field is a property
+
+
 class HookedStruct(msgspec.Struct):
     def __post_init__(self) -> None: ...
 
@@ -358,6 +363,7 @@ REFUSED: list[tuple[type, Callable[[Any], object], str]] = [
     (Holder, lambda _: defaultdict(lambda: 1), "the factory of a `defaultdict`"),
     (Holder, lambda _: NAMED_OFFSET, "a `datetime` that would be different"),
     (Holder, lambda _: HookedStruct(), "would run again"),
+    (Holder, lambda _: Computed(), "Computed.total is a property"),
     (Holder, lambda holder: holder.defaults().tags, "shares a `list` with a global"),
     (Holder, lambda holder: holder.defaults().own, "shares a `list` with a global"),
     (WithTable, lambda holder: holder.row(), "shares a `list` with a global"),

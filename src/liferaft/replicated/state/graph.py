@@ -20,11 +20,13 @@ Invariant: `write_graph` ends without an error only if loading its tokens gives 
 import enum
 import functools
 import hashlib
+import inspect
 import math
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import is_dataclass
 from itertools import chain
 from operator import or_
 from types import MemberDescriptorType
@@ -385,6 +387,11 @@ def _attributes_of(record: Any) -> dict[str, object]:
     for name in record_fields(cls):
         # A dataclass may read a default from its class, and the next release may have another one.
         if name not in found and hasattr(record, name):
+            member = inspect.getattr_static(cls, name, None)
+            if is_dataclass(cls) and inspect.isdatadescriptor(member):
+                # Loading would put the value into `__dict__`, and msgspec would keep sending that
+                # copy when the property has long changed.
+                raise ValueError(f"the field {cls.__name__}.{name} is a property or a descriptor")
             found[name] = getattr(record, name)
     if _FIELDS_SET in found:
         found[_FIELDS_SET] = sorted(found[_FIELDS_SET])
