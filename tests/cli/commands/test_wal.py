@@ -12,7 +12,8 @@ import pytest
 
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.raft.types import Entry, HardState
+from liferaft.raft.types import Configuration, Entry, HardState
+from liferaft.replicated.snapshot import write_sections
 from liferaft.storage.directory import (
     Founding,
     Identity,
@@ -22,6 +23,8 @@ from liferaft.storage.directory import (
 )
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.inspection import inspect, read_entries
+from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
+from liferaft.storage.snapshots.store import snapshot_name
 from tests.replicated.commands import ALICE, BOB, Log, encode_call
 from tests.storage.logs import make_entries, open_log
 
@@ -386,6 +389,37 @@ def test_repair_with_yes_cuts_the_log_and_keeps_the_original_files(data: Path, r
         assert kept is not None
         assert before[name][0] == kept[0]
     assert run("repair", data, "--yes")[1].startswith("There is nothing to repair. The log in ")
+
+
+def add_snapshot(data: Path, index: int) -> None:
+    (data / "snapshots").mkdir()
+    head = SnapshotHead("blue", index, 1, Configuration(("n1", "n2", "n3")))
+    path = data / "snapshots" / snapshot_name(head)
+    write_snapshot(SystemDisk(), str(path), head, write_sections([]))
+
+
+@pytest.mark.parametrize("command", [["verify"], ["repair"], ["repair", "--yes"]])
+def test_a_damaged_file_that_the_snapshot_covers_is_only_to_be_moved(
+    data: Path, run: Run, command: list[str]
+) -> None:
+    add_snapshot(data, 4)
+    path = damage_entry(data, b"1/1")
+    before = contents(data)
+    status, _, err = run(*command, data)
+
+    assert ExitStatus.DAMAGED == status
+    assert f"{path} is damaged" in err
+    assert "does not need it. Move only this file" in err
+    assert without_lock(before) == without_lock(contents(data))
+    path.unlink()
+    assert " to 6, term 3, vote for n3" in run("verify", data)[1]
+
+
+def test_the_loss_of_a_repair_begins_after_the_snapshot(data: Path, run: Run) -> None:
+    add_snapshot(data, 1)
+    damage_entry(data, b"1/1")
+
+    assert "Entries 2 to 6, and perhaps more, are lost" in run("repair", data)[1]
 
 
 def test_repair_also_reports_entries_that_cannot_be_recognized(data: Path, run: Run) -> None:

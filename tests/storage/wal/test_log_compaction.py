@@ -12,7 +12,7 @@ from liferaft.raft.types import Entry, EntryId, HardState
 from liferaft.storage.directory import segment_numbers, segment_path
 from liferaft.storage.wal.index import EMPTY
 from liferaft.storage.wal.log import SEAL_AFTER, WriteAheadLog
-from liferaft.storage.wal.recovery import Recovered
+from liferaft.storage.wal.recovery import Recovered, examine
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries
 
@@ -327,3 +327,59 @@ async def test_the_next_start_finishes_an_interrupted_drop(disk: FaultyDisk, kep
 
     assert make_entries(again.recovered.first, 20) == entries
     assert after[0] == before[-1] - 3
+
+
+def flip(disk: FaultyDisk, number: int, offset: int = 100) -> None:
+    path = segment_path(DIRECTORY, number)
+    content = bytearray(disk.volume.image()[path])
+    content[offset] ^= 1
+    disk.volume.put(path, bytes(content))
+
+
+def is_covered(disk: FaultyDisk, base: EntryId) -> bool:
+    damage = examine(disk, DIRECTORY, base=base).damage
+    assert damage is not None
+    return damage.is_covered
+
+
+@pytest.mark.parametrize("offset", [20, 100], ids=["header", "record"])
+@pytest.mark.parametrize("base", [EMPTY, EntryId(1, 1), EntryId(1, 10), EntryId(1, 20)])
+async def test_damage_is_covered_only_if_the_log_is_whole_without_that_file(
+    disk: FaultyDisk, base: EntryId, offset: int
+) -> None:
+    await (await filled(disk)).log.close()
+    image = disk.volume.image()
+    for number in segments(disk):
+        disk.volume.restore(image)
+        flip(disk, number, offset)
+        damage = examine(disk, DIRECTORY, base=base).damage
+        disk.remove(segment_path(DIRECTORY, number))
+        rest = examine(disk, DIRECTORY, base=base)
+
+        is_whole = rest.damage is None and (FIRST, 20) == (rest.hard_state, rest.terms.last)
+        assert damage is None or is_whole == damage.is_covered
+
+
+@pytest.mark.parametrize("other", [1, -2], ids=["covered", "after the snapshot"])
+async def test_damage_is_covered_although_another_file_is_damaged_too(
+    disk: FaultyDisk, other: int
+) -> None:
+    await (await filled(disk, 40)).log.close()
+    flip(disk, 1)
+    flip(disk, segments(disk)[other])
+
+    assert is_covered(disk, EntryId(1, 20))
+
+
+async def test_damage_is_not_covered_if_the_next_file_replaces_entries_of_the_damaged_one(
+    disk: FaultyDisk,
+) -> None:
+    opened = await filled(disk, 1)
+    await opened.store(make_entries(2, 20))
+    damaged = segments(disk)[-1]
+    await opened.store(make_entries(15, 25, term=2), HardState(2, None))
+    await opened.log.close()
+    flip(disk, damaged)
+
+    assert damaged < segments(disk)[-1]
+    assert not is_covered(disk, EntryId(2, 20))

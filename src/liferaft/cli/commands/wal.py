@@ -94,8 +94,9 @@ def repair(directory: Path, /, *, yes: bool = False, json: Json = False) -> int:
 
     The lost part may contain acknowledged entries and votes, so the repaired node can harm its
     cluster. If other members have the data, let the node rejoin as a new member instead. Exits with
-    status 0 if the log has no damage now, 6 if it is damaged and --yes was not given, and 2 if the
-    directory is in use.
+    status 0 if the log has no damage now, 6 if it is still damaged, and 2 if the directory is in
+    use. If a snapshot makes the damaged file superfluous, the command changes nothing, and tells
+    you to move that file away.
 
     Parameters
     ----------
@@ -114,6 +115,9 @@ def repair(directory: Path, /, *, yes: bool = False, json: Json = False) -> int:
         if inspection.damage is None:
             report(json, facts, f"There is nothing to repair. {_intact_message(inspection)}")
             return ExitStatus.OK
+        if inspection.damage.is_covered and (error := inspection.error):
+            report(json, facts, "")
+            raise error  # A cut would lose the intact entries after the snapshot.
         lost = inspect_after_damage(disk, inspection)
         if not yes:
             warning = _warning(inspection, lost, next_backup_directory(disk, path))
@@ -299,7 +303,8 @@ def _damage(inspection: Inspection) -> str:
 
 def _loss(inspection: Inspection, lost: AfterDamage) -> str:
     """Describe what the node has lost, and the harm that it can do to its cluster."""
-    first = inspection.last + 1
+    covered = inspection.snapshot.index if inspection.snapshot else 0
+    first = max(inspection.last, covered) + 1
     if lost.last >= first:
         entries = f"{_entries(first, lost.last).capitalize()}, and perhaps more, are lost"
     else:

@@ -35,6 +35,7 @@ damage instead of raising it.
 from collections.abc import Callable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed
 from liferaft.raft.types import CONFIGURATION, Entry, EntryId, HardState, TermRun
@@ -105,11 +106,15 @@ class Recovery(msgspec.Struct):
 
 
 class Damage(msgspec.Struct, frozen=True):
-    """The location and description of the first damage in a log, which may be a missing file."""
+    """The location and description of the first damage in a log, which may be a missing file.
+
+    If it `is_covered`, the newest snapshot makes the damaged segment superfluous.
+    """
 
     segment: int
     offset: int
     what: str
+    is_covered: bool = False
 
 
 class Examined(msgspec.Struct, frozen=True):
@@ -130,6 +135,12 @@ class Examined(msgspec.Struct, frozen=True):
         if self.damage is None:
             return None
         path = segment_path(directory, self.damage.segment)
+        if self.damage.is_covered:
+            return DamagedLog(
+                f"{path} is damaged at offset {self.damage.offset}: {self.damage.what}. The newest"
+                " snapshot has all entries of this file, so the node does not need it. Move only"
+                f" this file out of {directory}, and start the node"
+            )
         return damaged(
             directory,
             path=path,
@@ -274,7 +285,31 @@ class _Reader:
 
     def examine(self) -> Examined:
         """Read everything up to the first damage."""
-        headers, damage = self._read_headers()
+        examined = self.read_after(0)
+        if examined.damage is None or not self._is_covered(examined.damage.segment):
+            return examined
+        return replace(examined, damage=replace(examined.damage, is_covered=True))
+
+    def _is_covered(self, number: int) -> bool:
+        """Return whether the log can continue from the snapshot without a damaged segment.
+
+        The headers cannot show that, because a later record may replace entries of this segment.
+        """
+        if self._base.index == 0 or not self._disk.exists(segment_path(self._directory, number)):
+            return False
+        while True:
+            rest = _Reader(self._disk, self._directory, self._base).read_after(number)
+            if rest.damage is None:
+                return rest.position.segment > 0
+            if rest.terms.last > self._base.index:
+                return True  # A repair is still needed, but it will lose less.
+            if rest.damage.segment <= number:
+                return False
+            number = rest.damage.segment
+
+    def read_after(self, skipped: int) -> Examined:
+        """Read the segments with higher numbers than `skipped`, up to the first damage."""
+        headers, damage = self._read_headers(skipped)
         self._segments = headers
         try:
             for header, following in zip(headers, [*headers[1:], None], strict=False):
@@ -288,10 +323,11 @@ class _Reader:
 
     # Headers of segments.
 
-    def _read_headers(self) -> tuple[list[SegmentHeader], Damage | None]:
+    def _read_headers(self, skipped: int) -> tuple[list[SegmentHeader], Damage | None]:
         """Return the headers of the segments in order, up to a gap or a damaged header."""
         names = self._disk.names(self._directory)
-        numbers, newest = segment_numbers(names), marked_segment(names)
+        numbers = [number for number in segment_numbers(names) if number > skipped]
+        newest = marked_segment(names)
         headers: list[SegmentHeader] = []
         try:
             for number in numbers:
@@ -374,7 +410,7 @@ class _Reader:
             what = "the record is invalid, and the next segment proves that it was stored"
             raise _Damaged(Damage(header.number, position.offset, what))
         if self._torn is not None:
-            self._torn = msgspec.structs.replace(self._torn, last=self._terms.last)
+            self._torn = replace(self._torn, last=self._terms.last)
 
     def _read_record(self, data: bytes) -> bool:
         """Read the record at the position and advance; return False if there is no valid one."""
