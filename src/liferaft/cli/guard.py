@@ -16,7 +16,6 @@ from it, and Ctrl-C and Ctrl-Z work. So the descendants are found by their paren
 
 import math
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -30,6 +29,7 @@ from liferaft.system.operating_system import (
     die_with_parent,
     lease_clock,
     signal_all,
+    wait_readable,
 )
 
 STOP_SIGNALS: Final = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
@@ -96,9 +96,9 @@ class _Guard:
             print(f"liferaft: cannot run {command[0]}: {error.strerror}", file=sys.stderr)
             return NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE
         while (status := _reap(child)) is None:
-            # Wake up often, because the timeout of `select` does not count suspended time.
+            # Wake up often, because a timeout does not count suspended time.
             pause = max(0.0, min(1.0, self._until - self._grace - lease_clock()))
-            readable, _, _ = select.select([self._pipe, wakeup], [], [], pause)
+            readable = wait_readable([self._pipe, wakeup], pause)
             if wakeup in readable:
                 os.read(wakeup, 4096)
             for number in self._read() if self._pipe in readable else ():

@@ -16,6 +16,7 @@ import functools
 import io
 import logging
 import os
+import selectors
 import shlex
 import signal
 import socket
@@ -26,7 +27,7 @@ import threading
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NoReturn
 
@@ -302,6 +303,17 @@ def end_descriptor(pid: int) -> int | None:
         if descriptor >= 0:  # otherwise the process has ended, or Linux is older than 5.3
             return descriptor
     return None
+
+
+def wait_readable(descriptors: Iterable[int], timeout: float) -> set[int]:
+    """Wait until some descriptors are readable, and return them; or none after `timeout` seconds.
+
+    Unlike `select.select`, this accepts descriptors above 1023.
+    """
+    with selectors.DefaultSelector() as selector:
+        for descriptor in descriptors:
+            selector.register(descriptor, selectors.EVENT_READ)
+        return {key.fd for key, _ in selector.select(timeout)}
 
 
 def replace_process(command: list[str], environment: dict[str, str]) -> NoReturn:

@@ -8,7 +8,6 @@ import contextlib
 import logging
 import os
 import queue
-import select
 import signal
 import socket
 import sys
@@ -46,7 +45,7 @@ from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.wire.exceptions import make_printable
 from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
-from liferaft.system.operating_system import drop_unwritable_output, end_descriptor
+from liferaft.system.operating_system import drop_unwritable_output, end_descriptor, wait_readable
 
 POLL_INTERVAL: Final = 0.1
 """Seconds between checks of whether the application still runs, and between attempts to lock the
@@ -223,9 +222,9 @@ def _start_guard(start: Start, control: socket.socket) -> None:
         watched = [each for each in (node_ended, application_ended) if each is not None]
         # Without such a descriptor, an application counts as running until its parent reaps it.
         with contextlib.suppress(ProcessLookupError):
-            while not select.select(watched, [], [], POLL_INTERVAL)[0]:
+            while not wait_readable(watched, POLL_INTERVAL):
                 os.kill(start.application_pid, 0)
-        if not select.select([node_ended], [], [], ORPHAN_STOP_TIMEOUT)[0]:
+        if not wait_readable([node_ended], ORPHAN_STOP_TIMEOUT):
             remove_socket(start.socket_path)
             # If the node has just ended, its process id may already belong to another process.
             if os.getppid() == node:
