@@ -17,8 +17,9 @@ from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client, as_client
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
+from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NODE_OBJECT, Membership, VersionStatus
-from liferaft.errors import DamagedSnapshot, NoLeader
+from liferaft.errors import ConfigurationError, DamagedSnapshot, NoLeader
 from liferaft.replicated.state_tree import STATE_OBJECT, StatePage, StateSource
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
@@ -44,10 +45,10 @@ class AsyncAdmin:
     """The administration of a cluster, for asyncio. Each method finds the leader and asks it.
 
     `cluster` is a `Client`, or the addresses of some nodes; by default the configured ones. All
-    methods raise `NoLeader` if the cluster has none within the client's timeout, and
-    `PermissionDenied` without the role admin. A change raises `ChangeRefused` if nothing was
-    changed, and `OutcomeUnknown` if the leader failed meanwhile. See
-    docs/guides/operations/membership.md.
+    methods raise `NoLeader` if the cluster has none within the client's timeout,
+    `ConfigurationError` if the addresses belong to several clusters, and `PermissionDenied` without
+    the role admin. A change raises `ChangeRefused` if nothing was changed, and `OutcomeUnknown` if
+    the leader failed meanwhile. See docs/guides/operations/membership.md.
     """
 
     def __init__(self, cluster: str | Client = "") -> None:
@@ -168,6 +169,13 @@ class AsyncAdmin:
     async def _leader(self, interface: TypeForm[StubT], name: str) -> AsyncIterator[StubT]:
         async with AsyncMonitor(self._client) as monitor:
             found = await monitor.wait_leader()
+        # The monitor picks the cluster with more addresses, which may be an abandoned one. The
+        # configured name cannot decide either, because it is still the old one during a recovery.
+        if problem := ProblemKind.DIFFERENT_CLUSTERS.among(found.problems):
+            raise ConfigurationError(
+                f"{problem}. Nothing was done. Give the addresses of only one cluster; after a"
+                " recovery, that is the one with the new name"
+            )
         if found.leader is None:
             reasons = (": ".join(filter(None, (str(each), each.cause))) for each in found.problems)
             text = ". ".join(reasons)
