@@ -82,7 +82,41 @@ def test_each_client_gets_the_new_addresses_and_keeps_its_own_settings() -> None
     assert 0 == init("n2=10.0.0.2")
 
     assert (3, ["n1", "n2"]) == (settings_of("web")["timeout"], list(settings_of("web")["peers"]))
-    assert ["n1"] == list(settings_of("n1")["peers"])
+
+
+def test_only_a_node_that_lists_only_itself_gets_the_new_addresses(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert 0 == init("n1=10.0.0.1")
+    first = settings_of("n1")
+    assert 0 == init("n2=10.0.0.2")
+    assert "cluster/n1      has the new addresses; copy it again" in capsys.readouterr().out
+    assert 0 == init("n3=10.0.0.3")
+
+    assert "cluster/n1" not in capsys.readouterr().out
+    assert first | {"peers": {"n1": "10.0.0.1:7400", "n2": "10.0.0.2:7400"}} == settings_of("n1")
+
+
+def test_a_new_node_does_not_undo_the_edits_of_a_folder() -> None:
+    assert 0 == init("n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --client web")
+    Path("cluster/web/liferaft.toml").write_text('peers = "n1=tunnel:7400,n2=10.0.0.2:7400"')
+    Path("cluster/client/liferaft.toml").write_text('address = "proxy:7400"')
+    admin = Path("cluster/admin/liferaft.toml")
+    admin.write_text(f"timeout = 3\n{admin.read_text()}")
+    assert 0 == init("n4=10.0.0.4 --replaces n2 --cluster second")
+
+    assert {"peers": {"n1": "tunnel:7400", "n4": "10.0.0.4:7400"}} == settings_of("web")
+    assert {"address": "proxy:7400"} == settings_of("client")
+    assert (3, "second") == (settings_of("admin")["timeout"], settings_of("admin")["cluster"])
+
+
+def test_a_damaged_folder_is_found_before_a_node_is_added() -> None:
+    assert 0 == init("n1=10.0.0.1")
+    Path("cluster/client/liferaft.toml").write_text("[peers")
+    before = files()
+
+    assert 2 == init("n2=10.0.0.2")
+    assert before == files()
 
 
 def init_with_authority_of(days: int) -> None:
