@@ -1,9 +1,16 @@
 """The steps that `liferaft recover` prints. `test_restore.py` follows them with real nodes."""
 
+import os
+from pathlib import Path
+
+import pytest
+
+from liferaft.cli import main
 from liferaft.cli.commands.recover import _next_steps
 from liferaft.cluster.members.force_new import Survivor
 from liferaft.raft.types import EntryId, HardState
 from liferaft.storage.directory import Identity
+from liferaft.system import operating_system
 
 
 def test_the_names_to_revoke_are_those_of_the_lost_certificates() -> None:
@@ -12,3 +19,15 @@ def test_the_names_to_revoke_are_those_of_the_lost_certificates() -> None:
     survivor = Survivor(Identity("blue", "n1.e356"), EntryId(1, 4), HardState(1), others, None)
 
     assert "for each of these names: n2, n3.\n" in _next_steps(survivor, "green")
+
+
+def test_root_does_not_recover_the_directory_of_another_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    if os.geteuid() == 0:
+        os.chown(tmp_path, 10001, -1)
+    monkeypatch.setattr(operating_system, "is_root", lambda: True)
+
+    assert 2 == main.run(["recover", str(tmp_path), "--cluster", "second", "--yes"])
+    assert "sudo -u" in capsys.readouterr().err
+    assert [] == list(tmp_path.iterdir())
