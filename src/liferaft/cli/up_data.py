@@ -45,7 +45,15 @@ class UpData:
 
     def read(self) -> Contents:
         """Return the note. It is empty if there is none, or if the nodes' data was deleted."""
-        if not (self._node_directories() and self._note.exists()):
+        return self._read_note() if self._node_directories() else Contents()
+
+    def nodes(self) -> dict[str, str]:
+        """Return the addresses of the nodes of the last run, even if their data was deleted."""
+        addresses = self._read_note().addresses
+        return {f"n{number}": address for number, address in enumerate(addresses, 1)}
+
+    def _read_note(self) -> Contents:
+        if not self._note.exists():
             return Contents()
         try:
             return msgspec.json.decode(self._note.read_bytes(), type=Contents)

@@ -318,3 +318,17 @@ def test_up_shows_a_state_that_cannot_be_stored_and_the_way_out(tmp_path: Path) 
     with up.cluster("shop:Shop", "--accept-changed-code"):
         assert "3\n" == up.run("call", "add").stdout
         assert 0 == up.run("snapshot", "save", up.address, "backup").returncode
+
+
+def test_up_continues_with_a_backup_that_was_restored_into_its_folder(tmp_path: Path) -> None:
+    up = Up(tmp_path, nodes=3)
+    with up.cluster(TODO):
+        assert 0 == up.run("call", "TodoList.add", "milk").returncode
+        assert 0 == up.run("snapshot", "save", "today.backup").returncode
+    with up.cluster("--reset"):
+        assert 0 == up.run("kv", "put", "color", "blue").returncode
+    restored = up.run("snapshot", "restore", "today.backup", "--replace", "--data=liferaft-data")
+
+    assert 0 == restored.returncode, restored.stderr
+    with up.cluster(TODO):
+        assert "milk" in up.run("call", "TodoList.items").stdout

@@ -17,6 +17,7 @@ from liferaft.admin.admin import AsyncAdmin
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
+from liferaft.cli.up_data import Contents, UpData
 from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.bootstrap import configured_name
@@ -33,14 +34,19 @@ from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, open_b
 from liferaft.storage.snapshots.file import (
     SnapshotHead,
 )
-from liferaft.storage.snapshots.restore import restore_backup
+from liferaft.storage.snapshots.restore import Restored, restore_backup
 from liferaft.system.operating_system import check_data_user, check_plain_file, limit_memory
 
 RESTORE_WARNING: Final = (
-    "Warning: the new cluster has forgotten the writes that it does not contain, so counters and"
-    " fencing tokens repeat unless they come from the recipes or liferaft.generation(). Stop the"
-    " work of all lock holders of the old cluster. Connected clients get ClusterReplaced"
-    " once."
+    "Warning: the new cluster has forgotten the writes that it does not contain, so counters"
+    " repeat, even those of the recipes. Your own fencing tokens repeat unless they use"
+    " liferaft.generation(). Stop the work of all lock holders of the old cluster. Connected"
+    " clients get ClusterReplaced once."
+)
+
+_REVOCATION_WARNING: Final = (
+    "Warning: run `liferaft revoke NAME` again for each client, old certificate and removed node"
+    " that was locked out after the backup. `liferaft revoke` lists the earlier ones."
 )
 
 LOST_SHOWN_MAX: Final = 20
@@ -175,10 +181,19 @@ def restore(
     id
         The name of the node; by default the configured one.
     data
-        The node's data directory; by default the configured one.
+        The node's data directory; by default the configured one. With the folder of
+        `liferaft up`, such as liferaft-data, the command restores all its nodes.
     cluster
         The name of the restored cluster; by default the configured one.
     """
+    if data and UpData(Path(data)).nodes():
+        if id or peers or cluster or config:
+            raise ConfigurationError(
+                f"{data} belongs to `liferaft up`, whose nodes are restored together. Nothing was"
+                " changed: leave out --id, --peers, --cluster and --config"
+            )
+        _restore_up(file, Path(data), may_replace=replace, json=json)
+        return ExitStatus.OK
     given = {"id": id, "peers": peers, "data": data, "cluster": cluster}
     settings = read_settings(find_config(config), **{k: v for k, v in given.items() if v})
     for name in ("id", "data", "peers"):
@@ -187,23 +202,13 @@ def restore(
                 f"--{name} is missing: run the command in the folder of a node, or pass --config"
             )
     identity = Identity(settings.get("cluster", CLUSTER_NAME_DEFAULT), settings["id"])
-    directory, source = settings["data"], SystemDisk(is_read_only=True)
+    directory = settings["data"]
     check_data_user(Path(directory))
     with _open(file) as backup:
         head = backup.content.head
     known = parse_peers(settings["peers"])
     configuration = _first_members(head, identity, known, is_given=bool(peers))
-    with progress_line() as show:
-        restored = restore_backup(
-            SystemDisk(),
-            str(file),
-            directory,
-            identity,
-            configuration,
-            may_replace=replace,
-            source=source,
-            on_progress=show,
-        )
+    restored = _restore_node(file, directory, identity, configuration, may_replace=replace)
     summary = (
         f"{directory} is now the data directory of node {identity.node_id} of cluster"
         f" {identity.cluster_name}, with the state of cluster {head.cluster_name} up to entry"
@@ -212,6 +217,7 @@ def restore(
     lines = [summary]
     if restored.replaced:
         lines.append(f"Its previous files are in {restored.replaced}.")
+    lines.append(f"`liferaft up --data {directory}` does not read this directory of one node.")
     lines.append("The cluster begins when these nodes have restored this backup, and run:")
     lines += [f"  {node} at {address}" for node, address in configuration.addresses]
     lines.append("To choose other nodes, restore with --replace and the same --peers on each one.")
@@ -229,14 +235,51 @@ def restore(
             )
     _warn_of_lost_values(restored.backup)
     print(RESTORE_WARNING, file=sys.stderr)
-    revoked = printable(", ".join(configuration.revoked))
-    print(
-        f"Warning: the backup locks out {revoked or 'no name'}. Later"
-        " revocations are lost: run `liferaft revoke NAME` again for each client, old certificate"
-        " and removed node that was locked out after the backup.",
-        file=sys.stderr,
-    )
+    print(_REVOCATION_WARNING, file=sys.stderr)
     return ExitStatus.OK
+
+
+def _restore_up(file: Path, data: Path, *, may_replace: bool, json: bool) -> None:
+    """Restore a backup into all nodes in the folder of `liferaft up`."""
+    folder = UpData(data)
+    check_data_user(data)
+    if folder.processes():
+        raise ConfigurationError(f"a cluster runs in {data}. Nothing was changed: stop it first")
+    with _open(file) as backup:
+        head = backup.content.head
+    nodes = folder.nodes()
+    identities = [Identity(CLUSTER_NAME_DEFAULT, node) for node in nodes]
+    configuration = _first_members(head, identities[0], nodes, is_given=True)
+    restored = [
+        _restore_node(file, str(data / each.node_id), each, configuration, may_replace=may_replace)
+        for each in identities
+    ]
+    folder.write(Contents(list(nodes.values())))  # The backup may have other classes.
+    origin = f"cluster {head.cluster_name} up to entry {head.index}"
+    lines = [
+        f"All nodes in {data} now have the state of {origin}.",
+        *(f"Previous files are in {each.replaced}." for each in restored if each.replaced),
+        "Start them with `liferaft up`, and the classes that the backed-up cluster hosted.",
+    ]
+    report(json, restored[0], joined(lines))
+    _warn_of_lost_values(restored[0].backup)
+    print(RESTORE_WARNING, file=sys.stderr)
+
+
+def _restore_node(
+    file: Path, directory: str, identity: Identity, members: Configuration, *, may_replace: bool
+) -> Restored:
+    with progress_line() as show:
+        return restore_backup(
+            SystemDisk(),
+            str(file),
+            directory,
+            identity,
+            members,
+            may_replace=may_replace,
+            source=SystemDisk(is_read_only=True),
+            on_progress=show,
+        )
 
 
 @contextmanager
@@ -288,7 +331,7 @@ def _first_members(
         raise ConfigurationError(
             f"the voters in the backup are {', '.join(old.voters)}, and the settings of {own} do"
             " not fit them. Nothing was changed. Name the present voters, and pass the same list on"
-            f" each node, for example: --peers {listed}"
+            f" each node. The settings of {own}, which may be outdated, have: --peers {listed}"
         )
     first = Configuration(
         # Sort, so that the order of the peers in each node's settings makes no difference.
