@@ -16,6 +16,7 @@ from liferaft.raft.types import Configuration
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
+from tests.replicated.commands import ALICE, Log
 
 
 @dataclass(frozen=True)
@@ -55,3 +56,30 @@ def test_every_value_becomes_json_and_a_damaged_file_is_refused(
     assert 5000 == sum(len(msgspec.msgpack.decode(each, type=dict[Point, int])) for each in pieces)
     path.write_bytes(path.read_bytes()[:-1])
     assert 6 == main.run(["snapshot", "dump", str(path)])
+
+
+class Addresses:
+    def __init__(self) -> None:
+        self.by_name: dict[str, str] = {}
+
+    def add(self, name: str, address: str) -> None:
+        self.by_name[name] = address
+
+    def pop(self, name: str) -> str:
+        return self.by_name.pop(name)
+
+
+def test_deleted_data_appear_if_a_stored_reply_has_them(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path, machine, log = tmp_path / "backup", ReplicatedMachine({"Book": Addresses()}), Log()
+    machine.apply(log.opening(ALICE))
+    machine.apply(log.call(ALICE, 1, "add", "ann", "ann@example.com"))
+    machine.apply(log.call(ALICE, 2, "pop", "ann"))
+    head = SnapshotHead("shop", 3, 1, Configuration(voters=("n1",)))
+    write_snapshot(SystemDisk(), str(path), head, machine.snapshot())
+
+    assert 0 == main.run(["snapshot", "dump", str(path)])
+    dumped = json.loads(capsys.readouterr().out)
+    assert {"by_name": {}} == dumped["objects"]["Book"]
+    assert "ann@example.com" in dumped["replies"][-1]

@@ -111,7 +111,7 @@ def _keys(value: Any, blobs: Container[BlobId], key: str) -> Iterator[str]:
 
 
 def _outline(backup: Backup, view: View) -> dict[str, Any]:
-    """Return the attributes of each object and the pending timers, with a `Blob` for each blob."""
+    """Return the objects, pending timers and stored replies, with a `Blob` for each blob."""
     manifest = backup.content.manifest
     head = backup.content.head
     found: dict[str, Any] = {"cluster": head.cluster_name, "index": head.index, "term": head.term}
@@ -119,12 +119,15 @@ def _outline(backup: Backup, view: View) -> dict[str, Any]:
     timers: list[dict[str, Any]] = []
     attributes: dict[str, list[Piece]] = {}
     sessions = 0
+    replies: list[Encoded] = []
     for part in read_parts(backup.state()):
         match part:
             case MachineHead():
                 found["log_time"] = part.log_time.seconds
             case dict():
                 sessions += len(part)
+                stored = (reply for each in part.values() for reply in each.replies.values())
+                replies += (Encoded(each, msgspec.msgpack.decode) for each in stored if each)
             case list():
                 timers += map(_timer, part)
             case ObjectHead():
@@ -145,7 +148,7 @@ def _outline(backup: Backup, view: View) -> dict[str, Any]:
         name: {key: view(name, key, _decoded(pieces, manifest)) for key, pieces in each.items()}
         for name, each in objects.items()
     }
-    return found | {"sessions": sessions, "timers": timers, "objects": states}
+    return found | {"sessions": sessions, "replies": replies, "timers": timers, "objects": states}
 
 
 def _timer(timer: StoredTimer) -> dict[str, Any]:
