@@ -134,13 +134,16 @@ class PeerConnections:
         connection = self._connections.get(node_id)
         return connection is not None and connection.is_bound
 
-    def unreached(self) -> list[str]:
-        """Return the nodes without a connection, each with its address and the reason."""
+    def unreached(self, voters: Sequence[NodeId]) -> list[str]:
+        """Return the voters without a connection, each with its address and the reason.
+
+        A removed node has a connection too, through which it can learn of its removal.
+        """
         found = sorted(self._connections.items())
         return [
             f"{node_id} at {self.addresses[node_id]} ({each.failure})"
             for node_id, each in found
-            if each.failure is not None
+            if each.failure is not None and node_id in voters
         ]
 
     def status_of(self, node_id: NodeId) -> ConnectionStatus:
@@ -405,7 +408,7 @@ class Peers:
             summary += ", but no leader takes calls; the logs of the nodes tell why"
         else:
             summary += ", no majority; start the other nodes, or repair the network"
-        unreached = ", ".join(self.unreached())
+        unreached = ", ".join(self.unreached(voters))
         return f"{summary}. {own} cannot reach {unreached}" if unreached else summary
 
     def start(self, on_refused: Callable[[NodeId], None]) -> None:

@@ -1,6 +1,7 @@
 """Requests of an operator, and the checks before the members change."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, cast
@@ -404,3 +405,38 @@ async def test_a_change_is_refused_if_the_previous_one_does_not_end(
     await cluster.stop()
     with pytest.raises(OutcomeUnknown):
         await first
+
+
+async def test_a_change_with_an_unknown_outcome_is_logged_without_a_traceback(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(1)
+    leader = await cluster.leader()
+    own = leader.config.node_id
+    async with leader.connect_admin(cluster.peers[own]) as admin:
+        await admin.revoke("old")
+        await cluster.stop(*(each for each in cluster.peers if each != own))
+        with pytest.raises(OutcomeUnknown) as raised:
+            await admin.revoke("web")
+    await cluster.stop()
+
+    assert OutcomeUnknown is type(raised.value)
+    assert "Traceback" not in caplog.text
+
+
+async def test_an_outage_is_not_blamed_on_a_removed_node(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(1)
+    leader = await cluster.leader()
+    removed, failed = (each for each in cluster.peers if each != leader.config.node_id)
+    await AdminService(leader, connect=leader.connect_admin).remove(removed, is_forced=True)
+    await cluster.stop(removed, failed)
+    await asyncio.sleep(30)
+    await cluster.stop()
+
+    unreached = re.findall(r"Not reached: (.*)", caplog.text)
+    assert unreached
+    assert all(f"{failed} at" in each and f"{removed} at" not in each for each in unreached)

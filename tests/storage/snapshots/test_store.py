@@ -4,7 +4,7 @@ import asyncio
 import errno
 from collections.abc import Iterator
 from random import Random
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -255,6 +255,24 @@ async def test_take_on_a_full_disk_leaves_no_file(disk: FaultyDisk) -> None:
 
     assert caught.value.errno == errno.ENOSPC
     assert len(files(disk)) == 1
+
+
+async def test_a_disk_without_room_for_the_directory_is_reported_as_full(
+    disk: FaultyDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def free_bytes(path: str) -> int:
+        if not disk.exists(path):
+            raise FileNotFoundError(errno.ENOENT, "No such file or directory")
+        return 0
+
+    disk.make_directory(DIRECTORY)
+    store = await open_store(disk)
+    monkeypatch.setattr(disk, "free_bytes", free_bytes)
+    monkeypatch.setattr(disk, "make_directory", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(OSError, match="space") as caught:
+        await take(store, 3)
+
+    assert errno.ENOSPC == caught.value.errno
 
 
 async def test_an_exception_of_the_state_leaves_no_snapshot(disk: FaultyDisk) -> None:

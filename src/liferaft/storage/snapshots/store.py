@@ -403,7 +403,8 @@ class SnapshotStore:
         return content
 
     async def _free_bytes(self) -> int:
-        return await self._disk.run_concurrently(partial(self._disk.free_bytes, self._directory))
+        # On a full disk, the directory for the snapshots may not exist.
+        return await self._disk.run_concurrently(partial(self._disk.free_bytes, self._data))
 
     def _fetched_path(self, snapshot: Snapshot) -> str:
         name = f"{snapshot_name(snapshot)}-{snapshot.checksum:08x}{_FETCHED_SUFFIX}"
