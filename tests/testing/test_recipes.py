@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
+from pathlib import Path
 
 import pytest
 
@@ -30,9 +31,9 @@ from liferaft.rpc.runtime import bridge
 from liferaft.testing import (
     LocalActors,
     LocalActorsFactory,
-    LocalClusterFactory,
     SimulatedClusterFactory,
 )
+from tests.support.configured import configured_cluster
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -73,12 +74,13 @@ def test_each_test_begins_with_empty_recipes(cluster: str | liferaft.Client) -> 
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_a_connected_helper_leaves_its_cluster_for_the_test(
-    local_cluster: LocalClusterFactory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cluster = local_cluster(liferaft.RECIPES, size=1)
-    monkeypatch.setenv("LIFERAFT_ADDRESS", cluster.address)
-    with Store() as store, Store(cluster.address) as named, Session() as session:
+def test_a_connected_helper_leaves_its_cluster_for_the_test(tmp_path: Path) -> None:
+    with (
+        configured_cluster(liferaft.RECIPES, tmp_path) as cluster,
+        Store() as store,
+        Store(cluster.address) as named,
+        Session() as session,
+    ):
         store.put("key", "real")
         with Session(cluster.address) as other, other.lock("real") as grant:
             with LocalActors():
