@@ -39,5 +39,5 @@ class _RefusingClient(Client):
             "this test must not reach the configured cluster, and has no other one yet or any more."
             " Nothing was sent. First call `local_actors(...)` or `local_cluster(...)`, or start a"
             " worker in the simulated cluster. A fixture that uses a helper must depend on the one"
-            " that makes this call"
+            " that makes this call, so tests cannot share it"
         )
