@@ -14,6 +14,7 @@ import pytest
 from liferaft.cli import main
 from liferaft.raft.types import Configuration
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.sessions import DROPPED
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
 from tests.replicated.commands import ALICE, Log
@@ -76,10 +77,12 @@ def test_deleted_data_appear_if_a_stored_reply_has_them(
     machine.apply(log.opening(ALICE))
     machine.apply(log.call(ALICE, 1, "add", "ann", "ann@example.com"))
     machine.apply(log.call(ALICE, 2, "pop", "ann"))
-    head = SnapshotHead("shop", 3, 1, Configuration(voters=("n1",)))
+    machine.apply(log.call(ALICE, 3, "add", "bob", "bob@example.com"))
+    machine.sessions._sessions[ALICE].replies[3] = DROPPED
+    head = SnapshotHead("shop", 4, 1, Configuration(voters=("n1",)))
     write_snapshot(SystemDisk(), str(path), head, machine.snapshot())
 
     assert 0 == main.run(["snapshot", "dump", str(path)])
     dumped = json.loads(capsys.readouterr().out)
-    assert {"by_name": {}} == dumped["objects"]["Book"]
+    assert {"by_name": {"bob": "bob@example.com"}} == dumped["objects"]["Book"]
     assert "ann@example.com" in dumped["replies"][-1]
