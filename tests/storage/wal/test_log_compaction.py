@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from liferaft.errors import DamagedLog, InvariantViolated
 from liferaft.raft.types import Entry, EntryId, HardState
-from liferaft.storage.directory import segment_numbers, segment_path
+from liferaft.storage.directory import marked_segment, segment_numbers, segment_path
 from liferaft.storage.wal.index import EMPTY
 from liferaft.storage.wal.log import SEAL_AFTER, WriteAheadLog
 from liferaft.storage.wal.recovery import Recovered, examine
@@ -383,3 +383,13 @@ async def test_damage_is_not_covered_if_the_next_file_replaces_entries_of_the_da
 
     assert damaged < segments(disk)[-1]
     assert not is_covered(disk, EntryId(2, 20))
+
+
+async def test_the_newest_file_is_never_covered_because_it_has_the_vote(disk: FaultyDisk) -> None:
+    await (await filled(disk, 1)).log.close()
+    flip(disk, segments(disk)[-1], 60)
+    for name in disk.names(DIRECTORY):
+        if marked_segment([name]):  # A crash may have come before the marker.
+            disk.remove(f"{DIRECTORY}/{name}")
+
+    assert not is_covered(disk, EntryId(1, 1))

@@ -108,7 +108,7 @@ class Recovery(msgspec.Struct):
 class Damage(msgspec.Struct, frozen=True):
     """The location and description of the first damage in a log, which may be a missing file.
 
-    If it `is_covered`, the newest snapshot makes the damaged segment superfluous.
+    If it `is_covered`, the newest snapshot makes this segment and the earlier ones superfluous.
     """
 
     segment: int
@@ -138,8 +138,8 @@ class Examined(msgspec.Struct, frozen=True):
         if self.damage.is_covered:
             return DamagedLog(
                 f"{path} is damaged at offset {self.damage.offset}: {self.damage.what}. The newest"
-                " snapshot has all entries of this file, so the node does not need it. Move only"
-                f" this file out of {directory}, and start the node"
+                " snapshot has all entries of this file, so the node does not need it. Move this"
+                f" file and the log files with lower numbers out of {directory}, and start the node"
             )
         return damaged(
             directory,
@@ -291,12 +291,10 @@ class _Reader:
         return replace(examined, damage=replace(examined.damage, is_covered=True))
 
     def _is_covered(self, number: int) -> bool:
-        """Return whether the log can continue from the snapshot without a damaged segment.
+        """Return whether the log can continue from the snapshot without the segments up to here.
 
         The headers cannot show that, because a later record may replace entries of this segment.
         """
-        if self._base.index == 0 or not self._disk.exists(segment_path(self._directory, number)):
-            return False
         while True:
             rest = _Reader(self._disk, self._directory, self._base).read_after(number)
             if rest.damage is None:
