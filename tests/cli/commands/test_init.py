@@ -90,11 +90,23 @@ def test_only_a_node_that_lists_only_itself_gets_the_new_addresses(
     assert 0 == init("n1=10.0.0.1")
     first = settings_of("n1")
     assert 0 == init("n2=10.0.0.2")
-    assert "cluster/n1      has the new addresses; copy it again" in capsys.readouterr().out
+    said = capsys.readouterr().out
+    assert "cluster/n1      has the new addresses; copy it again" in said
+    assert "If n1 has never run, start it once with only n1" in said
     assert 0 == init("n3=10.0.0.3")
 
     assert "cluster/n1" not in capsys.readouterr().out
     assert first | {"peers": {"n1": "10.0.0.1:7400", "n2": "10.0.0.2:7400"}} == settings_of("n1")
+
+
+def test_a_first_node_whose_folder_was_moved_must_be_edited_by_hand(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert 0 == init("n1=10.0.0.1")
+    Path("cluster/n1").rename("moved")
+    assert 0 == init("n2=10.0.0.2")
+
+    assert "Add the new nodes to [peers] in the liferaft.toml of n1" in capsys.readouterr().out
 
 
 def test_a_new_node_does_not_undo_the_edits_of_a_folder() -> None:
