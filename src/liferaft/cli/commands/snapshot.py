@@ -245,6 +245,12 @@ def _restore_up(file: Path, data: Path, *, may_replace: bool, json: bool) -> Non
     check_data_user(data)
     if folder.processes():
         raise ConfigurationError(f"a cluster runs in {data}. Nothing was changed: stop it first")
+    # Each node would refuse too, but only after the nodes without data have been restored.
+    if folder.read().addresses and not may_replace:
+        raise ConfigurationError(
+            f"{data} has data, and was not changed. Pass --replace to move them to subdirectories,"
+            " and restore the backup in their place"
+        )
     with _open(file) as backup:
         head = backup.content.head
     nodes = folder.nodes()
