@@ -4,6 +4,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
@@ -113,6 +114,18 @@ def test_an_isolated_follower_logs_its_isolation_once(
     assert "until a majority of the voters (n1, n2, n3) run and reach each other" in line
     for node in cluster.nodes:
         assert (f"{node} at memory:{node} (" in line) == (node != alone)
+
+
+@pytest.mark.looptime
+async def test_an_outgoing_voter_is_named_if_it_cannot_be_reached(lines: Lines) -> None:
+    core = Mock(configuration=Configuration(("a", "b", "d"), voters_outgoing=ABC))
+    core.state.node_id = "a"
+    log = EventLog("a")
+    log.unreached = lambda voters: [each for each in "ce" if each in voters]
+    log._majority_lost(core)
+
+    [line] = lines.take()
+    assert line.endswith("Not reached: c")
 
 
 def test_leadership_that_was_handed_over_is_not_a_fault(
