@@ -463,9 +463,10 @@ async def test_only_permission_denied_keeps_its_status_if_a_remote_method_raises
             raise Overloaded("not now") if is_busy else liferaft.PermissionDenied("not you")
 
     network = MemoryNetwork()
+    interface: Any = Door
     async with (
         await liferaft.aserve(Door(), "memory:door", network=network),
-        await liferaft.aconnect(Door, "memory:door", network=network) as stub,
+        await liferaft.aconnect(interface, "memory:door", network=network) as stub,
         client_of(gateway) as client,
     ):
         gateway.host(stub, Door)

@@ -121,12 +121,10 @@ def test_a_copy_does_not_take_its_args_from_an_attribute() -> None:
 
 @pytest.mark.parametrize("has_slots", [False, True])
 def test_a_field_that_is_named_args_keeps_its_value(has_slots: bool) -> None:
-    @dataclasses.dataclass(slots=has_slots)
-    class CommandFailed(Exception):
-        args: tuple[str, ...] = ()
-
-    declared = [ExceptionCodec(CommandFailed, {"args": tuple[str, ...]})]
-    failure = exceptions.failure_of(1, CommandFailed(("-l",)), declared, has_traceback=False)
+    fields = [("args", tuple[str, ...], dataclasses.field(default=()))]
+    cls = dataclasses.make_dataclass("Failed", fields, bases=(Exception,), slots=has_slots)
+    declared = [ExceptionCodec(cls, {"args": tuple[str, ...]})]
+    failure = exceptions.failure_of(1, cls(("-l",)), declared, has_traceback=False)
 
     assert ("-l",) == decode_failure(failure, declared).args
 
@@ -139,7 +137,8 @@ def test_a_field_that_is_named_args_does_not_hide_forged_args() -> None:
 
 
 def test_args_must_have_the_values_of_the_slots_that_they_repeat() -> None:
-    error = SyntaxError("bad", ["file.py", 1, 2, "text"])
+    error = SyntaxError("bad", ("file.py", 1, 2, "text"))
+    error.args = ("bad", ["file.py", 1, 2, "text"])
     assert has_fitting_args(error)
 
     error.args = ("bad", ["file.py", 1, 2**26, "text"])
