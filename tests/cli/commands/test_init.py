@@ -91,7 +91,7 @@ def test_only_a_node_that_lists_only_itself_gets_the_new_addresses(
     first = settings_of("n1")
     assert 0 == init("n2=10.0.0.2")
     said = capsys.readouterr().out
-    assert "cluster/n1      has the new addresses; copy it again" in said
+    assert "cluster/n1      has the new addresses; copy its liferaft.toml" in said
     assert "If n1 has never run, start it once with only n1" in said
     assert 0 == init("n3=10.0.0.3")
 

@@ -199,7 +199,8 @@ def restore(
     for name in ("id", "data", "peers"):
         if name not in settings:
             raise ConfigurationError(
-                f"--{name} is missing: run the command in the folder of a node, or pass --config"
+                f"--{name} is missing: run the command in the folder of a node, or pass --config."
+                " To restore into the folder of `liferaft up`, start it once, and pass --data"
             )
     identity = Identity(settings.get("cluster", CLUSTER_NAME_DEFAULT), settings["id"])
     directory = settings["data"]
