@@ -1,11 +1,11 @@
 """A test with one of the fixtures never reaches the configured cluster."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
 import liferaft
-from liferaft.interceptors import Invocation, Proceed
+from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes import KeyValue, Store
 from liferaft.testing import LocalClusterFactory, SimulatedClusterFactory
 
@@ -34,19 +34,10 @@ USES: dict[str, Callable[[], object]] = {
 
 
 @pytest.fixture(autouse=True)
-def configured(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Configure a server in place of the developer's cluster, and check that it gets no call."""
-    calls: list[str] = []
-
-    async def record(call: Invocation, proceed: Proceed) -> object:
-        calls.append(call.method)
-        return await proceed(call)
-
-    with liferaft.serve(Note(), "127.0.0.1:0", name="KeyValue", interceptors=[record]) as server:
-        monkeypatch.setenv("LIFERAFT_ADDRESS", server.address)
-        monkeypatch.setenv("LIFERAFT_TIMEOUT", "5")
-        yield
-    assert [] == calls
+def configured(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Configure an address without a server, so that a use which escapes fails without harm."""
+    monkeypatch.setenv("LIFERAFT_ADDRESS", free_addresses(1)[0])
+    monkeypatch.setenv("LIFERAFT_TIMEOUT", "1")
 
 
 @pytest.mark.parametrize("use", USES)
