@@ -129,6 +129,12 @@ def test_a_field_that_is_named_args_keeps_its_value(has_slots: bool) -> None:
     assert ("-l",) == decode_failure(failure, declared).args
 
 
+def test_a_peer_cannot_replace_a_method_that_is_named_args() -> None:
+    cls = type("Failed", (Exception,), {"args": lambda _: ()})
+
+    assert "args" not in vars(received(cls, args="forged"))
+
+
 def test_a_field_that_is_named_args_does_not_hide_forged_args() -> None:
     class Hiding(SyntaxError):
         args = ()

@@ -135,10 +135,9 @@ _RESERVED: Final = (
 
 def is_state(cls: type, name: str) -> bool:
     """Return whether a peer may set this attribute. A peer must not replace methods."""
-    if name == "args":
-        # A copy would take its `args` from this entry of `__dict__`, unless the class has a field
-        # of that name.
-        return getattr_static(cls, name) is not vars(BaseException)[name]
+    # A copy would take its `args` from this entry of `__dict__`, unless a field hides them.
+    if name == "args" and getattr_static(cls, name) is vars(BaseException)[name]:
+        return False
     is_special = name.startswith("__") or name in _RESERVED or not name.isidentifier()
     return not is_special and not callable(getattr(cls, name, None))
 
