@@ -95,8 +95,19 @@ def test_only_a_node_that_lists_only_itself_gets_the_new_addresses(
     assert "If n1 has never run, start it once with only n1" in said
     assert 0 == init("n3=10.0.0.3")
 
-    assert "cluster/n1" not in capsys.readouterr().out
+    assert "n1" not in capsys.readouterr().out
     assert first | {"peers": {"n1": "10.0.0.1:7400", "n2": "10.0.0.2:7400"}} == settings_of("n1")
+
+
+def test_the_folder_of_a_replaced_node_stays_as_it_is() -> None:
+    assert 0 == init("n1=10.0.0.1")
+    config = Path("cluster/n1/liferaft.toml")
+    alone = config.read_text()
+    assert 0 == init("n2=10.0.0.2")
+    config.write_text(alone)
+
+    assert 0 == init("n3=10.0.0.3 --replaces n1")
+    assert alone == config.read_text()
 
 
 def test_a_first_node_whose_folder_was_moved_must_be_edited_by_hand(
