@@ -250,7 +250,8 @@ def _restore_up(file: Path, data: Path, *, may_replace: bool, json: bool) -> Non
     if folder.read().addresses and not may_replace:
         raise ConfigurationError(
             f"{data} has data, and was not changed. Pass --replace to move them to subdirectories,"
-            " and restore the backup in their place"
+            " and restore the backup in their place. To keep the present state as a backup, first"
+            " run `liferaft snapshot save` with another file"
         )
     with _open(file) as backup:
         head = backup.content.head

@@ -96,7 +96,7 @@ def repair(directory: Path, /, *, yes: bool = False, json: Json = False) -> int:
     cluster. If other members have the data, let the node rejoin as a new member instead. Exits with
     status 0 if the log has no damage now, 6 if it is still damaged, and 2 if the directory is in
     use. If a snapshot makes the damaged file superfluous, the command changes nothing, and tells
-    you to move that file away.
+    you which files to move away.
 
     Parameters
     ----------

@@ -138,8 +138,8 @@ class Examined(msgspec.Struct, frozen=True):
         if self.damage.is_covered:
             return DamagedLog(
                 f"{path} is damaged at offset {self.damage.offset}: {self.damage.what}. The newest"
-                " snapshot has all entries of this file, so the node does not need it. Move this"
-                f" file and the log files with lower numbers out of {directory}, and start the node"
+                " snapshot has all entries of this file, so the node does not need it. Move all"
+                f" log files up to this number out of {directory}, and start the node"
             )
         return damaged(
             directory,
