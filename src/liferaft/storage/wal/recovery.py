@@ -296,7 +296,11 @@ class _Reader:
         The headers cannot show that, because a later record may replace entries of this segment.
         """
         while True:
-            rest = _Reader(self._disk, self._directory, self._base).read_after(number)
+            try:
+                rest = _Reader(self._disk, self._directory, self._base).read_after(number)
+            except DataDirectoryError:
+                # The log cannot continue in an unknown format. The damage is the error to report.
+                return False
             if rest.damage is None:
                 return rest.position.segment > 0
             if rest.terms.last > self._base.index:
