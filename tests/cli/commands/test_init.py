@@ -93,6 +93,7 @@ def test_only_a_node_that_lists_only_itself_gets_the_new_addresses(
     said = capsys.readouterr().out
     assert "cluster/n1      has the new addresses; copy its liferaft.toml" in said
     assert "If n1 has never run, start it once with only n1" in said
+    assert "Then put the others back." in said
     assert 0 == init("n3=10.0.0.3")
 
     assert "n1" not in capsys.readouterr().out

@@ -409,7 +409,7 @@ def test_a_damaged_file_that_the_snapshot_covers_is_only_to_be_moved(
 
     assert ExitStatus.DAMAGED == status
     assert f"{path} is damaged" in err
-    assert "does not need it. Move all log files up to this number" in err
+    assert f"does not need it. Move all log files up to and including {path.name} out of" in err
     assert without_lock(before) == without_lock(contents(data))
     path.unlink()
     assert " to 6, term 3, vote for n3" in run("verify", data)[1]

@@ -473,6 +473,7 @@ async def test_a_node_whose_name_belongs_to_another_disk_ends() -> None:
         ),
         (initial_member("n3"), "is node n3: correct the address of n2"),
         (initial_member("n2", founders=()), "was started with --join"),
+        (initial_member("n2", founders=()), "in its --peers, and then put them back"),
         (initial_member("n2", founders=("n1", "n2")), "was started with other --peers"),
         (initial_member("n2", origin="old 5 ab"), "begins with backup 'old 5 ab'"),
         (

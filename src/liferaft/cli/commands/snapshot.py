@@ -251,7 +251,7 @@ def _restore_up(file: Path, data: Path, *, may_replace: bool, json: bool) -> Non
         raise ConfigurationError(
             f"{data} has data, and was not changed. Pass --replace to move them to subdirectories,"
             " and restore the backup in their place. To keep the present state as a backup, first"
-            " run `liferaft snapshot save` with another file"
+            " start that cluster, run `liferaft snapshot save` with another file, and stop it again"
         )
     with _open(file) as backup:
         head = backup.content.head

@@ -139,7 +139,8 @@ class Examined(msgspec.Struct, frozen=True):
             return DamagedLog(
                 f"{path} is damaged at offset {self.damage.offset}: {self.damage.what}. The newest"
                 " snapshot has all entries of this file, so the node does not need it. Move all"
-                f" log files up to this number out of {directory}, and start the node"
+                f" log files up to and including {path.rpartition('/')[2]} out of {directory}, and"
+                " start the node"
             )
         return damaged(
             directory,
