@@ -14,6 +14,7 @@ from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.raft.types import Configuration, Entry, HardState
 from liferaft.replicated.snapshot import write_sections
+from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Founding,
     Identity,
@@ -25,6 +26,7 @@ from liferaft.storage.disk import SystemDisk
 from liferaft.storage.inspection import inspect, read_entries
 from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
 from liferaft.storage.snapshots.store import snapshot_name
+from liferaft.storage.wal.records import SEGMENT_HEADER_BYTES
 from tests.replicated.commands import ALICE, BOB, Log, encode_call
 from tests.storage.logs import make_entries, open_log
 
@@ -413,6 +415,22 @@ def test_a_damaged_file_that_the_snapshot_covers_is_only_to_be_moved(
     assert without_lock(before) == without_lock(contents(data))
     path.unlink()
     assert " to 6, term 3, vote for n3" in run("verify", data)[1]
+
+
+def test_a_log_is_not_cut_if_it_may_continue_in_an_unknown_format(data: Path, run: Run) -> None:
+    add_snapshot(data, 4)
+    first, *_, last = sorted(data.glob("*.log"))
+    first.write_bytes(b"?" + first.read_bytes()[1:])
+    stored = last.read_bytes()
+    header = stored[:8] + (9).to_bytes(4, "little") + stored[12 : SEGMENT_HEADER_BYTES - 4]
+    header += checksum(header).to_bytes(4, "little")
+    last.write_bytes(header + stored[SEGMENT_HEADER_BYTES:])
+    before = contents(data)
+    status, _, err = run("repair", data, "--yes")
+
+    assert ExitStatus.USAGE == status
+    assert f"{last} has format version 9" in err
+    assert without_lock(before) == without_lock(contents(data))
 
 
 def test_the_loss_of_a_repair_begins_after_the_snapshot(data: Path, run: Run) -> None:

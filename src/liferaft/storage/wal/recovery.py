@@ -295,13 +295,12 @@ class _Reader:
         """Return whether the log can continue from the snapshot without the segments up to here.
 
         The headers cannot show that, because a later record may replace entries of this segment.
+        Raises `DataDirectoryError` if a later segment has an unknown format version.
         """
+        if self._base.index == 0:
+            return False
         while True:
-            try:
-                rest = _Reader(self._disk, self._directory, self._base).read_after(number)
-            except DataDirectoryError:
-                # The log cannot continue in an unknown format. The damage is the error to report.
-                return False
+            rest = _Reader(self._disk, self._directory, self._base).read_after(number)
             if rest.damage is None:
                 return rest.position.segment > 0
             if rest.terms.last > self._base.index:
