@@ -7,7 +7,7 @@
 - `long_run` writes at a constant rate for ten minutes, and `locks` compares locks.
 - `stability` counts elections and failed writes under pauses and network delay.
 - `first_call` compares the calls of the README's first example with Pyro5 and RPyC.
-- `rpc` compares remote calls with other libraries. `rpc_service` defines the measured method;
+- `rpc` compares many calls in flight with gRPC and RPyC. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - The package `actors` measures actors, beside Restate and PostgreSQL.
 - `recipes` measures a large key-value store, and `upgrade` the pause after a change of a class.

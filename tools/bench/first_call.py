@@ -21,8 +21,8 @@ from liferaft.client.settings import environment_without_settings
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.child import ChildProcess
 from tools.bench.builds import ROOT
-from tools.bench.rpc import missing_packages, server_process
-from tools.bench.rpc_servers import PYRO_OBJECT, tls_in
+from tools.bench.rpc import are_installed, server_process
+from tools.bench.rpc_servers import tls_in
 from tools.bench.rpc_service import HOST, Counter
 from tools.bench.samples import Options, Sample
 from tools.bench.stores.base import WAIT_MAX
@@ -94,7 +94,7 @@ def _add_of(system: str, port: int, certificates: str) -> Iterator[Callable[[int
     else:
         import Pyro5.api  # type: ignore[import-untyped] # noqa: PLC0415 - as above
 
-        with Pyro5.api.Proxy(f"PYRO:{PYRO_OBJECT}@{HOST}:{port}") as proxy:
+        with Pyro5.api.Proxy(f"PYRO:{Counter.__name__}@{HOST}:{port}") as proxy:
             yield proxy.add
 
 
@@ -136,8 +136,12 @@ def _rate(system: str, port: int, certificates: str, load: Load, seconds: float)
 
 async def first_call(options: Options) -> AsyncIterator[Sample]:
     """Measure the installed libraries in turns under each load, also with TLS."""
-    left_out = {*map(str.lower, missing_packages()), *options.without}
-    systems = [each for each in ("liferaft", *OTHER_SERVERS) if each.lower() not in left_out]
+    packages = {"liferaft": "liferaft", "RPyC": "rpyc", "Pyro5": "Pyro5"}
+    systems = [
+        system
+        for system, package in packages.items()
+        if system.lower() not in options.without and are_installed([package])
+    ]
     async with AsyncExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="liferaft-bench-"))
         make_authority(Path(directory), name="benchmark")

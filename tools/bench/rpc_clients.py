@@ -1,6 +1,6 @@
 """The clients of the RPC benchmark, one function for each library and mode.
 
-Blocking clients run in a separate thread, as in a program without an event loop.
+The clients that wait for futures run in a separate thread, as in a program without an event loop.
 """
 
 import asyncio
@@ -12,22 +12,10 @@ from typing import Any
 
 import msgspec
 
-from liferaft.api import aclose, aconnect, close, connect
+from liferaft.api import aclose, aconnect
 from tools.bench.load import CLOSED_WARM_UP, Measurement, measure, summary
-from tools.bench.rpc_servers import (
-    GRPC_METHOD,
-    PYRO_OBJECT,
-    decode_receipt,
-    encode,
-    register_with_pyro,
-)
-from tools.bench.rpc_service import (
-    HOST,
-    Order,
-    Orders,
-    Receipt,
-    note_for,
-)
+from tools.bench.rpc_servers import GRPC_METHOD, decode_receipt, encode
+from tools.bench.rpc_service import HOST, Order, Orders, Receipt, note_for
 
 AMOUNTS = [1, 2, 3, 4]
 
@@ -56,24 +44,10 @@ async def liferaft(port: int, load: Load) -> Measurement:
         await aclose(orders)
 
 
-async def liferaft_blocking(port: int, load: Load) -> Measurement:
-    """Measure liferaft with a blocking stub in one thread."""
-    orders = connect(Orders, f"{HOST}:{port}")
-    note = note_for(load.size_bytes)
-    try:
-        return await _in_turn(
-            "liferaft (blocking)",
-            load,
-            lambda number: orders.place(number, "somebody", note, AMOUNTS),
-        )
-    finally:
-        close(orders)
-
-
 async def rpyc(port: int, load: Load) -> Measurement:
     """Measure RPyC with tuples, which it passes by value and the client converts to a dataclass.
 
-    A single call in flight is blocking; several are asynchronous calls on one connection.
+    The calls are asynchronous, and share one connection.
     """
     import rpyc as package  # type: ignore[import-untyped] # noqa: PLC0415 - for benchmarks only
 
@@ -83,12 +57,7 @@ async def rpyc(port: int, load: Load) -> Measurement:
 
     name, note, amounts = "RPyC", note_for(load.size_bytes), (*AMOUNTS,)
     with closing(package.connect(HOST, port)) as connection:
-        place = connection.root.place
-        if load.in_flight == 1:
-            return await _in_turn(
-                name, load, lambda number: put_together(place(number, "somebody", note, amounts))
-            )
-        begin = package.async_(place)
+        begin = package.async_(connection.root.place)
         return await _in_flight(
             name,
             load,
@@ -97,33 +66,13 @@ async def rpyc(port: int, load: Load) -> Measurement:
         )
 
 
-async def pyro(port: int, load: Load) -> Measurement:
-    """Measure Pyro5, whose proxy allows one call at a time."""
-    import Pyro5.api  # type: ignore[import-untyped] # noqa: PLC0415 - as above
-
-    note = note_for(load.size_bytes)
-    register_with_pyro()
-
-    def work() -> Measurement:
-        with Pyro5.api.Proxy(f"PYRO:{PYRO_OBJECT}@{HOST}:{port}") as orders:
-            return _measure_in_turn(
-                "Pyro5", load, lambda number: orders.place(number, "somebody", note, AMOUNTS)
-            )
-
-    return await asyncio.to_thread(work)
-
-
 async def grpc(port: int, load: Load) -> Measurement:
-    """Measure grpcio with blocking calls or, for several calls in flight, with futures."""
+    """Measure grpcio with futures."""
     import grpc as package  # type: ignore[import-untyped] # noqa: PLC0415 - as above
 
     note = note_for(load.size_bytes)
     with package.insecure_channel(f"{HOST}:{port}") as channel:
         place = channel.unary_unary(GRPC_METHOD, encode, decode_receipt)
-        if load.in_flight == 1:
-            return await _in_turn(
-                "grpcio", load, lambda number: place(Order(number, "somebody", note, AMOUNTS))
-            )
         return await _in_flight(
             "grpcio",
             load,
@@ -168,27 +117,6 @@ async def _awaited(name: str, load: Load, call: Callable[[int], Awaitable[object
         seconds=load.seconds,
         size_bytes=load.size_bytes,
     )
-
-
-async def _in_turn(name: str, load: Load, call: Callable[[int], object]) -> Measurement:
-    return await asyncio.to_thread(_measure_in_turn, name, load, call)
-
-
-def _measure_in_turn(name: str, load: Load, call: Callable[[int], object]) -> Measurement:
-    """Make calls one after another, and return the result."""
-    clock = time.perf_counter
-    _check(name, call(0))
-    start = clock() + CLOSED_WARM_UP
-    end = start + load.seconds
-    latencies: list[float] = []
-    number = 0
-    while (began := clock()) < end:
-        number += 1
-        call(number)
-        ended = clock()
-        if start <= ended <= end:
-            latencies.append(ended - began)
-    return summary(name, load.in_flight, load.size_bytes, load.seconds, latencies, errors=0)
 
 
 async def _in_flight(

@@ -4,9 +4,8 @@ The process listens on a free port of the loopback interface, prints the port, a
 standard input is closed. So it also ends when the benchmark is killed. TLS is a directory with
 certificates, or "". Only the server of RPyC uses it.
 
-gRPC uses msgspec instead of protobuf, which needs no generated code and is faster. Pyro5 gets
-functions that convert the dataclass to a dictionary and back. RPyC would pass the dataclass by
-reference, so it returns a tuple that the client converts.
+gRPC uses msgspec instead of protobuf, which needs no generated code and is faster. RPyC would pass
+the dataclass by reference, so it returns a tuple that the client converts.
 """
 
 import asyncio
@@ -24,7 +23,6 @@ from liferaft.system.operating_system import new_event_loop
 from tools.bench.rpc_service import HOST, Counter, Order, OrderBook, Orders, Receipt
 
 GRPC_METHOD: Final = "/bench.Orders/Place"
-PYRO_OBJECT: Final = "orders"
 
 encode = msgspec.msgpack.Encoder().encode
 decode_order = msgspec.msgpack.Decoder(Order).decode
@@ -65,44 +63,14 @@ def serve_rpyc(print_port: Callable[[int], None]) -> None:
 
 
 def serve_pyro(print_port: Callable[[int], None]) -> None:
-    """Serve orders with Pyro5 and its default serializer (serpent)."""
+    """Serve a counter with Pyro5 and its default serializer (serpent)."""
     import Pyro5.api  # type: ignore[import-untyped] # noqa: PLC0415 - as above
 
-    @Pyro5.api.expose
-    class Orders:
-        """The Pyro5 service."""
-
-        value = 0
-
-        def add(self, amount: int) -> int:
-            """Add to the value, as `Counter` does."""
-            self.value += amount
-            return self.value
-
-        def place(self, number: int, customer: str, note: str, amounts: list[int]) -> Receipt:
-            """Place an order."""
-            return Receipt(number, customer, note, amounts)
-
-    register_with_pyro()
     daemon = Pyro5.api.Daemon(host=HOST)
-    daemon.register(Orders(), PYRO_OBJECT)
+    daemon.register(Pyro5.api.expose(Counter)(), Counter.__name__)
     print_port(daemon.sock.getsockname()[1])
     threading.Thread(target=daemon.requestLoop, daemon=True).start()
     sys.stdin.read()
-
-
-def register_with_pyro() -> None:
-    """Register the dataclass with Pyro5; the server and the client both need this."""
-    import Pyro5.api  # noqa: PLC0415 - as above
-
-    def as_dictionary(receipt: Receipt) -> dict[str, Any]:
-        return {"__class__": Receipt.__name__, **vars(receipt)}
-
-    def as_receipt(_class: str, fields: dict[str, Any]) -> Receipt:
-        return Receipt(fields["number"], fields["customer"], fields["note"], fields["amounts"])
-
-    Pyro5.api.register_class_to_dict(Receipt, as_dictionary)
-    Pyro5.api.register_dict_to_class(Receipt.__name__, as_receipt)
 
 
 def serve_grpc(print_port: Callable[[int], None]) -> None:

@@ -70,19 +70,15 @@ TOPICS: Final = (
         {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},
     ),
     Topic(
-        "Remote calls",
+        "Many calls in flight",
         """
-        The table shows the calls per second from one Python process to another. Unlike in the
-        first example, each call sends and returns structured data of the given size, and liferaft's
-        client uses asyncio. With one call at a time, both processes share one core. gRPC has a
-        blocking and an async API, and the table shows the faster one.
+        A client need not wait for one result before it begins the next call. The table shows the
+        calls per second of a client that keeps 64 calls *in flight*, that is, sent but not yet
+        answered. Each call sends and returns 200 bytes of structured data. liferaft's client uses
+        asyncio. gRPC has two Python APIs, and the table shows the faster one.
         """,
-        (
-            Row("200 bytes, one at a time", "rpc", "200 B, 1 in flight"),
-            Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),
-            Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
-        ),
-        {"gRPC": ("grpcio", "grpc.aio"), "Pyro5": ("Pyro5",), "RPyC": ("RPyC",)},
+        (Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),),
+        {"gRPC": ("grpcio", "grpc.aio"), "RPyC": ("RPyC",)},
     ),
     Topic(
         "Writes and reads",

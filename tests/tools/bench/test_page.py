@@ -36,24 +36,24 @@ def test_the_measurements_have_tables_and_a_plot(tmp_path: Path) -> None:
 
 
 def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path) -> None:
-    rates = {"liferaft": 1000, "grpcio": 500, "grpc.aio": 2500, "Pyro5": 200}
-    calls = [Sample("200 B, 1 in flight", system, {"rate": rate}) for system, rate in rates.items()]
-    calls += [Sample("64 KiB, 1 in flight", "liferaft", {"rate": rate}) for rate in (100, 900, 200)]
+    rates = {"liferaft": 1000, "grpcio": 500, "grpc.aio": 2500, "RPyC": 200}
+    calls = [Sample("200 B, 64 in flight", name, {"rate": rate}) for name, rate in rates.items()]
+    alone = [Sample("64 separate clients, one key", "liferaft", {"rate": n}) for n in (1, 900, 200)]
     gaps = [
         Sample("kill -9", "liferaft", {"gap": 10}, errors=2),
         Sample("kill -9", "etcd", {"gap": 30}),
         Sample("SIGSTOP", "liferaft", {"gap": 1050}),
         Sample("SIGSTOP", "etcd", {"gap": 1000}),
     ]
-    measured = {"rpc": calls, "failover": gaps}
+    measured = {"rpc": calls, "failover": gaps, "actors": alone}
 
     write_pages(tmp_path, {name: Results("A.", samples) for name, samples in measured.items()})
 
     lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
-    assert "| 200 bytes, one at a time | 1,000 | 2,500 | 200 |  | **2.5 times worse** |" in lines
+    assert "| 200 bytes, 64 in flight | 1,000 | 2,500 | 200 | **2.5 times worse** |" in lines
     assert "| The leader is frozen, ms | 1,050 | 1,000 |  | similar |" in lines
     assert "| The leader is killed, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
-    assert "| 64 KiB, one at a time | 200 |  |  |  |  |" in lines
+    assert "| 64 separate clients, one key | 200 |  |  |  |" in lines
     assert "| One caller | not measured |  |  |  |" in lines
     assert lines.count("Failed calls of liferaft, kill -9: 2.") == 1
 
@@ -150,7 +150,7 @@ def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: P
         Sample("1 thread", "RPyC", {"rate": 400}, steal=0.25),
         Sample("8 threads", "liferaft", {"rate": 300}, steal=0.1),
     ]
-    calls = [Sample("200 B, 1 in flight", "Pyro5", {"rate": 200}, steal=0.11)]
+    calls = [Sample("200 B, 64 in flight", "grpcio", {"rate": 200}, steal=0.11)]
 
     write_pages(tmp_path, {"first-call": Results("A.", samples), "rpc": Results("A.", calls)})
 
@@ -163,7 +163,7 @@ def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: P
     measurements = (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
     assert "| 1 thread † | 500 " in measurements
     assert "| 8 threads | 300 |" in measurements
-    assert "| Pyro5 † | 200 |" in measurements
+    assert "| grpcio † | 200 |" in measurements
 
 
 @pytest.mark.parametrize(("steal", "has_legend"), [(0.1, False), (0.11, True)])
