@@ -6,7 +6,9 @@
   clusters of liferaft, etcd and PySyncObj for them.
 - `long_run` writes at a constant rate for ten minutes, and `locks` compares locks.
 - `stability` counts elections and failed writes under pauses and network delay.
-- `first_call` compares the calls of the README's first example with Pyro5 and RPyC.
+- `first_call` compares the calls of the README's first example with other libraries, and
+  `large_results` compares calls that return the values of `shapes`. `blocking` starts the servers
+  and connects the clients for both.
 - `rpc` compares many calls in flight with gRPC and RPyC. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - The package `actors` measures actors, beside Restate and PostgreSQL.

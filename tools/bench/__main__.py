@@ -47,7 +47,18 @@ RESULTS: Final = ROOT / "build" / "bench"
 
 _DEFAULTS: Final = Options()
 
-Other = Literal["etcd", "pysyncobj", "pyro5", "rpyc", "grpc", "restate", "postgresql", "zookeeper"]
+Other = Literal[
+    "etcd",
+    "pysyncobj",
+    "pyro5",
+    "rpyc",
+    "managers",
+    "fastapi",
+    "grpc",
+    "restate",
+    "postgresql",
+    "zookeeper",
+]
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 Seconds = Annotated[float, Parameter(validator=Number(gt=0))]
 
@@ -68,7 +79,7 @@ def compare(
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    With `--rounds 3`, all sections together take about 50 minutes. The clusters store their data
+    With `--rounds 3`, all sections together take about 55 minutes. The clusters store their data
     below TMPDIR, which must be on a real disk. A round in which the host of a virtual machine takes
     over 10% of the CPU time is repeated up to twice, so a run on a busy host takes up to three
     times as long. Sections without rounds, such as long-run, are not repeated, and get the mean.
@@ -76,15 +87,17 @@ def compare(
     Parameters
     ----------
     sections
-        Any of first-call, key-value, long-run, store-size, locks, etcd-api, failover, idle,
-        stability, upgrade, rpc, actors, actor-queries, actor-workers, actor-ceiling, actor-size
-        and large-state, or a pattern such as `'actor*'`. The default is all of them.
+        Any of first-call, large-results, key-value, long-run, store-size, locks, etcd-api,
+        failover, idle, stability, upgrade, rpc, actors, actor-queries, actor-workers,
+        actor-ceiling, actor-size and large-state, or a pattern such as `'actor*'`. The default is
+        all of them.
     rounds
-        Number of times that each system is measured. The sections first-call and key-value are
-        run three times with new servers, and each run has this number of rounds.
+        Number of times that each system is measured. The sections first-call, large-results and
+        key-value are run three times with new servers, and each run has this number of rounds.
     seconds
-        Duration of one measurement. The section rpc uses a quarter of it, key-value twice as
-        much, actor-ceiling 4 times, stability 8 times, idle 60 times, and long-run 600 times.
+        Duration of one measurement. The section rpc uses a quarter of it, large-results half,
+        key-value twice as much, actor-ceiling 4 times, stability 8 times, idle 60 times, and
+        long-run 600 times.
     in_flight
         Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
         the section's own; can be repeated. In key-value, it applies only to one client's writes.

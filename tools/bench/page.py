@@ -35,6 +35,11 @@ PACKAGES: Final = {
     "Pyro5": "Pyro5",
     "RPyC": "rpyc",
     "gRPC": "grpcio",
+    "FastAPI": "fastapi",
+    "uvicorn": "uvicorn",
+    "httptools": "httptools",
+    "httpx": "httpx",
+    "pydantic": "pydantic",
     "kazoo": "kazoo",
     "psycopg": "psycopg",
 }
@@ -47,6 +52,9 @@ MEASUREMENTS: Final = "tools/bench/measurements.md"
 
 SIMILAR_MAX: Final = 1.1
 """Up to this ratio the summary calls two figures similar, because runs differ by that much."""
+
+RATIO_COLUMNS_MAX: Final = 2
+"""More speed ratios than this get their own table, because one table would be too wide to read."""
 
 _MARK: Final = "†"
 _STEAL_LABEL: Final = "Highest share of the CPU time that the host took: "
@@ -233,13 +241,22 @@ def _summary(results: Mapping[str, Results], steals: Mapping[str, float | None])
     yield from _steal_statement(shown, results, steals)
     for topic in TOPICS:
         yield from (f"## {topic.title}", inspect.cleandoc(topic.text))
-        rows = [_summary_row(topic, row, results) for row in topic.rows]
-        yield _markdown([_summary_head(topic, results), *rows])
+        yield from map(_markdown, _summary_tables(topic, results))
         for name, case in dict.fromkeys((row.section, row.case) for row in topic.rows):
             yield from _failed_calls(each for each in results[name].samples if each.case == case)
         origins = " ".join(results[row.section].origin for row in topic.rows)
         if days := sorted(set(re.findall(r"` on ([\d-]+):", origins))):
             yield f"Measured on {' and '.join(days)}."
+
+
+def _summary_tables(topic: Topic, results: Mapping[str, Results]) -> list[list[list[str]]]:
+    """Return the cells of one table, or of one for the figures and one for the speed ratios."""
+    rows = [_summary_head(topic, results)]
+    rows += [_summary_row(topic, row, results) for row in topic.rows]
+    ratios = len(topic.compared) if _has_several_runs(topic) else 0
+    if ratios <= RATIO_COLUMNS_MAX:
+        return [rows]
+    return [[row[:-ratios] for row in rows], [[row[0], *row[-ratios:]] for row in rows]]
 
 
 def _summary_head(topic: Topic, results: Mapping[str, Results]) -> list[str]:

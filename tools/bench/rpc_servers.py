@@ -1,4 +1,4 @@
-"""The server processes of the RPC benchmark: `python -m tools.bench.rpc_servers KIND TLS`.
+"""The server processes of the RPC benchmarks: `python -m tools.bench.rpc_servers KIND TLS`.
 
 The process listens on a free port of the loopback interface, prints the port, and exits when its
 standard input is closed. So it also ends when the benchmark is killed. TLS is a directory with
@@ -10,10 +10,12 @@ the dataclass by reference, so it returns a tuple that the client converts.
 
 import asyncio
 import contextlib
+import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.managers import BaseManager
 from typing import Any, Final
 
 import msgspec
@@ -21,8 +23,10 @@ import msgspec
 from liferaft.rpc.transport.tls import Tls
 from liferaft.system.operating_system import new_event_loop
 from tools.bench.rpc_service import HOST, Counter, Order, OrderBook, Orders, Receipt
+from tools.bench.shapes import Catalog, Product, ProductModel, SqlRow
 
 GRPC_METHOD: Final = "/bench.Orders/Place"
+MANAGER_KEY: Final = b"benchmark"
 
 encode = msgspec.msgpack.Encoder().encode
 decode_order = msgspec.msgpack.Decoder(Order).decode
@@ -63,13 +67,91 @@ def serve_rpyc(print_port: Callable[[int], None]) -> None:
 
 
 def serve_pyro(print_port: Callable[[int], None]) -> None:
-    """Serve a counter with Pyro5 and its default serializer (serpent)."""
+    """Serve a counter and a catalog with Pyro5 and its default serializer (serpent)."""
     import Pyro5.api  # type: ignore[import-untyped] # noqa: PLC0415 - as above
 
+    register_with_pyro()
     daemon = Pyro5.api.Daemon(host=HOST)
-    daemon.register(Pyro5.api.expose(Counter)(), Counter.__name__)
+    for served in (Counter, Catalog):
+        daemon.register(Pyro5.api.expose(served)(), served.__name__)
     print_port(daemon.sock.getsockname()[1])
     threading.Thread(target=daemon.requestLoop, daemon=True).start()
+    sys.stdin.read()
+
+
+def register_with_pyro() -> None:
+    """Register the catalog's records with Pyro5; the server and the client both need this."""
+    import Pyro5.api  # noqa: PLC0415 - as above
+
+    def as_dictionary(record: object) -> dict[str, Any]:
+        return {"__class__": type(record).__name__, **vars(record)}
+
+    def as_record(name: str, fields: dict[str, Any]) -> object:
+        del fields["__class__"]
+        return classes[name](**fields)
+
+    classes: dict[str, type] = {each.__name__: each for each in (Product, ProductModel)}
+    for name, record_class in classes.items():
+        Pyro5.api.register_class_to_dict(record_class, as_dictionary)
+        Pyro5.api.register_dict_to_class(name, as_record)
+
+
+def serve_managers(print_port: Callable[[int], None]) -> None:
+    """Serve a counter and a catalog with `multiprocessing.managers`."""
+    counter, catalog = Counter(), Catalog()
+    BaseManager.register(Counter.__name__, lambda: counter)
+    BaseManager.register(Catalog.__name__, lambda: catalog)
+    server = BaseManager((HOST, 0), MANAGER_KEY).get_server()
+    assert isinstance(server.address, tuple)
+    print_port(server.address[1])
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    sys.stdin.read()
+
+
+def serve_fastapi(print_port: Callable[[int], None]) -> None:
+    """Serve a counter and a catalog with FastAPI, on uvicorn as its extra `standard` installs it.
+
+    The endpoints are async, which saves a switch of threads. They declare their results, because
+    FastAPI otherwise converts each value in Python code.
+    """
+    import uvicorn  # noqa: PLC0415 - as above
+    from fastapi import FastAPI, Response  # noqa: PLC0415 - as above
+
+    app, counter, catalog = FastAPI(), Counter(), Catalog()
+
+    @app.post("/add")
+    async def add(amount: int) -> int:
+        return counter.add(amount)
+
+    @app.get("/dataclasses")
+    async def dataclasses() -> list[Product]:
+        return catalog.dataclasses()
+
+    @app.get("/dicts")
+    async def dicts() -> list[dict[str, Any]]:
+        result: list[dict[str, Any]] = catalog.dicts()
+        return result
+
+    @app.get("/models")
+    async def models() -> list[ProductModel]:
+        return catalog.models()
+
+    @app.get("/rows")
+    async def rows() -> list[SqlRow]:
+        result: list[SqlRow] = catalog.rows()
+        return result
+
+    @app.get("/file")
+    async def file() -> Response:
+        return Response(catalog.file(), media_type="application/octet-stream")
+
+    config = uvicorn.Config(
+        app, loop="uvloop", http="httptools", access_log=False, log_level="warning"
+    )
+    # The client connects as soon as it knows the port, so the socket must already listen.
+    listener = socket.create_server((HOST, 0))
+    print_port(listener.getsockname()[1])
+    threading.Thread(target=uvicorn.Server(config).run, args=([listener],), daemon=True).start()
     sys.stdin.read()
 
 
@@ -149,7 +231,9 @@ async def _until_stdin_ends(serve: Callable[[UntilEnded], Awaitable[None]]) -> N
 _AWAITED: Final = {"ours": _serve_liferaft, "grpc_aio": _serve_grpc_aio}
 _BLOCKING: Final = {
     "rpyc": serve_rpyc,
-    "pyro": serve_pyro,
+    "pyro5": serve_pyro,
+    "managers": serve_managers,
+    "fastapi": serve_fastapi,
     "grpc": serve_grpc,
 }
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from tools.bench.actors.calls import LOADS
+from tools.bench.large_results import CASES
 from tools.bench.replication import ETCD_CPP, ETCD_PYTHON, IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC
 
 
@@ -43,11 +44,15 @@ TOPICS: Final = (
     Topic(
         "The first example",
         """
-        The table shows the calls per second of a small `def` method, as in the README. One process
-        runs `liferaft serve`, and another process calls the method and waits for each result.
+        The first table shows the calls per second of a small `def` method, as in the README. One
+        process runs `liferaft serve`, and another calls the method and waits for each result.
         Most programs do other work between their calls, so in one row the client sleeps before
         each call. The time of these pauses does not count for the rate. Each thread has its own
         connection, except for liferaft's threads in the rows with a shared stub.
+
+        The column "managers" is `multiprocessing.managers` from the standard library. It uses
+        pickle, which checks nothing and trusts its peer. FastAPI runs on uvicorn, and its client is
+        httpx. Both are measured only with one thread and without TLS.
 
         The measurement was run three times, each time with new servers. A speed ratio above 1 means
         that liferaft is faster. The parentheses give the lowest and the highest ratio of the runs.
@@ -67,7 +72,27 @@ TOPICS: Final = (
             ),
             Row("8 threads, TLS", "first-call", "8 threads, TLS"),
         ),
-        {"RPyC": ("RPyC",), "Pyro5": ("Pyro5",)},
+        {each: (each,) for each in ("RPyC", "Pyro5", "managers", "FastAPI")},
+    ),
+    Topic(
+        "Large results",
+        """
+        The first table shows the **milliseconds per call** of a method that returns a long list or
+        many bytes. The servers and clients are those of the first example, with one thread. A
+        dataclass, a dict and a model have four fields each. An SQL row is a tuple of five values,
+        including a `Decimal` and a `datetime`.
+
+        Each client ends up with the same values that the method returned. Pyro5 and httpx need
+        extra code to rebuild them, and its time counts. FastAPI gets an annotation in every row.
+
+        **managers does less work.** It uses pickle, which checks no types and trusts its peer: a
+        message can run any code in the process that receives it.
+
+        The measurement was run three times. As above, a speed ratio above 1 means that liferaft is
+        faster.
+        """,
+        tuple(Row(case, "large-results", case, "time") for case in CASES),
+        {each: (each,) for each in ("managers", "Pyro5", "FastAPI")},
     ),
     Topic(
         "Many calls in flight",

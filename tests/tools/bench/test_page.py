@@ -74,7 +74,7 @@ def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> 
     assert b"| 300 | 100 | 900 | 3.0 times better |" in (tmp_path / SUMMARY).read_bytes()
 
 
-@pytest.mark.parametrize("name", ["first-call", "key-value"])
+@pytest.mark.parametrize("name", ["first-call", "large-results", "key-value"])
 async def test_a_section_with_ranges_is_run_three_times(name: str) -> None:
     async def measure(_: Options) -> AsyncIterator[Sample]:
         yield Sample("case", "liferaft", {})
@@ -104,6 +104,19 @@ def test_each_client_of_etcd_gets_a_ratio_with_its_range_over_the_runs(tmp_path:
     assert "client | 300 | 100 | 600 |  | 3.00 (1.60 to 3.00) | **0.50 (0.25 to 1.25)** |" in page
     assert "in ms | 300 | 100 | 600 |  | **0.33 (0.33 to 0.62)** | 2.00 (0.80 to 4.00) |" in page
     assert "| 300 (200-400) **0.50** |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
+
+
+def test_more_than_two_speed_ratios_get_their_own_table(tmp_path: Path) -> None:
+    times = {"liferaft": 20, "managers": 10, "Pyro5": 80, "FastAPI": 30}
+    samples = [Sample("10 MB of bytes", name, {"time": time}) for name, time in times.items()]
+
+    write_pages(tmp_path, {"large-results": Results("A.", samples, {"FastAPI": "0.1"})})
+
+    lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
+    assert "|  | liferaft | managers | Pyro5 | FastAPI 0.1 |" in lines
+    assert "| 10 MB of bytes | 20.0 | 10.0 | 80.0 | 30.0 |" in lines
+    ratios = "**0.50 (0.50 to 0.50)** | 4.00 (4.00 to 4.00) | 1.50 (1.50 to 1.50)"
+    assert f"| 10 MB of bytes | {ratios} |" in lines
 
 
 def test_each_section_keeps_the_day_of_its_own_measurement(tmp_path: Path) -> None:

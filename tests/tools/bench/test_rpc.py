@@ -1,15 +1,17 @@
 """The RPC benchmark measures every library without errors."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
-from tools.bench import first_call, rpc, rpc_clients
+from tools.bench import blocking, first_call, large_results, rpc, rpc_clients
 from tools.bench.concurrency import CASES, compare_cpu_times
 from tools.bench.rpc import LIBRARIES, remote_calls
 from tools.bench.samples import Options
+from tools.bench.shapes import Catalog
 
 pytestmark = pytest.mark.processes
 
@@ -46,10 +48,14 @@ async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.M
 
 @pytest.mark.slow
 async def test_the_first_example_is_also_measured_with_tls_and_with_pauses() -> None:
+    systems = ["liferaft", "RPyC", "Pyro5", "managers", "FastAPI"]
+
     samples = await measure_with_calls(first_call.first_call, Options(rounds=1, seconds=0.05))
 
     assert ["liferaft", "RPyC"] == [s.system for s in samples if s.case == "1 thread, TLS"]
-    assert ["liferaft", "RPyC", "Pyro5"] == [s.system for s in samples if "pauses" in s.case]
+    assert ["liferaft", "RPyC", "Pyro5"] == [s.system for s in samples if s.case == "2 threads"]
+    assert systems == [s.system for s in samples if s.case == "1 thread"]
+    assert systems == [s.system for s in samples if "pauses" in s.case]
     assert all(sample.figures["rate"] > 0 for sample in samples)
 
 
@@ -75,9 +81,41 @@ def test_only_the_threads_of_liferaft_share_a_connection(
 def test_a_pause_does_not_count_as_time_of_the_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     steps: list[float] = []
     clock = SimpleNamespace(perf_counter=lambda: sum(steps), sleep=steps.append)
-    monkeypatch.setattr(first_call, "time", clock)
+    monkeypatch.setattr(blocking, "time", clock)
 
-    rate = first_call.calls_per_second(lambda _: steps.append(0.25), seconds=2, pause=1)
+    rate = blocking.calls_per_second(lambda: steps.append(0.25), seconds=2, pause=1)
 
     assert steps == [1, 0.25, 1, 0.25]
     assert rate == 4
+
+
+@pytest.mark.slow
+async def test_every_library_delivers_each_large_result() -> None:
+    systems = ["liferaft", "managers", "Pyro5", "FastAPI"]
+    options = Options(rounds=1, seconds=0.001)
+
+    samples = [each async for each in large_results.large_results(options)]
+
+    assert systems * 5 == [sample.system for sample in samples]
+    assert all(sample.figures["time"] > 0 for sample in samples)
+
+
+def test_a_client_that_gets_other_values_is_not_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    catalog = Catalog()
+    unconverted = SimpleNamespace(dataclasses=catalog.dicts)
+    monkeypatch.setattr(large_results, "client", lambda *_: nullcontext(unconverted))
+
+    with pytest.raises(ValueError, match=r"managers changed the result of Catalog\.dataclasses"):
+        large_results._milliseconds("managers", 7401, "dataclasses", catalog.dataclasses(), 0)
+
+
+def test_a_system_is_left_out_on_request_or_without_its_packages(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(blocking.PACKAGES, "FastAPI", ("httpx", "no_such_parser"))
+
+    systems = blocking.available(
+        ["liferaft", "managers", "FastAPI"], Options(without=("managers",))
+    )
+
+    assert ["liferaft"] == systems
