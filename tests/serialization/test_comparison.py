@@ -1,0 +1,184 @@
+"""A value that a hook or a validator would change is refused, with and without an annotation."""
+
+import dataclasses
+from collections import OrderedDict, deque
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+import liferaft
+from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.messagepack import encode
+from liferaft.serialization.values import ValueCodec
+from tools.memory_network import MemoryNetwork
+
+WOULD_CHANGE = "the value would change when the receiver creates the object"
+
+
+@dataclasses.dataclass(unsafe_hash=True)
+class Price:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 100
+
+
+@attrs.define
+class AttrsPrice:
+    cents: int
+
+    def __attrs_post_init__(self) -> None:
+        self.cents *= 100
+
+
+class StructPrice(msgspec.Struct):
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 100
+
+
+class ModelPrice(pydantic.BaseModel):
+    cents: int
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def in_cents(cls, euros: int) -> int:
+        return euros * 100
+
+
+@dataclasses.dataclass
+class Offer:
+    price: Price
+
+
+@dataclasses.dataclass
+class Box:
+    content: Any
+
+
+@dataclasses.dataclass
+class CheckedBox:
+    content: Any
+
+    def __post_init__(self) -> None:
+        CREATED.append(self)
+
+
+CREATED: list[CheckedBox] = []
+KNOWN = (Price, AttrsPrice, StructPrice, ModelPrice, Offer, Box, CheckedBox)
+
+
+@pytest.mark.parametrize("cls", [Price, AttrsPrice, StructPrice, ModelPrice])
+def test_under_any_a_record_is_refused_only_if_it_would_change(cls: Any) -> None:
+    codec = ValueCodec(Any, KNOWN)
+
+    assert cls(cents=0) == codec.decode(encode(codec.pack(cls(cents=0))))
+    with pytest.raises(Mismatch, match=rf"{WOULD_CHANGE}.* at `\$\.cents`"):
+        codec.pack(cls(cents=2))
+
+
+@pytest.mark.parametrize(
+    ("hint", "place"),
+    [
+        (Any, lambda price: [{"prices": (1, price)}]),
+        (Any, lambda price: {price}),
+        (Any, lambda price: OrderedDict(prices=deque([price]))),
+        (Any, Offer),
+        (Any, lambda price: Box(Box(price))),
+        (Any, lambda price: CheckedBox(Box([price]))),
+        (Any, lambda price: [CheckedBox(Box(Price(0))), Box(price)]),
+        (list[Box], lambda price: [Box(1), Box(price)]),
+        (dict[str, Any], lambda price: {"price": price}),
+    ],
+)
+def test_under_any_a_change_is_found_at_any_depth(hint: Any, place: Callable[[Price], Any]) -> None:
+    with pytest.raises(Mismatch, match=WOULD_CHANGE):
+        ValueCodec(hint, KNOWN).pack(place(Price(2)))
+
+
+def test_the_sender_creates_each_nested_record_once() -> None:
+    value = None
+    for _ in range(10):
+        value = CheckedBox(Box(value))
+    CREATED.clear()
+
+    ValueCodec(Any, KNOWN).pack(value)
+
+    assert 10 == len(CREATED)
+
+
+class TooCheapError(Exception):
+    def __init__(self, price: Price) -> None:
+        super().__init__("too cheap")
+        self.price = price
+
+
+class Shop:
+    async def note(self, price: Price) -> None: ...
+
+    async def take(self, value: Any) -> None: ...
+
+    async def give(self) -> Any:
+        return Price(2)
+
+    async def take_all(self, values: AsyncIterator[Any]) -> None:
+        async for _ in values:
+            pass
+
+    async def give_all(self) -> AsyncIterator[Any]:
+        yield Price(2)
+
+    @liferaft.raises(TooCheapError)
+    async def refuse(self) -> None:
+        raise TooCheapError(Price(2))
+
+    async def fail(self) -> None:
+        raise TooCheapError(Price(2))
+
+
+@pytest.fixture
+async def shop() -> AsyncIterator[Shop]:
+    network = MemoryNetwork()
+    async with await liferaft.aserve(Shop(), "memory:shop", network=network):
+        stub = await liferaft.aconnect(Shop, "memory:shop", network=network)
+        yield stub
+        await liferaft.aclose(stub)
+
+
+async def test_an_argument_that_would_change_is_refused(shop: Shop) -> None:
+    with pytest.raises(liferaft.InvalidArgument, match=rf"Shop.take\(value\): {WOULD_CHANGE}"):
+        await shop.take(Price(2))
+
+
+async def test_a_result_that_would_change_is_refused(shop: Shop) -> None:
+    with pytest.raises(liferaft.RemoteError, match=WOULD_CHANGE):
+        await shop.give()
+
+
+async def test_an_item_that_would_change_is_refused_in_both_directions(shop: Shop) -> None:
+    async def prices() -> AsyncIterator[Price]:
+        yield Price(2)
+
+    with pytest.raises(liferaft.InvalidArgument, match=WOULD_CHANGE):
+        await shop.take_all(prices())
+    with pytest.raises(liferaft.RemoteError, match=WOULD_CHANGE):
+        await anext(shop.give_all())
+
+
+async def test_a_declared_exception_says_that_such_an_attribute_is_replaced(shop: Shop) -> None:
+    with pytest.raises(TooCheapError, match="liferaft replaced price") as raised:
+        await shop.refuse()
+
+    assert {"cents": 200} == vars(raised.value)["price"]
+
+
+async def test_an_undeclared_exception_leaves_such_an_attribute_out(shop: Shop) -> None:
+    with pytest.raises(TooCheapError, match="price") as raised:
+        await shop.fail()
+
+    assert not hasattr(raised.value, "price")
