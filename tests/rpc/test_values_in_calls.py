@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
+import attrs
 import httpx
 import msgspec
 import openapi_spec_validator
@@ -136,6 +137,48 @@ async def test_the_http_gateway_converts_and_validates_json() -> None:
     assert (422, 500) == (invalid.status_code, wrong.status_code)
     assert ["item", "count"] == [*gateway.openapi()["components"]["schemas"]["Order"]["properties"]]
     openapi_spec_validator.validate(gateway.openapi())
+
+
+@attrs.define(slots=False)
+class Login:
+    name: str
+
+    def __attrs_post_init__(self) -> None:
+        self.token = f"token of {self.name}"
+
+
+class LockedError(Exception):
+    login: Any
+    days: int
+
+
+class Logins:
+    def typed(self) -> Login:
+        return Login("ann")
+
+    def untyped(self) -> Any:
+        return Login("ann")
+
+    @liferaft.raises(LockedError)
+    def locked(self) -> None:
+        error = LockedError()
+        error.login = Login("ann")
+        raise error
+
+
+async def test_the_http_gateway_sends_only_the_fields_of_a_record() -> None:
+    gateway = Gateway()
+    gateway.host(Logins(), Logins)
+    transport = httpx.ASGITransport(app=gateway)
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+        typed = await client.post("/Logins/typed", json={})
+        untyped = await client.post("/Logins/untyped", json={})
+        locked = await client.post("/Logins/locked", json={})
+    gateway.close()
+
+    assert {"name": "ann"} == typed.json()
+    assert {"name": "ann"} == untyped.json()
+    assert {"login": {"name": "ann"}, "days": None} == locked.json()["fields"]
 
 
 def test_the_base_class_of_all_models_is_refused() -> None:
