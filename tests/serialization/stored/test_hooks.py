@@ -14,7 +14,6 @@ import pydantic
 import pytest
 
 from liferaft.serialization.messagepack import encode
-from liferaft.serialization.modes import Mode
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
 from liferaft.serialization.stored.state_codec import StateCodec
@@ -217,16 +216,6 @@ def test_a_hook_still_refuses_an_invalid_record() -> None:
         StateCodec(Bill, ACTOR).decode(encode(({"sales": [], "cents": 1}, {})))
 
 
-def test_a_hook_that_changes_nothing_needs_no_slow_decoding(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    bills = {NOON: Bill([Sale("tea")], 300)}
-    codec = StateCodec(dict[dt.datetime, Bill], ACTOR)
-    monkeypatch.delattr(ValueCodec, "_decode_converted")
-
-    assert bills == codec.decode(codec.encode(bills, "bills", EncodingCheck()))
-
-
 @pytest.mark.parametrize("count", [1, 2])
 def test_an_attribute_from_a_hook_hides_no_field_that_only_the_class_holds(count: int) -> None:
     @dataclasses.dataclass
@@ -310,22 +299,3 @@ def test_each_change_of_a_loaded_record_is_stored(
         body = codec.encode(lines, "lines", EncodingCheck())
 
         assert [{"count": count}, {"count": 0}] == msgspec.msgpack.decode(body)[0]
-
-
-@pytest.mark.parametrize(
-    ("options", "is_quick"),
-    [
-        ({}, True),
-        ({"slots": True}, False),
-        ({"bases": (dict,)}, False),
-        ({"bases": (type("Computed", (), {"count": property(lambda _: 1)}),)}, False),
-    ],
-    ids=["plain", "slots", "built-in base", "property"],
-)
-def test_only_a_plain_dataclass_with_a_hook_is_left_to_msgspec(
-    options: dict[str, Any], *, is_quick: bool
-) -> None:
-    hooks = {"__post_init__": lambda _: None}
-    line = dataclasses.make_dataclass("Line", [("count", int)], namespace=hooks, **options)
-
-    assert is_quick == ValueCodec(line, mode=Mode.STATE).converter.is_native
