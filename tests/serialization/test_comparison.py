@@ -1,6 +1,7 @@
 """A value that a hook or a validator would change is refused, with and without an annotation."""
 
 import dataclasses
+import functools
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -11,6 +12,8 @@ import pydantic
 import pytest
 
 import liferaft
+from liferaft.serialization import comparison
+from liferaft.serialization.comparison import Column, Likeness, are_alike, has_columns
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.values import ValueCodec
@@ -182,3 +185,71 @@ async def test_an_undeclared_exception_leaves_such_an_attribute_out(shop: Shop) 
         await shop.fail()
 
     assert not hasattr(raised.value, "price")
+
+
+COUNT = 20
+
+
+@dataclasses.dataclass
+class Trimmed:
+    name: str
+
+    def __post_init__(self) -> None:
+        self.name = self.name.strip()
+        self.length = len(self.name)
+
+
+def test_unchanged_records_are_compared_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(comparison, "_compare")
+    value = (1, [0.5] * COUNT, {"teas": [Trimmed("tea") for _ in range(COUNT)]})
+    codec = ValueCodec(tuple[pydantic.PositiveInt, list[float], dict[str, list[Trimmed]]])
+
+    assert value == codec.decode(encode(codec.pack(value)))
+
+
+@pytest.mark.parametrize(("name", "changed"), [("name", "tea "), ("length", 0), ("other", 0)])
+def test_a_change_in_the_last_of_many_records_is_refused(name: str, changed: object) -> None:
+    records = [Trimmed("tea") for _ in range(COUNT)]
+    setattr(records[-1], name, changed)
+
+    with pytest.raises(Mismatch, match=rf"\[{COUNT - 1}\]\.{name}"):
+        ValueCodec(list[Trimmed]).pack(records)
+
+
+@dataclasses.dataclass
+class Parent:
+    children: list[Trimmed]
+
+    def __post_init__(self) -> None:
+        for child in self.children:
+            vars(child)["parent"] = self
+
+
+def test_the_columns_end_in_the_first_round_of_a_cycle() -> None:
+    children = []
+
+    def judge(cls: type, values: Column, _copies: Column) -> Likeness:
+        children.extend(values if cls is Trimmed else [])
+        return Likeness.AS_THEIR_PARTS if has_columns(cls) else Likeness.EQUAL
+
+    value, copy = (Parent([Trimmed("tea"), Trimmed("jam")]) for _ in range(2))
+
+    assert not are_alike([value], [copy], judge)
+    assert 2 == len(children)
+
+
+def test_a_cycle_from_a_hook_is_refused() -> None:
+    with pytest.raises(RecursionError):
+        ValueCodec(Parent).pack(Parent([Trimmed("tea") for _ in range(COUNT)]))
+
+
+def test_the_columns_accept_no_value_that_is_too_deep_to_compare() -> None:
+    @dataclasses.dataclass
+    class Deep:
+        count: int = 0
+
+        def __post_init__(self) -> None:
+            self.chain = functools.reduce(lambda inner, _: [inner], range(5000), list[Any]())
+
+    with pytest.raises(RecursionError):
+        ValueCodec(Deep).pack(Deep())

@@ -16,7 +16,14 @@ import pytest
 
 from liferaft.errors import ConfigurationError
 from liferaft.serialization.custom import CODECS, CustomCodec
+from liferaft.serialization.stored import encoding_check
 from liferaft.serialization.stored.encoding_check import EncodingCheck, restore_ints
+
+
+@pytest.fixture(autouse=True, params=[1, 1000], ids=["by columns", "one by one"])
+def column_length_min(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Try each way to compare, although the values of these tests are small."""
+    monkeypatch.setattr(encoding_check, "_COLUMN_LENGTH_MIN", request.param)
 
 
 class Colour(enum.Enum):
