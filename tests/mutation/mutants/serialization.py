@@ -164,4 +164,84 @@ STORED_STATE = (
     ),
 )
 
-MUTANTS = (*COMPILER, *CRASHES, *MODES, *STORED_STATE)
+RECORDS = (
+    Mutant(
+        "let_a_hook_change_a_value_under_any",
+        Edit("Compiler._compile_under_any", "not self._is_compared", "False"),
+        test="test_under_any_a_record_is_refused_only_if_it_would_change",
+    ),
+    Mutant(
+        "compare_each_nested_record_under_any",
+        Edit("Compiler._compile_under_any", "may_change or self._is_compared", "may_change"),
+        test="test_the_sender_creates_each_nested_record_once",
+    ),
+    Mutant(
+        "send_the_attributes_of_an_attrs_class",
+        Edit("_attrs_layout", "_may_gain_attributes(cls)", "False"),
+        test="test_an_attribute_that_is_no_field_is_not_encoded",
+    ),
+    Mutant(
+        "send_the_attributes_of_a_record_under_any_as_json",
+        Edit("AnyConverter._pack_instance", "is_record(cls)", "False"),
+        test="test_the_http_gateway_sends_only_the_fields_of_a_record",
+    ),
+)
+
+SENT = "test_a_sent_value_that_differs_from_its_copy_fails_by_columns_too"
+STORED = "test_a_state_has_the_same_faults_and_ints_with_and_without_columns"
+PACKED = "test_a_value_has_the_same_bytes_and_copy_with_and_without_quick_checks"
+
+QUICK_CHECKS = (
+    Mutant(
+        "compare_columns_of_different_shapes",
+        Edit("are_alike", "shape != other_shape", "False"),
+        test=(SENT, STORED),
+    ),
+    Mutant(
+        "accept_a_column_of_unequal_values",
+        Edit("_judge_sent", "sent == received", "True"),
+        test=SENT,
+    ),
+    Mutant(
+        "compare_columns_at_any_depth",
+        Edit("are_alike", "level == _LEVELS_MAX", "False"),
+        test="test_the_columns_accept_no_value_that_is_too_deep_to_compare",
+    ),
+    Mutant(
+        "follow_a_cycle_by_columns",
+        Edit("are_alike", "_has_repeat(others, seen)", "False"),
+        test="test_the_columns_end_in_the_first_round_of_a_cycle",
+    ),
+    Mutant(
+        "take_an_outdated_entry_for_a_slot",
+        Edit("_column_fields", "cls.__dictoffset__", "False"),
+        test=STORED,
+    ),
+    Mutant(
+        "store_a_column_that_changes_its_type",
+        Edit("_ColumnJudge.judge", "set(map(type, after)) != {found}", "False"),
+        test=STORED,
+    ),
+    Mutant(
+        "count_no_floats_in_columns",
+        Edit("EncodingCheck._are_equal", "columns.floats", "0"),
+        test=STORED,
+    ),
+    Mutant(
+        "store_a_shared_value_by_columns",
+        Edit("EncodingCheck._are_equal", "len(unseen) < len(columns.mutable_ids)", "False"),
+        test=STORED,
+    ),
+    Mutant(
+        "take_any_key_for_plain",
+        Edit("untyped:_are_plain", "type(key) not in BASIC", "False"),
+        test=PACKED,
+    ),
+    Mutant(
+        "lose_a_key_of_one_of_many_typed_dicts",
+        Edit("RecordConverter.are_passthrough", "all(map(self._names.issuperset, values))", "True"),
+        test=PACKED,
+    ),
+)
+
+MUTANTS = (*COMPILER, *CRASHES, *MODES, *STORED_STATE, *RECORDS, *QUICK_CHECKS)
