@@ -1,7 +1,9 @@
 """Values in results, streams, callbacks, descriptions, HTTP requests and replicated objects."""
 
+import dataclasses
 import datetime as dt
 from collections.abc import AsyncIterator, Awaitable, Callable
+from http import HTTPStatus
 from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
@@ -19,7 +21,8 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.codec import decode_failure, decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
-from tests.rpc.values import Account, Customer, Money, Order, RushOrder, customer
+from liferaft.serialization.values import JsonCodec
+from tests.rpc.values import Account, Customer, Level, Money, Order, RushOrder, customer
 from tools.memory_network import MemoryNetwork
 
 TEA, RUSH, PRICE = Order(item="tea"), RushOrder(item="ice"), Money(3)
@@ -148,7 +151,10 @@ class Login:
 
 
 class LockedError(Exception):
-    login: Any
+    login: Login
+    others: Any
+    customer: Any
+    status: int
     days: int
 
 
@@ -163,6 +169,9 @@ class Logins:
     def locked(self) -> None:
         error = LockedError()
         error.login = Login("ann")
+        error.others = {"logins": [Login("bob")]}
+        error.customer = customer()
+        error.status = HTTPStatus.LOCKED
         raise error
 
 
@@ -178,7 +187,35 @@ async def test_the_http_gateway_sends_only_the_fields_of_a_record() -> None:
 
     assert {"name": "ann"} == typed.json()
     assert {"name": "ann"} == untyped.json()
-    assert {"login": {"name": "ann"}, "days": None} == locked.json()["fields"]
+    assert {
+        "login": {"name": "ann"},
+        "others": {"logins": [{"name": "bob"}]},
+        "customer": None,  # The interface does not name this model, which has secrets.
+        "status": 423,
+        "days": None,
+    } == locked.json()["fields"]
+
+
+async def test_the_substitute_for_an_attribute_of_an_exception_has_only_fields() -> None:
+    class Doors:
+        @liferaft.raises(KeyError)
+        async def open(self) -> None:
+            raise KeyError({"logins": [Login("ann"), {Level.LOW}]})
+
+    network = MemoryNetwork()
+    async with await liferaft.aserve(Doors(), "memory:doors", network=network):
+        doors = await liferaft.aconnect(Doors, "memory:doors", network=network)
+        with pytest.raises(KeyError) as raised:
+            await doors.open()
+        await liferaft.aclose(doors)
+
+    assert ({"logins": [{"name": "ann"}, [1]]},) == raised.value.args
+
+
+def test_json_takes_a_record_with_the_name_of_a_standard_type() -> None:
+    record = dataclasses.make_dataclass("Path", [("steps", int)])
+
+    assert b'{"steps":2}' == JsonCodec(Any).encode(record(2))
 
 
 def test_the_base_class_of_all_models_is_refused() -> None:

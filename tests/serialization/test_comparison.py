@@ -2,18 +2,20 @@
 
 import dataclasses
 import functools
+import math
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Callable
+from decimal import Decimal
 from typing import Any
 
 import attrs
 import msgspec
+import numpy as np
 import pydantic
 import pytest
 
 import liferaft
-from liferaft.serialization import comparison
-from liferaft.serialization.comparison import Column, Likeness, are_alike, has_columns
+from liferaft.serialization.comparison import Column, Likeness, RoundTrip, are_alike, has_columns
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.values import ValueCodec
@@ -69,10 +71,9 @@ class CheckedBox:
     content: Any
 
     def __post_init__(self) -> None:
-        CREATED.append(self)
+        pass
 
 
-CREATED: list[CheckedBox] = []
 KNOWN = (Price, AttrsPrice, StructPrice, ModelPrice, Offer, Box, CheckedBox)
 
 
@@ -104,15 +105,76 @@ def test_under_any_a_change_is_found_at_any_depth(hint: Any, place: Callable[[Pr
         ValueCodec(hint, KNOWN).pack(place(Price(2)))
 
 
-def test_the_sender_creates_each_nested_record_once() -> None:
-    value = None
-    for _ in range(10):
-        value = CheckedBox(Box(value))
-    CREATED.clear()
+@dataclasses.dataclass
+class Cart:
+    """Its `==` ignores the items."""
 
-    ValueCodec(Any, KNOWN).pack(value)
+    owner: str
 
-    assert 10 == len(CREATED)
+    def __post_init__(self) -> None:
+        self.items: list[str] = []
+
+
+class TypedEnvelope(pydantic.BaseModel):
+    body: Cart
+
+
+class UntypedEnvelope(pydantic.BaseModel):
+    body: Any
+
+
+@pytest.mark.parametrize("is_annotated", [True, False])
+@pytest.mark.parametrize("cls", [TypedEnvelope, UntypedEnvelope])
+def test_a_model_hides_no_change_of_its_dataclass(cls: Any, *, is_annotated: bool) -> None:
+    codec = ValueCodec(cls if is_annotated else Any, [cls, Cart])
+    envelope = cls(body=Cart("ann"))
+    assert envelope == codec.decode(encode(codec.pack(envelope)))
+
+    envelope.body.items.append("tea")
+
+    with pytest.raises(Mismatch, match=rf"{WOULD_CHANGE}.*body\.items"):
+        codec.pack(envelope)
+
+
+@pytest.mark.parametrize("cls", [CheckedBox, lambda content: UntypedEnvelope(body=content)])
+@pytest.mark.parametrize(
+    "nan", [math.nan, Decimal("NaN"), Decimal("sNaN"), np.datetime64("NaT", "s")]
+)
+def test_a_value_that_is_unequal_to_itself_is_no_change(cls: Any, nan: object) -> None:
+    codec = ValueCodec(Any, [CheckedBox, UntypedEnvelope])
+
+    assert repr(cls(nan)) == repr(codec.decode(encode(codec.pack(cls(nan)))))
+
+
+def test_under_any_a_hook_cannot_end_the_sender() -> None:
+    @dataclasses.dataclass
+    class Count:
+        value: int
+
+        def __post_init__(self) -> None:
+            if self.value < 0:
+                raise SystemExit
+
+    count = Count(0)
+    count.value = -1
+
+    with pytest.raises(Mismatch, match="decoding the value raised SystemExit"):
+        ValueCodec(Any, [Count]).pack(count)
+
+
+def test_under_any_an_invalid_model_gets_the_advice_for_models() -> None:
+    class Stock(pydantic.BaseModel):
+        count: pydantic.PositiveInt
+
+    with pytest.raises(Mismatch, match="The receiver validates a model again"):
+        ValueCodec(Any, [Stock]).pack(Stock.model_construct(count=0))
+
+
+def test_a_peer_may_call_a_field_unset_that_it_does_not_send() -> None:
+    class Note(pydantic.BaseModel):
+        text: str = ""
+
+    assert Note() == ValueCodec(Note).decode(encode({"_unset": ["text"]}))
 
 
 class TooCheapError(Exception):
@@ -200,7 +262,7 @@ class Trimmed:
 
 
 def test_unchanged_records_are_compared_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(comparison, "_compare")
+    monkeypatch.delattr(RoundTrip, "_compare")
     value = (1, [0.5] * COUNT, {"teas": [Trimmed("tea") for _ in range(COUNT)]})
     codec = ValueCodec(tuple[pydantic.PositiveInt, list[float], dict[str, list[Trimmed]]])
 

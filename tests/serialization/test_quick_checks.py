@@ -9,10 +9,10 @@ import functools
 import math
 import sys
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from types import GenericAlias
-from typing import Any, NamedTuple, NotRequired
+from typing import Any, ClassVar, NamedTuple, NotRequired
 
 import attrs
 import msgspec
@@ -22,8 +22,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from typing_extensions import TypedDict
 
+import liferaft
 from liferaft.errors import ConfigurationError
 from liferaft.serialization import comparison
+from liferaft.serialization.comparison import RoundTrip
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.collections import DictConverter
 from liferaft.serialization.converters.records import RecordConverter
@@ -68,6 +70,37 @@ class SlotBox(Box):
     content: Any
 
 
+@dataclasses.dataclass
+class Shelf(Sequence[int]):
+    """A record that is compared by its items, which are not in a field."""
+
+    __slots__ = ("items", "label")
+    label: str
+    items: ClassVar[Any]  # The slot is no field.
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def __getitem__(self, index: Any) -> Any:
+        return self.items[index]
+
+
+def shelf(*items: int) -> Shelf:
+    made = Shelf("a")
+    made.items = items  # type: ignore[misc] # It is a slot.
+    return made
+
+
+@dataclasses.dataclass
+class Weight:
+    """A record with a codec, whose float a state does not count."""
+
+    grams: float
+
+
+liferaft.codec(Weight, lambda weight: weight.grams, Weight)
+
+
 @attrs.define
 class AttrsBox:
     content: Any
@@ -110,6 +143,9 @@ NEARLY_EQUAL = [
     ({"a": 1, "b": 1}, {"b": 1, "a": 1}),
     ([[Box(1)], []], [[], [Box(1)]]),
     (Box(1), Crate(1)),
+    (shelf(1), shelf(2)),
+    (Weight(0.5), Weight(0.5)),
+    ({"a": Box(1)}, ["a"]),
     (Box(1), with_entries(Box(1), label=1)),
     (with_entries(Box(1), label=1), Box(1)),
     (with_entries(Box(1), label=1), with_entries(Box(1), label=2)),
@@ -161,9 +197,13 @@ def test_a_sent_value_that_differs_from_its_copy_fails_by_columns_too(
     pair: tuple[Any, Any], data: st.DataObject
 ) -> None:
     values, copies = data.draw(rows_with(pair))
+    check = RoundTrip(lambda _: None, lambda _: copies, Mode.CALL)
 
-    if comparison.are_alike([values], [copies], comparison._judge_sent):
-        comparison._compare(values, copies, "")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(comparison, "are_alike", lambda *_: False)
+        ordinary = outcome(lambda: check.pack(values))
+
+    assert ordinary == outcome(lambda: check.pack(values))
 
 
 @pytest.mark.parametrize("pair", NEARLY_EQUAL)
@@ -199,6 +239,7 @@ UNTYPED = st.recursive(
     lambda items: st.sampled_from(WRAPPERS[:6]).flatmap(items.map),
     max_leaves=3,
 )
+OF_DICTS = [Any, list[Any], *(list[dict[key, Any]] for key in (str, int, complex, Any))]  # type: ignore[valid-type] # made at run time
 LINES = [{"count": 1}, {"note": "a"}, {"count": "1"}, {"count": 1, "note": "a", "other": 1}]
 
 
@@ -210,8 +251,8 @@ def many_values(draw: st.DrawFn) -> tuple[Any, list[Any]]:
         drawn: Example = draw(EXAMPLES)
         return GenericAlias(list, drawn.hint), [drawn.sent] * COUNT
     if kind == "untyped":
-        hint = draw(st.sampled_from([Any, list[Any], list[dict[str, Any]], list[dict[Any, Any]]]))
-        return hint, [{"a": [1]}] * 2 * COUNT + [{"a": draw(UNTYPED)}]
+        key = draw(st.sampled_from(["a", 1, Text("a"), 1j, (1, dt.date.min)]))
+        return draw(st.sampled_from(OF_DICTS)), [{}] * 2 * COUNT + [{key: draw(UNTYPED)}]
     return list[Line], [{"count": 1, "note": "a"}] * COUNT + [draw(st.sampled_from(LINES))]
 
 
@@ -230,6 +271,8 @@ def without_quick_checks() -> Iterator[None]:
 
 @settings(max_examples=200)
 @given(many_values(), st.sampled_from([Mode.CALL, Mode.STATE]))
+@example((list[dict[int, Any]], [{"a": 1}]), Mode.CALL)
+@example((list[dict[complex, int]], [{1j: 1}]), Mode.CALL)
 @example((Any, [{"a": [1]}] * COUNT + [{(1,): 1, Text("a"): 1}]), Mode.CALL)
 @example((list[Line], [{"count": 1, "note": "a"}] * COUNT + LINES[-1:]), Mode.CALL)
 def test_a_value_has_the_same_bytes_and_copy_with_and_without_quick_checks(

@@ -17,11 +17,12 @@ import inspect
 import numbers
 from collections import abc, defaultdict, deque
 from collections.abc import Callable, Iterable
+from decimal import Decimal
 from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeAlias
 
-import msgspec
+from msgspec import UNSET, UnsetType
 
 from liferaft.serialization import arrays
 from liferaft.serialization.custom import codec_of
@@ -31,12 +32,19 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import attributes_of, field_names
 from liferaft.serialization.records.pydantic_models import is_model
 from liferaft.serialization.standard_types import BASIC, TEXTUAL
+from liferaft.system.interrupts import raise_if_interrupt
 
 _CONTAINERS: Final = (dict, list, tuple, deque)
 
 _LEVELS_MAX: Final = 32
 """The depth at which `are_alike` gives up. It has no recursion, so it would otherwise accept a
 value that is too deep for the code that walks through it later."""
+
+_WOULD_CHANGE: Final = (
+    "the value would change when the receiver creates the object and runs its validators or"
+    " `__post_init__`: keep it in a field that they leave unchanged, or register the class with"
+    " liferaft.codec"
+)
 
 _VALIDATED_AGAIN: Final = (
     "\nThe receiver validates a model again, so each field must accept its own value: correct the"
@@ -64,93 +72,114 @@ Judge: TypeAlias = Callable[[type, Column, Column], Likeness]
 """Gets a class, values of exactly that class, and their copies."""
 
 
-def with_round_trip(
-    pack: Callable[[Any], Any], decode: Callable[[bytes], Any], mode: Mode, hints: Iterable[Any]
-) -> Callable[[Any], Any]:
-    """Return a `pack` that also raises `Mismatch` for a value that `decode` would change or refuse.
+class RoundTrip:
+    """Adds a check to a function `pack`: `decode` must neither change nor refuse the value.
 
-    `hints` are the annotations of the value and of its parts. They choose the advice in an error.
+    A pydantic model is compared with its own `==`, which is fast, unless it is one of the
+    `inexact_models`. `has_model` chooses the advice in an error.
     """
-    has_model = any(map(is_model, hints))
 
-    def checked_pack(value: Any) -> Any:
-        packed = pack(value)
-        data = encode(packed)
+    def __init__(
+        self,
+        pack: Callable[[Any], Any],
+        decode: Callable[[bytes], Any],
+        mode: Mode,
+        inexact_models: Iterable[type] = (),
+        *,
+        has_model: bool = False,
+    ) -> None:
+        self._pack = pack
+        self._decode = decode
+        self._mode = mode
+        self._inexact_models = frozenset(inexact_models)
+        self._has_model = has_model
+
+    def pack(self, value: Any) -> Any:
+        """Pack a value; raises `Mismatch` unless it decodes to an equal one."""
+        packed = self._pack(value)
+        received = self._decoded(encode(packed))
         try:
-            received = decode(data)
-        except MemoryError:
-            raise
+            if not are_alike([value], [received], self._judge):
+                self._compare(value, received, "")
         except Mismatch as error:
-            if has_model and mode.validates:
-                error.reason += _VALIDATED_AGAIN
-            raise
-        except Exception as error:  # a user's class may raise anything
-            raise Mismatch(str(error)) from error
-        try:
-            if not are_alike([value], [received], _judge_sent):
-                _compare(value, received, "")
-        except Mismatch as error:
-            if has_model and not mode.validates:
+            if self._has_model and not self._mode.validates:
                 error.reason = _NOT_VALIDATED
             raise
         return packed
 
-    return checked_pack
+    def _decoded(self, data: bytes) -> Any:
+        try:
+            return self._decode(data)
+        except MemoryError:
+            raise
+        except Mismatch as error:
+            if self._has_model and self._mode.validates:
+                error.reason += _VALIDATED_AGAIN
+            raise
+        except Exception as error:  # a user's class may raise anything
+            raise Mismatch(str(error)) from error
+        except BaseException as error:  # such as `SystemExit`
+            raise_if_interrupt(error)
+            raise Mismatch(f"decoding the value raised {type(error).__name__}") from error
 
+    def _are_equal_models(self, cls: type, sent: Any, received: Any) -> bool:
+        """Return True if `==` shows that two models of a class, or two lists of them, are equal."""
+        if not is_model(cls) or cls in self._inexact_models:
+            return False
+        try:
+            return bool(sent == received)
+        except (ValueError, ArithmeticError):
+            return False  # A field is an array, or a signalling NaN.
 
-def _judge_sent(cls: type, sent: Column, received: Column) -> Likeness:
-    """Do for a column what `_compare` does for a value."""
-    is_flat = cls in (list, tuple) and BASIC.issuperset(map(type, chain.from_iterable(sent)))
-    if is_flat or cls in BASIC or cls in TEXTUAL or is_model(cls):
-        with contextlib.suppress(ValueError):  # A model may contain an array.
+    def _judge(self, cls: type, sent: Column, received: Column) -> Likeness:
+        """Do for a column what `_compare` does for a value."""
+        is_flat = cls in (list, tuple) and BASIC.issuperset(map(type, chain.from_iterable(sent)))
+        if is_flat or cls in BASIC or cls in TEXTUAL:
             if sent == received:
                 return Likeness.EQUAL
-    # A hook may add the same global object to each record, and that object may be large.
-    elif has_columns(cls) and codec_of(cls) is None and sent[0] is not received[0]:
-        return Likeness.AS_THEIR_PARTS
-    for one, other in zip(sent, received, strict=True):
-        _compare(one, other, "")
-    return Likeness.EQUAL
+        elif is_model(cls):
+            if self._are_equal_models(cls, sent, received):
+                return Likeness.EQUAL
+        # A hook may add the same global object to each record, and that object may be large.
+        elif has_columns(cls) and codec_of(cls) is None and sent[0] is not received[0]:
+            return Likeness.AS_THEIR_PARTS
+        for one, other in zip(sent, received, strict=True):
+            self._compare(one, other, "")
+        return Likeness.EQUAL
 
-
-def _compare(sent: Any, received: Any, path: str) -> None:
-    """Raise `Mismatch` at the first difference. `pack` has checked the classes of containers."""
-    cls = type(sent)
-    if sent is received or (cls in (str, int, float) and sent == received):
-        return
-    if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
-        # Do not compare arrays or values with a custom codec, which may not support `==`.
-        return
-    # Try pydantic's `==` first, because it is faster. It raises `ValueError` if a field is an
-    # array; then compare field by field.
-    with contextlib.suppress(ValueError):
-        if is_model(cls) and sent == received:
+    def _compare(self, sent: Any, received: Any, path: str) -> None:
+        """Raise `Mismatch` at the first difference. `pack` has checked the containers' classes."""
+        cls = type(sent)
+        if sent is received or (cls in (str, int, float) and sent == received):
             return
-    parts = _parts_of(sent)
-    received_parts = _parts_of(received)
-    if parts is not None and received_parts is not None:
-        for step in parts | received_parts:
-            missing = msgspec.UNSET
-            # The receiver fills in the default of a field that is `UNSET`.
-            if parts.get(step) is not missing:
-                _compare(parts.get(step, missing), received_parts.get(step, missing), path + step)
-    elif sent != received and not _are_both_nan(sent, received):
-        raise Mismatch(
-            "the value would change when the receiver creates the object and runs its validators or"
-            " `__post_init__`: keep it in a field that they leave unchanged, or register the class"
-            " with liferaft.codec",
-            path,
-        )
+        if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
+            # Do not compare arrays or values with a custom codec, which may not support `==`.
+            return
+        if self._are_equal_models(cls, sent, received):
+            return
+        parts = _parts_of(sent)
+        received_parts = _parts_of(received)
+        if parts is not None and received_parts is not None:
+            for step in parts | received_parts:
+                # The receiver fills in the default of a field that is `UNSET`.
+                if parts.get(step) is not UNSET:
+                    one, other = parts.get(step, UNSET), received_parts.get(step, UNSET)
+                    self._compare(one, other, path + step)
+        elif not (_is_nan(sent) and _is_nan(received)) and sent != received:
+            raise Mismatch(_WOULD_CHANGE, path)
 
 
-def _are_both_nan(*values: Any) -> bool:
-    return all(isinstance(each, numbers.Number) and each != each for each in values)  # noqa: PLR0124
+def _is_nan(value: Any) -> bool:
+    """Return whether a number, or one of NumPy's times, is unequal to itself."""
+    if isinstance(value, Decimal):
+        return value.is_nan()  # `!=` raises an exception for a signalling NaN.
+    return (isinstance(value, numbers.Number) or arrays.is_scalar(value)) and value != value  # noqa: PLR0124
 
 
 def _parts_of(value: Any) -> dict[str, Any] | None:
     """Return a value's items or fields by path; None if the value is compared with `==`."""
     cls: Any = type(value)
-    if isinstance(value, str | bytes | bytearray | memoryview | msgspec.UnsetType | None):
+    if isinstance(value, str | bytes | bytearray | memoryview | UnsetType | None):
         return None
     if isinstance(value, abc.Mapping):
         return {f"[{index}]": pair for index, pair in enumerate(value.items())}

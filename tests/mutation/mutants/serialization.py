@@ -167,13 +167,13 @@ STORED_STATE = (
 RECORDS = (
     Mutant(
         "let_a_hook_change_a_value_under_any",
-        Edit("Compiler._compile_under_any", "not self._is_compared", "False"),
+        Edit("Compiler._compile_under_any", "is_known and codec_of(cls) is None", "False"),
         test="test_under_any_a_record_is_refused_only_if_it_would_change",
     ),
     Mutant(
-        "compare_each_nested_record_under_any",
-        Edit("Compiler._compile_under_any", "may_change or self._is_compared", "may_change"),
-        test="test_the_sender_creates_each_nested_record_once",
+        "trust_a_model_to_compare_its_dataclass",
+        Edit("RoundTrip._are_equal_models", "cls in self._inexact_models", "False"),
+        test="test_a_model_hides_no_change_of_its_dataclass",
     ),
     Mutant(
         "send_the_attributes_of_an_attrs_class",
@@ -199,7 +199,7 @@ QUICK_CHECKS = (
     ),
     Mutant(
         "accept_a_column_of_unequal_values",
-        Edit("_judge_sent", "sent == received", "True"),
+        Edit("RoundTrip._judge", "sent == received", "True"),
         test=SENT,
     ),
     Mutant(
@@ -221,6 +221,21 @@ QUICK_CHECKS = (
         "store_a_column_that_changes_its_type",
         Edit("_ColumnJudge.judge", "set(map(type, after)) != {found}", "False"),
         test=STORED,
+    ),
+    Mutant(
+        "store_a_record_with_a_codec_by_its_fields",
+        Edit("_ColumnJudge.judge", "kind.check is not EncodingCheck.check_encodings", "True"),
+        test=STORED,
+    ),
+    Mutant(
+        "compare_a_collection_by_its_fields",
+        Edit("_column_fields", "issubclass(cls, abc.Collection)", "False"),
+        test=SENT,
+    ),
+    Mutant(
+        "skip_a_string_key_of_another_type",
+        Edit("DictConverter.__init__", "keys.hint in (str, Any)", "True"),
+        test=PACKED,
     ),
     Mutant(
         "count_no_floats_in_columns",
