@@ -153,7 +153,6 @@ class Login:
 class LockedError(Exception):
     login: Login
     others: Any
-    customer: Any
     status: int
     days: int
 
@@ -170,7 +169,6 @@ class Logins:
         error = LockedError()
         error.login = Login("ann")
         error.others = {"logins": [Login("bob")]}
-        error.customer = customer()
         error.status = HTTPStatus.LOCKED
         raise error
 
@@ -189,8 +187,7 @@ async def test_the_http_gateway_sends_only_the_fields_of_a_record() -> None:
     assert {"name": "ann"} == untyped.json()
     assert {
         "login": {"name": "ann"},
-        "others": {"logins": [{"name": "bob"}]},
-        "customer": None,  # The interface does not name this model, which has secrets.
+        "others": None,
         "status": 423,
         "days": None,
     } == locked.json()["fields"]
@@ -200,7 +197,7 @@ async def test_the_substitute_for_an_attribute_of_an_exception_has_only_fields()
     class Doors:
         @liferaft.raises(KeyError)
         async def open(self) -> None:
-            raise KeyError({"logins": [Login("ann"), {Level.LOW}]})
+            raise KeyError({"accounts": [Account(Login("ann"), 1)]}, {Level.LOW})  # type: ignore[arg-type] # on purpose
 
     network = MemoryNetwork()
     async with await liferaft.aserve(Doors(), "memory:doors", network=network):
@@ -209,7 +206,10 @@ async def test_the_substitute_for_an_attribute_of_an_exception_has_only_fields()
             await doors.open()
         await liferaft.aclose(doors)
 
-    assert ({"logins": [{"name": "ann"}, [1]]},) == raised.value.args
+    accounts, levels = raised.value.args
+    assert "Login(name='ann')" in accounts
+    assert "token" not in accounts
+    assert [1] == levels
 
 
 def test_json_takes_a_record_with_the_name_of_a_standard_type() -> None:

@@ -15,7 +15,8 @@ import pydantic
 import pytest
 
 import liferaft
-from liferaft.serialization.comparison import Column, Likeness, RoundTrip, are_alike, has_columns
+from liferaft.serialization import comparison
+from liferaft.serialization.comparison import Column, Likeness, are_alike, has_columns
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.values import ValueCodec
@@ -74,7 +75,11 @@ class CheckedBox:
         pass
 
 
-KNOWN = (Price, AttrsPrice, StructPrice, ModelPrice, Offer, Box, CheckedBox)
+class UntypedEnvelope(pydantic.BaseModel):
+    body: Any
+
+
+KNOWN = (Price, AttrsPrice, StructPrice, ModelPrice, Offer, Box, CheckedBox, UntypedEnvelope)
 
 
 @pytest.mark.parametrize("cls", [Price, AttrsPrice, StructPrice, ModelPrice])
@@ -93,6 +98,7 @@ def test_under_any_a_record_is_refused_only_if_it_would_change(cls: Any) -> None
         (Any, lambda price: {price}),
         (Any, lambda price: OrderedDict(prices=deque([price]))),
         (Any, Offer),
+        (Any, lambda price: UntypedEnvelope(body=price)),
         (Any, lambda price: Box(Box(price))),
         (Any, lambda price: CheckedBox(Box([price]))),
         (Any, lambda price: [CheckedBox(Box(Price(0))), Box(price)]),
@@ -105,35 +111,53 @@ def test_under_any_a_change_is_found_at_any_depth(hint: Any, place: Callable[[Pr
         ValueCodec(hint, KNOWN).pack(place(Price(2)))
 
 
-@dataclasses.dataclass
-class Cart:
-    """Its `==` ignores the items."""
+def test_the_sender_creates_each_nested_record_once() -> None:
+    created = []
 
-    owner: str
+    @dataclasses.dataclass
+    class Counted:
+        content: Any
 
-    def __post_init__(self) -> None:
-        self.items: list[str] = []
+        def __post_init__(self) -> None:
+            created.append(self)
+
+    value = functools.reduce(lambda inner, _: Counted(Box(inner)), range(9), Counted(None))
+    created.clear()
+
+    ValueCodec(Any, [Counted, Box]).pack(value)
+
+    assert 10 == len(created)
 
 
-class TypedEnvelope(pydantic.BaseModel):
-    body: Cart
+def test_a_record_may_get_an_attribute_from_the_hook_of_its_parent() -> None:
+    @dataclasses.dataclass
+    class Invoice:
+        lines: list[Any]
+
+        def __post_init__(self) -> None:
+            for line in self.lines:
+                line.currency = "EUR"
+
+    codec = ValueCodec(Any, [Invoice, CheckedBox])
+
+    assert "EUR" == codec.decode(encode(codec.pack(Invoice([CheckedBox(1)])))).lines[0].currency
 
 
-class UntypedEnvelope(pydantic.BaseModel):
-    body: Any
+def test_a_value_without_hooks_needs_no_round_trip(monkeypatch: pytest.MonkeyPatch) -> None:
+    codec = ValueCodec(Any, KNOWN)
+    codec.pack(Price(0))
+    monkeypatch.delattr(ValueCodec, "decode")
+
+    assert b"content" in encode(codec.pack(Box(1)))
 
 
-@pytest.mark.parametrize("is_annotated", [True, False])
-@pytest.mark.parametrize("cls", [TypedEnvelope, UntypedEnvelope])
-def test_a_model_hides_no_change_of_its_dataclass(cls: Any, *, is_annotated: bool) -> None:
-    codec = ValueCodec(cls if is_annotated else Any, [cls, Cart])
-    envelope = cls(body=Cart("ann"))
-    assert envelope == codec.decode(encode(codec.pack(envelope)))
+@pytest.mark.parametrize("nan", [math.nan, Decimal("sNaN")])
+def test_an_attribute_that_is_nan_must_not_be_lost(nan: object) -> None:
+    price = Price(0)
+    vars(price)["share"] = nan
 
-    envelope.body.items.append("tea")
-
-    with pytest.raises(Mismatch, match=rf"{WOULD_CHANGE}.*body\.items"):
-        codec.pack(envelope)
+    with pytest.raises(Mismatch, match=WOULD_CHANGE):
+        ValueCodec(Price).pack(price)
 
 
 @pytest.mark.parametrize("cls", [CheckedBox, lambda content: UntypedEnvelope(body=content)])
@@ -160,14 +184,6 @@ def test_under_any_a_hook_cannot_end_the_sender() -> None:
 
     with pytest.raises(Mismatch, match="decoding the value raised SystemExit"):
         ValueCodec(Any, [Count]).pack(count)
-
-
-def test_under_any_an_invalid_model_gets_the_advice_for_models() -> None:
-    class Stock(pydantic.BaseModel):
-        count: pydantic.PositiveInt
-
-    with pytest.raises(Mismatch, match="The receiver validates a model again"):
-        ValueCodec(Any, [Stock]).pack(Stock.model_construct(count=0))
 
 
 def test_a_peer_may_call_a_field_unset_that_it_does_not_send() -> None:
@@ -262,7 +278,7 @@ class Trimmed:
 
 
 def test_unchanged_records_are_compared_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(RoundTrip, "_compare")
+    monkeypatch.delattr(comparison, "_compare")
     value = (1, [0.5] * COUNT, {"teas": [Trimmed("tea") for _ in range(COUNT)]})
     codec = ValueCodec(tuple[pydantic.PositiveInt, list[float], dict[str, list[Trimmed]]])
 

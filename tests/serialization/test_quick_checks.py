@@ -25,7 +25,6 @@ from typing_extensions import TypedDict
 import liferaft
 from liferaft.errors import ConfigurationError
 from liferaft.serialization import comparison
-from liferaft.serialization.comparison import RoundTrip
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.collections import DictConverter
 from liferaft.serialization.converters.records import RecordConverter
@@ -197,13 +196,15 @@ def test_a_sent_value_that_differs_from_its_copy_fails_by_columns_too(
     pair: tuple[Any, Any], data: st.DataObject
 ) -> None:
     values, copies = data.draw(rows_with(pair))
-    check = RoundTrip(lambda _: None, lambda _: copies, Mode.CALL)
+
+    def check() -> None:
+        comparison.check_round_trip(values, None, lambda _: copies, Mode.CALL, ())
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(comparison, "are_alike", lambda *_: False)
-        ordinary = outcome(lambda: check.pack(values))
+        ordinary = outcome(check)
 
-    assert ordinary == outcome(lambda: check.pack(values))
+    assert ordinary == outcome(check)
 
 
 @pytest.mark.parametrize("pair", NEARLY_EQUAL)

@@ -17,12 +17,13 @@ import inspect
 import numbers
 from collections import abc, defaultdict, deque
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from decimal import Decimal
 from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeAlias
 
-from msgspec import UNSET, UnsetType
+import msgspec
 
 from liferaft.serialization import arrays
 from liferaft.serialization.custom import codec_of
@@ -32,19 +33,12 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import attributes_of, field_names
 from liferaft.serialization.records.pydantic_models import is_model
 from liferaft.serialization.standard_types import BASIC, TEXTUAL
-from liferaft.system.interrupts import raise_if_interrupt
 
 _CONTAINERS: Final = (dict, list, tuple, deque)
 
 _LEVELS_MAX: Final = 32
 """The depth at which `are_alike` gives up. It has no recursion, so it would otherwise accept a
 value that is too deep for the code that walks through it later."""
-
-_WOULD_CHANGE: Final = (
-    "the value would change when the receiver creates the object and runs its validators or"
-    " `__post_init__`: keep it in a field that they leave unchanged, or register the class with"
-    " liferaft.codec"
-)
 
 _VALIDATED_AGAIN: Final = (
     "\nThe receiver validates a model again, so each field must accept its own value: correct the"
@@ -59,7 +53,7 @@ _NOT_VALIDATED: Final = (
 
 
 class Likeness(enum.Enum):
-    """What a judge says about a column of values and their copies."""
+    """The result of judging a column of values and their copies."""
 
     EQUAL = enum.auto()
     AS_THEIR_PARTS = enum.auto()
@@ -72,101 +66,102 @@ Judge: TypeAlias = Callable[[type, Column, Column], Likeness]
 """Gets a class, values of exactly that class, and their copies."""
 
 
-class RoundTrip:
-    """Adds a check to a function `pack`: `decode` must neither change nor refuse the value.
+_request: Final = ContextVar[object]("liferaft_round_trip", default=None)
 
-    A pydantic model is compared with its own `==`, which is fast, unless it is one of the
-    `inexact_models`. `has_model` chooses the advice in an error.
+last_request: Final = _request.get
+"""Returns another object after each request for a round trip in this thread or task."""
+
+
+def requesting_round_trip(pack: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return a `pack` for a class under `Any` that asks for a round trip of the whole value.
+
+    Only the value shows that it has such a part. Checking each part alone would repeat the work at
+    each level, and would miss what the hook of an outer record does.
     """
 
-    def __init__(
-        self,
-        pack: Callable[[Any], Any],
-        decode: Callable[[bytes], Any],
-        mode: Mode,
-        inexact_models: Iterable[type] = (),
-        *,
-        has_model: bool = False,
-    ) -> None:
-        self._pack = pack
-        self._decode = decode
-        self._mode = mode
-        self._inexact_models = frozenset(inexact_models)
-        self._has_model = has_model
+    def pack_and_request(value: Any) -> Any:
+        _request.set(object())
+        return pack(value)
 
-    def pack(self, value: Any) -> Any:
-        """Pack a value; raises `Mismatch` unless it decodes to an equal one."""
-        packed = self._pack(value)
-        received = self._decoded(encode(packed))
-        try:
-            if not are_alike([value], [received], self._judge):
-                self._compare(value, received, "")
-        except Mismatch as error:
-            if self._has_model and not self._mode.validates:
-                error.reason = _NOT_VALIDATED
-            raise
-        return packed
+    return pack_and_request
 
-    def _decoded(self, data: bytes) -> Any:
-        try:
-            return self._decode(data)
-        except MemoryError:
-            raise
-        except Mismatch as error:
-            if self._has_model and self._mode.validates:
-                error.reason += _VALIDATED_AGAIN
-            raise
-        except Exception as error:  # a user's class may raise anything
-            raise Mismatch(str(error)) from error
-        except BaseException as error:  # such as `SystemExit`
-            raise_if_interrupt(error)
-            raise Mismatch(f"decoding the value raised {type(error).__name__}") from error
 
-    def _are_equal_models(self, cls: type, sent: Any, received: Any) -> bool:
-        """Return True if `==` shows that two models of a class, or two lists of them, are equal."""
-        if not is_model(cls) or cls in self._inexact_models:
-            return False
-        try:
-            return bool(sent == received)
-        except (ValueError, ArithmeticError):
-            return False  # A field is an array, or a signalling NaN.
+def check_round_trip(
+    value: Any, packed: Any, decode: Callable[[bytes], Any], mode: Mode, classes: Iterable[type]
+) -> None:
+    """Raise `Mismatch` unless the packed value decodes unchanged, despite validators or hooks.
 
-    def _judge(self, cls: type, sent: Column, received: Column) -> Likeness:
-        """Do for a column what `_compare` does for a value."""
-        is_flat = cls in (list, tuple) and BASIC.issuperset(map(type, chain.from_iterable(sent)))
-        if is_flat or cls in BASIC or cls in TEXTUAL:
+    `classes` are those of the value's annotation. They choose the advice in an error.
+    """
+    data = encode(packed)
+    try:
+        received = decode(data)
+    except MemoryError:
+        raise
+    except Mismatch as error:
+        if mode.validates and any(map(is_model, classes)):
+            error.reason += _VALIDATED_AGAIN
+        raise
+    except Exception as error:  # a user's class may raise anything
+        raise Mismatch(str(error)) from error
+    try:
+        if not are_alike([value], [received], _judge_sent):
+            _compare(value, received, "")
+    except Mismatch as error:
+        if not mode.validates and any(map(is_model, classes)):
+            error.reason = _NOT_VALIDATED
+        raise
+
+
+def _judge_sent(cls: type, sent: Column, received: Column) -> Likeness:
+    """Do for a column what `_compare` does for a value."""
+    is_flat = cls in (list, tuple) and BASIC.issuperset(map(type, chain.from_iterable(sent)))
+    if is_flat or cls in BASIC or cls in TEXTUAL or is_model(cls):
+        with contextlib.suppress(ValueError):  # A model may contain an array.
             if sent == received:
                 return Likeness.EQUAL
-        elif is_model(cls):
-            if self._are_equal_models(cls, sent, received):
-                return Likeness.EQUAL
-        # A hook may add the same global object to each record, and that object may be large.
-        elif has_columns(cls) and codec_of(cls) is None and sent[0] is not received[0]:
-            return Likeness.AS_THEIR_PARTS
-        for one, other in zip(sent, received, strict=True):
-            self._compare(one, other, "")
-        return Likeness.EQUAL
+    # A hook may add the same global object to each record, and that object may be large.
+    elif has_columns(cls) and codec_of(cls) is None and sent[0] is not received[0]:
+        return Likeness.AS_THEIR_PARTS
+    for one, other in zip(sent, received, strict=True):
+        _compare(one, other, "")
+    return Likeness.EQUAL
 
-    def _compare(self, sent: Any, received: Any, path: str) -> None:
-        """Raise `Mismatch` at the first difference. `pack` has checked the containers' classes."""
-        cls = type(sent)
-        if sent is received or (cls in (str, int, float) and sent == received):
+
+def _compare(sent: Any, received: Any, path: str) -> None:
+    """Raise `Mismatch` at the first difference. `pack` has checked the classes of containers."""
+    cls = type(sent)
+    if sent is received or (cls in (str, int, float) and sent == received):
+        return
+    if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
+        # Do not compare arrays or values with a custom codec, which may not support `==`.
+        return
+    # Try pydantic's `==` first, because it is faster. It raises an exception if a field is an
+    # array or a signalling NaN; then compare field by field.
+    with contextlib.suppress(ValueError, ArithmeticError):
+        if is_model(cls) and sent == received:
             return
-        if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
-            # Do not compare arrays or values with a custom codec, which may not support `==`.
-            return
-        if self._are_equal_models(cls, sent, received):
-            return
-        parts = _parts_of(sent)
-        received_parts = _parts_of(received)
-        if parts is not None and received_parts is not None:
-            for step in parts | received_parts:
-                # The receiver fills in the default of a field that is `UNSET`.
-                if parts.get(step) is not UNSET:
-                    one, other = parts.get(step, UNSET), received_parts.get(step, UNSET)
-                    self._compare(one, other, path + step)
-        elif not (_is_nan(sent) and _is_nan(received)) and sent != received:
-            raise Mismatch(_WOULD_CHANGE, path)
+    parts = _parts_of(sent)
+    received_parts = _parts_of(received)
+    if parts is not None and received_parts is not None:
+        for step in parts | received_parts:
+            missing = msgspec.UNSET
+            # The receiver fills in the default of a field that is `UNSET`.
+            if parts.get(step) is not missing:
+                _compare(parts.get(step, missing), received_parts.get(step, missing), path + step)
+    elif _differ(sent, received):
+        raise Mismatch(
+            "the value would change when the receiver creates the object and runs its validators or"
+            " `__post_init__`: keep it in a field that they leave unchanged, or register the class"
+            " with liferaft.codec",
+            path,
+        )
+
+
+def _differ(sent: Any, received: Any) -> bool:
+    if _is_nan(sent) or _is_nan(received):
+        return not (_is_nan(sent) and _is_nan(received))
+    return bool(sent != received)
 
 
 def _is_nan(value: Any) -> bool:
@@ -179,7 +174,7 @@ def _is_nan(value: Any) -> bool:
 def _parts_of(value: Any) -> dict[str, Any] | None:
     """Return a value's items or fields by path; None if the value is compared with `==`."""
     cls: Any = type(value)
-    if isinstance(value, str | bytes | bytearray | memoryview | UnsetType | None):
+    if isinstance(value, str | bytes | bytearray | memoryview | msgspec.UnsetType | None):
         return None
     if isinstance(value, abc.Mapping):
         return {f"[{index}]": pair for index, pair in enumerate(value.items())}

@@ -167,13 +167,16 @@ STORED_STATE = (
 RECORDS = (
     Mutant(
         "let_a_hook_change_a_value_under_any",
-        Edit("Compiler._compile_under_any", "is_known and codec_of(cls) is None", "False"),
+        Edit("ValueCodec._pack_untyped", "last_request() is not earlier", "False"),
         test="test_under_any_a_record_is_refused_only_if_it_would_change",
     ),
     Mutant(
-        "trust_a_model_to_compare_its_dataclass",
-        Edit("RoundTrip._are_equal_models", "cls in self._inexact_models", "False"),
-        test="test_a_model_hides_no_change_of_its_dataclass",
+        "send_the_attributes_of_an_attrs_class_in_an_exception",
+        Edit("would_leak", "any(map(would_leak, parts))", "False"),
+        test=(
+            "test_the_http_gateway_sends_only_the_fields_of_a_record",
+            "test_the_substitute_for_an_attribute_of_an_exception_has_only_fields",
+        ),
     ),
     Mutant(
         "send_the_attributes_of_an_attrs_class",
@@ -199,7 +202,7 @@ QUICK_CHECKS = (
     ),
     Mutant(
         "accept_a_column_of_unequal_values",
-        Edit("RoundTrip._judge", "sent == received", "True"),
+        Edit("_judge_sent", "sent == received", "True"),
         test=SENT,
     ),
     Mutant(
