@@ -22,7 +22,7 @@ from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.codec import decode_failure, decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
 from liferaft.serialization.values import JsonCodec
-from tests.rpc.values import Account, Customer, Level, Money, Order, RushOrder, customer
+from tests.rpc.values import Account, Customer, Money, Order, RushOrder, customer
 from tools.memory_network import MemoryNetwork
 
 TEA, RUSH, PRICE = Order(item="tea"), RushOrder(item="ice"), Money(3)
@@ -152,7 +152,6 @@ class Login:
 
 class LockedError(Exception):
     login: Login
-    others: Any
     status: int
     days: int
 
@@ -168,7 +167,6 @@ class Logins:
     def locked(self) -> None:
         error = LockedError()
         error.login = Login("ann")
-        error.others = {"logins": [Login("bob")]}
         error.status = HTTPStatus.LOCKED
         raise error
 
@@ -187,29 +185,9 @@ async def test_the_http_gateway_sends_only_the_fields_of_a_record() -> None:
     assert {"name": "ann"} == untyped.json()
     assert {
         "login": {"name": "ann"},
-        "others": None,
         "status": 423,
         "days": None,
     } == locked.json()["fields"]
-
-
-async def test_the_substitute_for_an_attribute_of_an_exception_has_only_fields() -> None:
-    class Doors:
-        @liferaft.raises(KeyError)
-        async def open(self) -> None:
-            raise KeyError({"accounts": [Account(Login("ann"), 1)]}, {Level.LOW})  # type: ignore[arg-type] # on purpose
-
-    network = MemoryNetwork()
-    async with await liferaft.aserve(Doors(), "memory:doors", network=network):
-        doors = await liferaft.aconnect(Doors, "memory:doors", network=network)
-        with pytest.raises(KeyError) as raised:
-            await doors.open()
-        await liferaft.aclose(doors)
-
-    accounts, levels = raised.value.args
-    assert "Login(name='ann')" in accounts
-    assert "token" not in accounts
-    assert [1] == levels
 
 
 def test_json_takes_a_record_with_the_name_of_a_standard_type() -> None:

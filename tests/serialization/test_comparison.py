@@ -1,10 +1,11 @@
 """A value that a hook or a validator would change is refused, with and without an annotation."""
 
 import dataclasses
+import datetime as dt
 import functools
 import math
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from decimal import Decimal
 from typing import Any
 
@@ -19,6 +20,7 @@ from liferaft.serialization import comparison
 from liferaft.serialization.comparison import Column, Likeness, are_alike, has_columns
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
+from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import ValueCodec
 from tools.memory_network import MemoryNetwork
 
@@ -141,6 +143,38 @@ def test_a_record_may_get_an_attribute_from_the_hook_of_its_parent() -> None:
     codec = ValueCodec(Any, [Invoice, CheckedBox])
 
     assert "EUR" == codec.decode(encode(codec.pack(Invoice([CheckedBox(1)])))).lines[0].currency
+
+
+class Autumn(dt.tzinfo):
+    """A zone of another library, in the hour that repeats."""
+
+    def utcoffset(self, time: dt.datetime | None) -> dt.timedelta:
+        return dt.timedelta(hours=1 if time and time.fold else 2)
+
+    def dst(self, _time: dt.datetime | None) -> None:
+        return None
+
+    def tzname(self, _time: dt.datetime | None) -> str:
+        return "autumn"
+
+
+def test_a_documented_conversion_of_another_argument_is_no_change() -> None:
+    codec = ValueCodec(tuple[Collection[int], dt.datetime, Any], KNOWN)
+    at = dt.datetime(2026, 10, 25, 2, 30, tzinfo=Autumn())
+
+    ids, received_at, _ = codec.decode(encode(codec.pack(({1, 2}, at, Price(0)))))
+
+    assert [1, 2] == ids
+    assert "2026-10-25T02:30:00+02:00" == received_at.isoformat()
+
+
+@pytest.mark.parametrize(
+    ("sent", "copy"),
+    [({1, 2}, [1, 3]), ({1}, [1, 1]), (dt.datetime.min, dt.datetime.max)],  # noqa: DTZ901
+)
+def test_a_converted_value_is_still_compared(sent: object, copy: object) -> None:
+    with pytest.raises(Mismatch, match=WOULD_CHANGE):
+        comparison.check_round_trip(sent, None, lambda _: copy, Mode.CALL, ())
 
 
 def test_a_value_without_hooks_needs_no_round_trip(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,7 @@ part, and words the error.
 """
 
 import contextlib
+import datetime as dt
 import enum
 import functools
 import inspect
@@ -159,8 +160,14 @@ def _compare(sent: Any, received: Any, path: str) -> None:
 
 
 def _differ(sent: Any, received: Any) -> bool:
+    """Return whether two values without parts differ by more than a documented conversion."""
     if _is_nan(sent) or _is_nan(received):
         return not (_is_nan(sent) and _is_nan(received))
+    if isinstance(sent, abc.Set) and type(received) is list:  # It was sent as a `Collection`.
+        return len(sent) != len(received) or sent != set(received)
+    if type(sent) is dt.datetime and type(received) is dt.datetime and sent != received:
+        # In the hour that repeats in autumn, a time never equals one with another `tzinfo`.
+        return sent.isoformat() != received.isoformat()
     return bool(sent != received)
 
 

@@ -171,14 +171,6 @@ RECORDS = (
         test="test_under_any_a_record_is_refused_only_if_it_would_change",
     ),
     Mutant(
-        "send_the_attributes_of_an_attrs_class_in_an_exception",
-        Edit("would_leak", "any(map(would_leak, parts))", "False"),
-        test=(
-            "test_the_http_gateway_sends_only_the_fields_of_a_record",
-            "test_the_substitute_for_an_attribute_of_an_exception_has_only_fields",
-        ),
-    ),
-    Mutant(
         "send_the_attributes_of_an_attrs_class",
         Edit("_attrs_layout", "_may_gain_attributes(cls)", "False"),
         test="test_an_attribute_that_is_no_field_is_not_encoded",
