@@ -160,7 +160,7 @@ def section_kinds_in(snapshot: io.BytesIO) -> set[int]:
     snapshot.read(32 * int.from_bytes(snapshot.read(4), "little"))
     state = io.BytesIO(zstd.decompress(snapshot.read()[:-4]))
     previous = read("State header", state)
-    assert [(b"LIFESNAP", 3), (b"LIFESNAP", 1)] == [
+    assert [(b"LIFESNAP", 4), (b"LIFESNAP", 1)] == [
         (e["magic"], e["version"]) for e in (outer, previous)
     ]
     kinds: set[int] = set()
@@ -190,7 +190,7 @@ def test_the_files_of_a_node_can_be_read_with_the_page_of_the_formats(
     header = read("Backup header", backup)
     kinds = section_kinds_in(io.BytesIO(backup.read(header["length"])))
 
-    assert (b"LIFEBACK", 1, b"") == (header["magic"], header["version"], backup.read())
+    assert (b"LIFEBACK", 2, b"") == (header["magic"], header["version"], backup.read())
     assert [] == [name for name in (*files, *identity) if not re.fullmatch(documented, name)]
     assert ["`version`", str(identity["version"])] in rows("files")
     assert 2 == read("Command header", call, ">")["kind"]

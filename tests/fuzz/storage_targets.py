@@ -155,7 +155,7 @@ def line_file(data: bytes) -> bytes:
     content = data[1:]
     if data[:1] and data[0] % 2:
         line = content.partition(b"\n")[0] + b"\n"
-        content = line + b"crc32c %08x\n" % checksum(line)
+        content = line + b"crc32 %08x\n" % checksum(line)
     return content
 
 

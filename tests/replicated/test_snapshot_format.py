@@ -43,8 +43,8 @@ def test_a_large_body_is_not_copied_for_its_frame() -> None:
 def test_the_format_is_pinned() -> None:
     """Version 1: later versions must be able to read it."""
     pinned = (
-        "4c494645534e415001000000109ddeba040500000000000000f7b5c0"
-        "fc07bd1b43706965636500000000000000000007bd1b43363b5e5a"
+        "4c494645534e415001000000bda12e6f04050000000000000064a5fc"
+        "89f39a9ee77069656365000000000000000000f39a9ee7d8816cc5"
     )
 
     assert pinned == b"".join(write_sections([(SectionKind.PIECE, b"piece")])).hex()

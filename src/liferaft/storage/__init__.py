@@ -11,7 +11,7 @@ Modules and packages, from the bottom up:
 - `timed_disk`: a `SystemDisk` that measures the syncs of the log, for the node's metrics
 - `memory`: a disk in memory, for a `liferaft.Node` without a data directory
 - `fork`: runs a write in a forked process, so that the node continues while it saves a snapshot
-- `checksum`: CRC32C
+- `checksum`: CRC-32
 - `compression`: Zstandard
 - `directory`: the data directory, with its lock, its identity and its file names
 - `wal/`: the write-ahead log (`WriteAheadLog`); its docstring describes the write path

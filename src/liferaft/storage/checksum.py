@@ -1,9 +1,8 @@
 """The checksum of all files in a data directory."""
 
-import google_crc32c
+import zlib
 
 
 def checksum(data: bytes, *, seed: int = 0) -> int:
-    """Return the CRC32C of `data`, continued from the checksum `seed`."""
-    crc: int = google_crc32c.extend(seed, data)
-    return crc
+    """Return the CRC-32 of `data`, continued from the checksum `seed` (RFC 1952, section 8)."""
+    return zlib.crc32(data, seed)

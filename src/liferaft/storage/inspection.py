@@ -19,6 +19,7 @@ from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Identity,
     read_identity,
+    refuse_older_format,
     segment_numbers,
     segment_path,
     unreadable_directory,
@@ -198,6 +199,7 @@ def inspect(
             on_record(record)
 
     try:
+        refuse_older_format(disk, directory)
         for number in segment_numbers(disk.names(directory)):
             segment_of(number)
         newest = newest_valid(disk, directory)

@@ -52,7 +52,7 @@ def forge(
 ) -> str:
     write_snapshot(SystemDisk(), str(path), HEAD, state, manifest)
     snapshot = path.read_bytes()
-    path.write_bytes(struct.pack("<8sIQ", b"LIFEBACK", 1, len(snapshot)) + snapshot + records)
+    path.write_bytes(struct.pack("<8sIQ", b"LIFEBACK", 2, len(snapshot)) + snapshot + records)
     return str(path)
 
 

@@ -123,6 +123,14 @@ MUTANTS = (
         simulation={"profile": "mixed"},
     ),
     Mutant(
+        "take_an_older_format_for_damage",
+        Edit("refuse_older_format", "not has_identity(disk, path)", "True"),
+        test=(
+            "test_a_command_refuses_the_older_format_and_changes_nothing",
+            "test_a_node_refuses_the_older_format_before_it_takes_the_lock",
+        ),
+    ),
+    Mutant(
         "recover_without_checksums",
         Edit("_Reader._read_record", "checksum(body, seed=position.crc) != header.crc", "False"),
         simulation={"profile": "process"},

@@ -24,12 +24,12 @@ from liferaft.storage.wal.records import (
 HEADER = SegmentHeader(number=7, first=100, prior_term=3, previous_end=4000, previous_crc=99)
 
 
-def test_the_checksum_is_crc32c() -> None:
-    """The usual check value of CRC-32C (RFC 3720 specifies the polynomial)."""
+def test_the_checksum_is_crc32() -> None:
+    """The usual check value of CRC-32 (RFC 1952 specifies the polynomial)."""
     whole = checksum(b"123456789")
     continued = checksum(b"6789", seed=checksum(b"12345"))
 
-    assert 0xE3069283 == whole == continued
+    assert 0xCBF43926 == whole == continued
 
 
 def test_a_segment_header_can_be_decoded() -> None:

@@ -17,7 +17,6 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-import google_crc32c
 import typing_extensions
 
 import liferaft
@@ -63,7 +62,7 @@ def build(directory: Path) -> None:
                 for name in wheel.namelist():
                     archive.writestr(name, wheel.read(name))
         archive.write(typing_extensions.__file__, "typing_extensions.py")
-        for module in (liferaft, liferaft_playground, google_crc32c):
+        for module in (liferaft, liferaft_playground):
             root = Path(str(module.__file__)).parent
             for source in sorted(root.rglob("*.py")):
                 archive.write(source, source.relative_to(root.parent))

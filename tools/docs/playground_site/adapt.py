@@ -6,16 +6,12 @@ import logging
 import sys
 import time
 import types
-import warnings
 
 # The simulator never asks for the limits of the process.
 sys.modules["resource"] = types.ModuleType("resource")
 
 # The constant exists, but reading that clock raises OSError.
 vars(time).pop("CLOCK_BOOTTIME", None)
-
-# The checksums are computed in Python, which is fast enough for these small logs.
-warnings.filterwarnings("ignore", module="google_crc32c")
 
 # The nodes would log each fault, which the page shows already.
 logging.getLogger("liferaft").setLevel(logging.CRITICAL)

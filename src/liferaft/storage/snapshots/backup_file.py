@@ -29,6 +29,7 @@ from liferaft.storage.blobs.values import (
     size_of,
     verify,
 )
+from liferaft.storage.directory import other_format
 from liferaft.storage.disk import Disk, File, file_size, read_file, size_text, sync
 from liferaft.storage.snapshots.file import (
     SYNC_BYTES,
@@ -41,7 +42,7 @@ from liferaft.storage.snapshots.file import (
 from liferaft.storage.snapshots.store import valid_snapshots
 
 MAGIC: Final = b"LIFEBACK"
-VERSION: Final = 1
+VERSION: Final = 2
 
 INCOMPLETE_SUFFIX: Final = ".incomplete"
 """Ends the name of a backup with lost values, so that it never replaces a complete one."""
@@ -336,10 +337,7 @@ def _snapshot_bytes(header: bytes, path: str) -> int:
         raise damaged(path, "it is too short")
     _, version, size_bytes = _HEADER.unpack(header)
     if version != VERSION:
-        raise DataDirectoryError(
-            f"{path} is a backup of format version {version}, and this version of liferaft reads"
-            f" only version {VERSION}: use the version that wrote it"
-        )
+        raise other_format(path, version, VERSION)
     return int(size_bytes)
 
 

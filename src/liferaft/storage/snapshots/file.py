@@ -4,7 +4,7 @@ r"""The format of snapshot files, and functions that write, verify and read them
     head      JSON: the cluster, the last entry covered, and the membership at that entry
     manifest  the number u32 of the blobs that the state names, and their ids in ascending order
     state     a zstd stream (RFC 8878) of the bytes that the state machine produced
-    checksum  u32: CRC32C of everything before it
+    checksum  u32: CRC-32 of everything before it
 
 All integers are little-endian. A backup contains such a file, and nodes send each other the same
 bytes, so the checksum protects a snapshot wherever it is stored. The format of the state itself is
@@ -16,15 +16,16 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from liferaft.errors import DamagedSnapshot, DataDirectoryError
+from liferaft.errors import DamagedSnapshot
 from liferaft.raft.types import Configuration, Snapshot
 from liferaft.storage.blobs.values import ID_BYTES, NO_BLOBS, Manifest
 from liferaft.storage.checksum import checksum
 from liferaft.storage.compression import zstd
+from liferaft.storage.directory import other_format
 from liferaft.storage.disk import Disk, File, sync
 
 MAGIC = b"LIFESNAP"
-VERSION = 3
+VERSION = 4
 
 _PRELUDE = struct.Struct("<8sII")
 _CHECKSUM = struct.Struct("<I")
@@ -132,10 +133,7 @@ def _read_head(file: File, path: str, start: int) -> tuple[SnapshotHead, int]:
     if magic != MAGIC:
         raise DamagedSnapshot(f"{path} is not a snapshot of liferaft")
     if version != VERSION:
-        raise DataDirectoryError(
-            f"{path} has format version {version}, and this version of liferaft reads only version"
-            f" {VERSION}: use the version that wrote it"
-        )
+        raise other_format(path, version, VERSION)
     if length > _HEAD_BYTES_MAX:
         raise damaged(path, "its head is too long")
     try:

@@ -2,7 +2,7 @@ r"""The format of the log: segments, records and items as bytes. Pure functions,
 
 A segment is a file: a header, then records without gaps, then zeros up to the preallocated size.
 Each write of the log is one record: a header, then a body of items. So recovery either finds a
-complete write or ignores the write. All integers are little-endian, all checksums are CRC32C.
+complete write or ignores the write. All integers are little-endian, all checksums are CRC-32.
 
     segment header   magic "LIFERAFT", version u32, number u64, first u64, prior_term u64,
                      previous_end u64, previous_crc u32, checksum u32 of all that
