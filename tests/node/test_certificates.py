@@ -1,11 +1,22 @@
-"""The end of a certificate. tests/cli/commands/test_certs.py has the commands."""
+"""The start and the end of a certificate. tests/cli/commands/test_certs.py has the commands."""
 
+import datetime as dt
 import time
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from liferaft.node import certificates
+
+
+def test_a_new_certificate_is_valid_for_a_clock_that_is_a_day_behind(tmp_path: Path) -> None:
+    authority = certificates.make_authority(tmp_path, name="test")
+    own = certificates.issue_certificate(tmp_path, "n1", hosts=["h1"], days=100)
+    yesterday = dt.datetime.now(dt.UTC) - dt.timedelta(hours=26)
+
+    for path in (authority, own):
+        assert x509.load_pem_x509_certificate(path.read_bytes()).not_valid_before_utc < yesterday
 
 
 def test_a_new_authority_does_not_hide_the_end_of_the_one_that_issued_a_certificate(
