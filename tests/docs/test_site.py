@@ -59,9 +59,12 @@ def address(tmp_path: Path) -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("chromium"), reason="apt install chromium")
-def test_the_search_and_the_playground_work_without_a_request_to_another_host(address: str) -> None:
+def test_the_site_and_the_playground_work_without_a_request_to_another_host(address: str) -> None:
     # This is one test, because two workers must not download Pyodide to one directory at once.
     find_a_method_and_an_example(address)
+    search_no_page_for_maintainers(address)
+    copy_only_the_commands_of_a_console_block(address)
+    see_all_three_ways_to_run_a_class_on_a_phone(address)
     compare_the_playground_with_native_runs(address)
 
 
@@ -98,6 +101,43 @@ def find_a_method_and_an_example(address: str) -> None:
 
     assert [] == faults
     assert [] == [url for url in requests if not url.startswith(address)]
+
+
+def search_no_page_for_maintainers(address: str) -> None:
+    with open_page() as page:
+        index = page.request.get(f"{address}search.json").json()
+    pages = {item["location"].partition("#")[0] for item in index["items"]}
+
+    assert "guides/operations/backups.html" in pages
+    assert "reference/files.html" not in pages
+    assert "reference/wire.html" not in pages
+    assert "repository/tools/check/index.html" not in pages
+    assert ["development/core.html"] == [each for each in pages if each.startswith("development/")]
+
+
+def copy_only_the_commands_of_a_console_block(address: str) -> None:
+    with open_page(permissions=["clipboard-read", "clipboard-write"]) as page:
+        page.goto(f"{address}guides/operations/recovery-and-repair.html")
+        block = page.locator(".highlight", has_text="items --timeout 60")
+        block.get_by_title("Copy to clipboard").click()
+        copied = page.evaluate("navigator.clipboard.readText()")
+        expect(block).to_contain_text('"text":"milk"', use_inner_text=True)
+
+    assert copied.splitlines() == [
+        "liferaft node --id n1 --peers $PEERS --data data/n1 --object todo:TodoList \\",
+        "    --cluster todo-2 2>n1.log &",
+        "liferaft call 127.0.0.1:7401 items --timeout 60",
+    ]
+
+
+def see_all_three_ways_to_run_a_class_on_a_phone(address: str) -> None:
+    with open_page(viewport={"width": 390, "height": 2000}) as page:
+        for path in ("index.html", "guides/served-replicated-or-actor.html"):
+            page.goto(address + path)
+            last_cell = page.locator("article table").first.locator("td").last
+
+            expect(last_cell).to_contain_text("Actors(Cart)")
+            expect(last_cell).to_be_in_viewport(ratio=1)
 
 
 def compare_the_playground_with_native_runs(address: str) -> None:

@@ -6,6 +6,7 @@ directory, adds what only the site needs, and runs Zensical with the settings in
 - The navigation has the sections and links of the start page, docs/README.md.
 - `tools.docs.api_reference` adds the pages of the Python API.
 - A file or directory outside of docs that a page links to becomes a page below `repository/`.
+- The search leaves out the pages for maintainers, so that they do not displace the guides.
 - `tools.docs.playground_site` adds the playground. The links to it have no target in the
   repository, so they are comments there: the site shows the HTML in `<!-- site: HTML -->`.
 
@@ -42,6 +43,15 @@ LINK: Final = re.compile(
 )
 SITE_ONLY: Final = re.compile(r"^<!-- site: (.*) -->$", re.MULTILINE)
 UNSEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n\n"
+
+FOR_MAINTAINERS: Final = (
+    DOCS / "development",
+    DOCS / "reference" / "files.md",
+    DOCS / "reference" / "wire.md",
+    ROOT / "tools",
+)
+RAFT_CORE: Final = DOCS / "development" / "core.md"
+"""This page describes a public API, so users search for it too."""
 
 
 class BrokenSite(Exception):
@@ -88,12 +98,20 @@ def _write_pages(target: Path) -> None:
     while pending:
         source = pending.pop()
         text, linked = _redirect_links(source)
-        _write(target / _page_of(source), SITE_ONLY.sub(r"\1", text))
+        header = "" if _is_searched(source) else UNSEARCHED
+        _write(target / _page_of(source), header + SITE_ONLY.sub(r"\1", text))
         outside = {each for each in linked if not each.is_relative_to(DOCS)}
         pending += sorted(outside - known)
         known |= outside
     for path, text in api_reference.pages().items():
         _write(target / path, text)
+
+
+def _is_searched(source: Path) -> bool:
+    """Return whether the search includes the page of a file or directory of the repository."""
+    if any(source.is_relative_to(each) for each in FOR_MAINTAINERS):
+        return source == RAFT_CORE
+    return source.is_relative_to(DOCS) or source.is_dir()
 
 
 def _write(file: Path, text: str) -> None:
@@ -141,10 +159,10 @@ def _markdown_of(source: Path) -> str:
         return f"{text}\nThe files of `{name}` in the repository:\n\n{listing}"
     text = source.read_text(encoding="utf-8")
     if source.suffix == ".md":
-        return text if source.is_relative_to(DOCS) else UNSEARCHED + text
+        return text
     lexer = find_lexer_class_for_filename(source.name)
     language = lexer.aliases[0] if lexer else "text"
-    return f"{UNSEARCHED}# {name}\n\n````{language}\n{text}````\n"
+    return f"# {name}\n\n````{language}\n{text}````\n"
 
 
 class _Page(HTMLParser):
