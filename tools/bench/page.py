@@ -76,10 +76,11 @@ executes all writes on one core. If that is too slow for you, use
 [several clusters](../guides/replicated/throughput-and-scaling-out.md#several-clusters).
 
 The systems take turns for several *rounds*, and most figures are the median of these rounds. A
-column "Against the best" compares liferaft with the best other system in that row. A comparison is
-bold if liferaft is behind. [Measurements](../../{MEASUREMENTS}) shows how much the
-figures vary, and has the exact setup and the versions. It also covers locks, large states, long
-runs, slow networks and our add-on for etcd's API."""
+column "Against the best" compares liferaft with the best other system in that row. Where liferaft
+is behind, the comparison says "slower" or "worse".
+[Measurements](../../{MEASUREMENTS}) shows how much the figures vary, and has the exact
+setup and the versions. It also covers locks, large states, long runs, slow networks and our add-on
+for etcd's API."""
 
 _MEASUREMENTS_INTRODUCTION: Final = f"""\
 # Measurements
@@ -320,14 +321,14 @@ def _ratio_with_range(row: Row, results: Results, systems: Collection[str]) -> s
     of_runs = [_speed_ratio(row, run, systems) for run in results.runs()]
     known = [each for each in [ratio, *of_runs] if each is not None]
     text = f"{ratio:.2f} ({min(known):.2f} to {max(known):.2f})"
-    return f"**{text}**" if round(ratio, 2) < 1 else text
+    return f"slower: {text}" if round(ratio, 2) < 1 else text
 
 
 def _verdict(ours: float, rival: float, best: float) -> str:
     ratio = max(ours, rival) / min(ours, rival)
     if ratio <= SIMILAR_MAX:
         return "similar"
-    return f"{ratio:.1f} times better" if ours == best else f"**{ratio:.1f} times worse**"
+    return f"{ratio:.1f} times better" if ours == best else f"{ratio:.1f} times worse"
 
 
 def _measurements(

@@ -50,7 +50,7 @@ def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path
     write_pages(tmp_path, {name: Results("A.", samples) for name, samples in measured.items()})
 
     lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
-    assert "| 200 bytes, 64 in flight | 1,000 | 2,500 | 200 | **2.5 times worse** |" in lines
+    assert "| 200 bytes, 64 in flight | 1,000 | 2,500 | 200 | 2.5 times worse |" in lines
     assert "| The leader is frozen, ms | 1,050 | 1,000 |  | similar |" in lines
     assert "| The leader is killed, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
     assert "| 64 separate clients, one key | 200 |  |  |  |" in lines
@@ -101,8 +101,9 @@ def test_each_client_of_etcd_gets_a_ratio_with_its_range_over_the_runs(tmp_path:
 
     page = (tmp_path / SUMMARY).read_text(encoding="utf-8")
     assert "| etcd 3.4.23 with Python client | etcd 3.4.23 with C++ client |" in page
-    assert "client | 300 | 100 | 600 |  | 3.00 (1.60 to 3.00) | **0.50 (0.25 to 1.25)** |" in page
-    assert "in ms | 300 | 100 | 600 |  | **0.33 (0.33 to 0.62)** | 2.00 (0.80 to 4.00) |" in page
+    figures = "| 300 | 100 | 600 |  |"
+    assert f"client {figures} 3.00 (1.60 to 3.00) | slower: 0.50 (0.25 to 1.25) |" in page
+    assert f"in ms {figures} slower: 0.33 (0.33 to 0.62) | 2.00 (0.80 to 4.00) |" in page
     assert "| 300 (200-400) **0.50** |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
 
 
@@ -115,7 +116,7 @@ def test_more_than_two_speed_ratios_get_their_own_table(tmp_path: Path) -> None:
     lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
     assert "|  | liferaft | managers | Pyro5 | FastAPI 0.1 |" in lines
     assert "| 10 MB of bytes | 20.0 | 10.0 | 80.0 | 30.0 |" in lines
-    ratios = "**0.50 (0.50 to 0.50)** | 4.00 (4.00 to 4.00) | 1.50 (1.50 to 1.50)"
+    ratios = "slower: 0.50 (0.50 to 0.50) | 4.00 (4.00 to 4.00) | 1.50 (1.50 to 1.50)"
     assert f"| 10 MB of bytes | {ratios} |" in lines
 
 
