@@ -120,9 +120,17 @@ class FinalTask:
     assignee: str = ""
 
 
+class SecondRelease:
+    """A namespace, because the migration keeps its name."""
+
+    @staticmethod
+    def rename_owner(board: "Board") -> None:
+        raise RuntimeError("restore this backup with a release that still has Task.owner")
+
+
 class FinalBoard:
     liferaft_version = 2
-    liferaft_migrations = {2: rename_owner}
+    liferaft_migrations = {2: SecondRelease.rename_owner}
 
     def __init__(self) -> None:
         self.tasks: list[FinalTask] = []
