@@ -103,8 +103,7 @@ class Deployment(World):
         self.upgraded.add(node_id)
         # Another fault may keep the node down, or be starting it with the old class.
         while not isinstance(self.instances[node_id]["Auction"], Repaired):
-            # A crash during the node's last snapshot cancels this task.
-            await asyncio.wait([asyncio.create_task(self.shut_down(node_id))])
+            await self.shut_down(node_id)
             await restart(self, node_id, after=0.1)
 
     @override

@@ -5,6 +5,7 @@ Only a minority of disks is damaged at a time, and only data that other nodes ho
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import TodoList
@@ -47,6 +48,45 @@ def test_a_crash_during_shutdown_does_not_count_as_an_orderly_stop() -> None:
         assert not await world.shut_down(leader), "nothing runs there any more"
 
     run_scenario(scenario)
+
+
+def test_a_crash_during_the_last_snapshot_does_not_cancel_the_fault_that_stops_the_node() -> None:
+    with SimulatedCluster(TodoList, seed=1, settings=Settings()) as cluster:
+        stopping = shut_down_until_the_snapshot(cluster, "n1")
+
+        async def crash() -> None:
+            cluster.world.crash("n1")
+            await asyncio.wait([stopping])
+
+        cluster.run(crash())
+
+    assert not stopping.cancelled()
+    assert not stopping.result()
+
+
+def test_a_shutdown_can_be_cancelled_during_the_last_snapshot() -> None:
+    with SimulatedCluster(TodoList, seed=1, settings=Settings()) as cluster:
+        stopping = shut_down_until_the_snapshot(cluster, "n1")
+        stopping.cancel()
+        cluster.run(asyncio.wait([stopping]))
+
+        assert stopping.cancelled()
+        assert "n1" in cluster.world.nodes
+
+
+def shut_down_until_the_snapshot(cluster: SimulatedCluster, node_id: NodeId) -> asyncio.Task[bool]:
+    """Begin to shut down a node, and return that task while the node writes its last snapshot."""
+    todo: Any = cluster.stub(TodoList)
+
+    async def begin() -> asyncio.Task[bool]:
+        await todo.add("milk")  # A node takes no snapshot before the first command.
+        stopping = asyncio.create_task(cluster.world.shut_down(node_id))
+        while not any(".snapshot" in path for path in cluster.world.disks[node_id].paths()):
+            assert not stopping.done()
+            await asyncio.sleep(0.0001)
+        return stopping
+
+    return cluster.run(begin())
 
 
 def followers(world: World, leader: NodeId) -> list[NodeId]:
