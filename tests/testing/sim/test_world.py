@@ -7,6 +7,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import pytest
+
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.sim.environment.loop import running_loop
@@ -72,6 +74,21 @@ def test_a_shutdown_can_be_cancelled_during_the_last_snapshot() -> None:
 
         assert stopping.cancelled()
         assert "n1" in cluster.world.nodes
+
+
+def test_an_error_while_a_node_prepares_to_stop_reaches_the_caller(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def fail() -> None:
+        raise RuntimeError("a bug in the shutdown")
+
+    async def scenario(world: World, leader: NodeId) -> None:
+        monkeypatch.setattr(world.nodes[leader], "prepare_stop", fail)
+
+        with pytest.raises(RuntimeError, match="a bug in the shutdown"):
+            await world.shut_down(leader)
+
+    run_scenario(scenario)
 
 
 def shut_down_until_the_snapshot(cluster: SimulatedCluster, node_id: NodeId) -> asyncio.Task[bool]:
