@@ -9,9 +9,9 @@ import pytest
 
 import liferaft
 from liferaft.replicated.blob import Blob, load_blob, store_blob
+from liferaft.replicated.blob_type import blobs_in
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.waiting import WaitingQueries
-from liferaft.replicated.state.blob_type import blobs_in
 from liferaft.storage.blobs.values import id_of
 from liferaft.storage.fork import Progress, run_forked
 from liferaft.testing.sim.world import Settings

@@ -9,7 +9,7 @@ import pytest
 
 import liferaft
 from liferaft.actors.classes import interface_of
-from liferaft.replicated.hosted_object import replicated_interface
+from liferaft.replicated.interface import replicated_interface
 from liferaft.rpc.schema.interface import QUERY, Interface
 
 Reflect = Callable[[type], Interface]

@@ -9,8 +9,8 @@ Clients import this module together with a replicated class, so it does not impo
 from typing import Final
 
 from liferaft.errors import LiferaftError, NotYet, UsageError
+from liferaft.replicated.blob_type import Blob
 from liferaft.replicated.object_api import CommandContext, QueryContext, depends_on, running
-from liferaft.replicated.state.blob_type import Blob
 
 __all__ = ["LOADED", "Blob", "BlobMissing", "load_blob", "store_blob", "volume_headroom"]
 

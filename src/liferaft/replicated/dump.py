@@ -11,9 +11,9 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from liferaft.errors import DamagedSnapshot
+from liferaft.replicated.blob_type import Blob
 from liferaft.replicated.log_time import MICROSECONDS
 from liferaft.replicated.snapshot import MachineHead, ObjectHead, read_parts
-from liferaft.replicated.state.blob_type import Blob
 from liferaft.replicated.state.encoding import Piece
 from liferaft.replicated.state.graph import GraphHead
 from liferaft.replicated.state.splitting import join

@@ -2,7 +2,7 @@
 
 A served object executes a call at once. The calls of a replicated class or of an actor are stored
 first, and another process, perhaps with newer code, executes them later. This module has the rules
-that both kinds of classes share. Each kind adds its own, in `hosted_object` and `actors.classes`.
+that both kinds of classes share. Each kind adds its own, in `interface` and `actors.classes`.
 """
 
 import functools

@@ -16,7 +16,7 @@ Checklist for a new container:
    - `_measure` in `replicated/state/splitting.py` must count its items. The other functions
      there let a snapshot store a large one in pieces, if `_is_divisible` allows it.
    - `_is_mutable` in `replicated/state/attribute_types.py` refuses it in a class body.
-   - `_COLLECTIONS` in `replicated/state/blob_type.py` and in
+   - `_COLLECTIONS` in `replicated/blob_type.py` and in
      `replicated/versions/shared_variables.py` lists the classes whose items they search.
    - `_Walk` and `_fill_container` in `replicated/state/graph.py` store it in an invalid state.
    - `_columns_of` in `actors/state/untyped.py` advises an annotation for it.

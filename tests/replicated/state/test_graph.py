@@ -24,10 +24,10 @@ import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError, DamagedSnapshot
+from liferaft.replicated.blob_type import Blob
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import InvalidObject, SectionKind, read_sections, write_sections
 from liferaft.replicated.state import encoding, graph
-from liferaft.replicated.state.blob_type import Blob
 from liferaft.replicated.state.history import History
 from liferaft.serialization.custom import CODECS, CustomCodec
 

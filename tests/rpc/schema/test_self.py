@@ -12,7 +12,7 @@ import pytest
 
 import liferaft
 from liferaft.actors.classes import interface_of
-from liferaft.replicated.hosted_object import replicated_interface
+from liferaft.replicated.interface import replicated_interface
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import encode
 from liferaft.serialization.modes import Mode

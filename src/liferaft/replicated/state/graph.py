@@ -35,7 +35,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from liferaft.errors import ConfigurationError, DamagedSnapshot
-from liferaft.replicated.state.blob_type import Blob
+from liferaft.replicated.blob_type import Blob
 from liferaft.replicated.state.encoding import ObjectState, Pieces, PlainState
 from liferaft.replicated.state.history import History
 from liferaft.replicated.state.parts import state_attributes
