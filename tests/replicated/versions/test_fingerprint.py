@@ -334,3 +334,27 @@ def test_liferaft_itself_does_not_count_for_classes_of_users(
     monkeypatch.setattr("liferaft.now", liferaft.random)
 
     assert Walk(module.A).fingerprint == before
+
+
+QUOTED = """
+from dataclasses import dataclass
+
+@dataclass
+class Order:
+    lines: list["Line"]
+
+@dataclass
+class Line:
+    amount: int
+    def __post_init__(self): assert self.amount < 1000
+
+class Shop:
+    def add(self, order: Order) -> None: pass
+"""
+
+
+@pytest.mark.slow
+def test_the_hook_of_an_argument_in_quotes_is_part_of_the_fingerprint(tmp_path: Path) -> None:
+    stricter = QUOTED.replace("1000", "10")
+
+    assert fingerprint(tmp_path / "a", QUOTED, "") != fingerprint(tmp_path / "b", stricter, "")

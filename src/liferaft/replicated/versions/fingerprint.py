@@ -10,7 +10,7 @@ modules outside of the standard library and site-packages. For a constant, the f
 the code that computes it, because its value may differ between nodes (`HOST =
 os.environ["HOSTNAME"]`) or between starts (`STARTED = time.time()`). Docstrings, comments and
 formatting are ignored. A module that is used as a value, as in `getattr(rules, name)`, is covered
-whole.
+whole. So are the classes of the commands' arguments, even if an annotation names them in quotes.
 
 If it is unclear whether a statement affects the class, the fingerprint includes it. A needless
 change of the fingerprint only causes a pause during an upgrade. A code change that the fingerprint
@@ -43,6 +43,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from liferaft.errors import InterfaceError
+from liferaft.replicated.interface import replicated_interface
+from liferaft.serialization.hooks import classes_in
+
 FINGERPRINT_BYTES: Final = 8
 """The size of a fingerprint. With 64 bits, a code change has a 1 in 2^64 chance of being missed."""
 
@@ -70,7 +74,19 @@ _PRINTED: Final = (
 @functools.cache  # a simulated cluster makes many objects of one class
 def walk_of(cls: type) -> "Walk":
     """Return the code that a class uses."""
-    return Walk(cls)
+    return Walk(cls, argument_classes(cls))
+
+
+def argument_classes(cls: type) -> list[type]:
+    """Return the classes that a node decodes for the commands of a class, at any depth."""
+    try:
+        methods = replicated_interface(cls).methods.values()
+    except InterfaceError:
+        return []  # `check_code` refuses the class with this error.
+    commands = [each for each in methods if not each.is_query]
+    return classes_in(
+        each for command in commands for each in command.arguments.converters.values()
+    )
 
 
 def class_fingerprint(cls: type) -> str:
@@ -95,10 +111,12 @@ def _digest(text: str) -> str:
 class Walk:
     """Finds the dependencies of a class, and describes each class, function and constant once.
 
-    With `imports`, it also loads the application's modules that a function imports when it runs.
+    It follows the names in the source, which do not lead to a class in quotes. So it also starts
+    from the classes of the `arguments`. With `imports`, it loads the application's modules that a
+    function imports when it runs.
     """
 
-    def __init__(self, root: type, *, imports: bool = True) -> None:
+    def __init__(self, root: type, arguments: Iterable[type] = (), *, imports: bool = True) -> None:
         self._imports: Final = imports
         self._package: Final = root.__module__.partition(".")[0]
         self._shipped: Final = (
@@ -117,6 +135,10 @@ class Walk:
         """The values of the covered variables of modules and classes, by their qualified names.
         Those that have the value of a literal in the source are left out."""
         self._find(root)
+        for base in (base for each in arguments for base in each.__mro__):
+            # A class without source, such as pydantic's `Page[int]`, adds no code to its bases.
+            if self.is_covered(base.__module__) and nodes_of(base.__module__, base.__qualname__):
+                self._find(base)
         while self._waiting:
             self._describe(self._waiting.pop())
         # Sort the descriptions, so that the traversal order has no effect.
@@ -400,7 +422,8 @@ def _definition_of(value: object) -> type | types.FunctionType | None:
 
 def functions_of(cls: type | None) -> Iterator[types.FunctionType]:
     """Yield the functions behind the methods and properties that a class itself defines."""
-    for member in () if cls is None else vars(cls).values():
+    # Copy the members: pydantic completes a model with a forward reference when one is inspected.
+    for member in () if cls is None else list(vars(cls).values()):
         found = getattr(member, "__func__", getattr(member, "fget", member))
         function = _definition_of(found)
         if isinstance(function, types.FunctionType):

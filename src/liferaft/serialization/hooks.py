@@ -1,0 +1,100 @@
+"""Finds the user's code that runs when a value is decoded or created: hooks, validators and codecs.
+
+Such code runs again whenever stored data is read, so a replicated class must know what it does. The
+functions here read only what the libraries declare. They do not find a validator that is hidden in
+a closure, such as the function of an `annotated_types.Predicate`.
+"""
+
+import typing
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from liferaft.serialization.converters.base import Converter, reachable
+from liferaft.serialization.custom import CODECS
+from liferaft.serialization.records.classes import field_names
+from liferaft.serialization.records.pydantic_models import is_model
+
+_HOOKS: Final = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__", "model_post_init")
+_VALIDATOR_KINDS: Final = ("no-info", "with-info")
+"""The types of the parts of a pydantic schema that contain a validator's function."""
+
+
+def classes_in(converters: Iterable[Converter]) -> list[type]:
+    """Return the classes that some converters decode, at any depth, and also the generic ones."""
+    found = [typing.get_origin(each.hint) or each.hint for each in reachable(converters)]
+    return list(dict.fromkeys(each for each in found if isinstance(each, type)))
+
+
+def hooks_of(cls: Any, *, is_called: bool) -> Iterator[object]:
+    """Yield the functions that run when an instance of a class is decoded.
+
+    With `is_called`, also yield those that only a call of the class runs, because the decoder
+    bypasses the `__init__` of dataclasses and attrs classes. Default factories are left out.
+    """
+    yield from (getattr(cls, name) for name in _HOOKS if hasattr(cls, name))
+    for field in getattr(cls, "__attrs_attrs__", ()):
+        yield from _attrs_functions(field.validator)
+        if is_called:
+            yield from _attrs_functions(field.converter)
+    if is_model(cls):
+        yield cls.__init__
+    for _, _, part in _schema_parts(cls, is_called=is_called):
+        if part.get("type") in _VALIDATOR_KINDS:
+            yield part["function"]
+    if is_model(cls):
+        # The schema has the validators in the style of pydantic 1 only inside closures.
+        declared = cls.__pydantic_decorators__
+        yield from (getattr(cls, name) for name in declared.validators | declared.root_validators)
+    if codec := CODECS.get(cls):
+        yield cls.__init__ if codec.decode is cls else codec.decode
+
+
+def varying_fields(cls: type, *, is_called: bool) -> Iterator[tuple[type, str]]:
+    """Yield the class and the name of each field for which pydantic itself reads a clock or a disk.
+
+    It does that for types such as `FutureDate` and `FilePath`. See `hooks_of` for `is_called`.
+    """
+    for owner, field, part in _schema_parts(cls, is_called=is_called):
+        function = getattr(part.get("function"), "__qualname__", "")
+        if type(part.get("now_op")) is str or function.startswith("PathType."):
+            yield owner, field
+
+
+def _attrs_functions(value: object) -> Iterator[object]:
+    """Yield a validator or a converter of attrs, or those that it combines, as `optional` does."""
+    if isinstance(value, list | tuple):
+        for each in value:
+            yield from _attrs_functions(each)
+    elif type(value).__module__.startswith("attr."):
+        for name in field_names(type(value)):
+            if "validator" in name:
+                yield from _attrs_functions(getattr(value, name))
+    elif value is not None:
+        yield value
+
+
+def _schema_parts(cls: Any, *, is_called: bool) -> Iterator[tuple[type, str, dict[str, Any]]]:
+    """Yield each dict in the pydantic schema of a class, after the class and field that have it."""
+    if is_model(cls):
+        cls.model_rebuild(raise_errors=False)  # With a forward reference, it has no schema yet.
+    elif not (is_called and hasattr(cls, "__pydantic_core_schema__")):
+        return
+    waiting: list[tuple[type, str, Any]] = [(cls, "", cls.__pydantic_core_schema__)]
+    for owner, field, part in waiting:
+        if type(part) in (list, tuple):
+            waiting += [(owner, field, each) for each in part]
+        elif type(part) is dict:
+            yield owner, field, part
+            waiting += _inner_parts(owner, field, part)
+
+
+def _inner_parts(owner: type, field: str, part: dict[str, Any]) -> list[tuple[type, str, Any]]:
+    match part:
+        case {"type": "model" | "dataclass" | "typed-dict", "cls": type() as cls, **rest}:
+            return _inner_parts(cls, "", rest)
+        case {"fields": dict() as fields, **rest}:
+            inner = [(owner, name, each) for name, each in fields.items()]
+            return inner + _inner_parts(owner, field, rest)
+        case {"type": "dataclass-field", "name": str() as name}:
+            return [(owner, name, part["schema"])]
+    return [(owner, field, each) for each in part.values()]
