@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import chain
 from random import Random
-from types import GenericAlias
+from types import GenericAlias, SimpleNamespace
 from typing import Any, NamedTuple
 
 import msgspec
@@ -15,6 +15,7 @@ import pydantic
 
 from liferaft.errors import ConfigurationError, InvalidArgument
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.state.digest import encoded_state
 from liferaft.rpc.wire.codec import ArgumentsCodec
 from liferaft.serialization.arrays import contains_array_type
 from liferaft.serialization.errors import Mismatch, UnsupportedType
@@ -147,6 +148,7 @@ class _Destinations:
             yield f"{name}{self._use}", functools.partial(self._check, trip, value)
         if "replicated state" in self._trips:
             yield f"snapshot{self._use}", functools.partial(self._check_snapshot, value)
+            yield f"digest{self._use}", functools.partial(self._check_digest, value)
 
     def _check(self, trip: _Trip, value: object) -> None:
         made = self._make(value)
@@ -158,6 +160,14 @@ class _Destinations:
             self._check(self._trips["replicated state"], value)
         except ConfigurationError:
             self._check(self._snapshot, value)
+
+    def _check_digest(self, value: object) -> None:
+        try:
+            state = SimpleNamespace(value=self._make(value))
+            self._trips["replicated state"](state.value)
+        except (ConfigurationError, TypeError):
+            return  # Other steps report this. Only a valid state must have a digest.
+        encoded_state("Holder", state)
 
 
 def _destinations_of(hint: Any, sample: object) -> Iterator[_Destinations]:
