@@ -16,7 +16,7 @@ COMPILER = (
     ),
     Mutant(
         "skip_the_limits_of_a_record_in_a_model",
-        Edit("Compiler.compile_field", "not is_model(owner)", "model is None"),
+        Edit("Compiler._compile_field", "not is_model(owner)", "model is None"),
         test=(
             "test_the_receiver_checks_the_limit_of_a_record_inside_and_outside_of_a_model",
             ROUND_TRIP,
@@ -24,7 +24,7 @@ COMPILER = (
     ),
     Mutant(
         "check_the_limits_of_a_model_before_its_validators",
-        Edit("Compiler.compile_field", "not is_model(owner)", "True"),
+        Edit("Compiler._compile_field", "not is_model(owner)", "True"),
         test="test_a_model_checks_its_own_limits_after_its_validators",
     ),
     Mutant(

@@ -127,7 +127,7 @@ def test_additional_attributes_of_a_record_are_found() -> None:
     item = Item("a")
     item.note = "remember"  # type: ignore[attr-defined] # on purpose
 
-    with pytest.raises(ConfigurationError, match=r"Bank\.it\.note has the type str"):
+    with pytest.raises(ConfigurationError, match=r"Bank\.it\.note is no field"):
         come_back(item, Item)
 
 
@@ -326,7 +326,7 @@ def test_additional_attributes_of_one_of_many_records_are_found() -> None:
     accounts = [Account("a"), Account("b")]
     accounts[1].note = "remember"  # type: ignore[attr-defined] # on purpose
 
-    with pytest.raises(ConfigurationError, match=r"Bank\.it\[1\]\.note has the type str"):
+    with pytest.raises(ConfigurationError, match=r"Bank\.it\[1\]\.note is no field"):
         come_back(accounts, list[Account])
 
 
@@ -335,7 +335,7 @@ def test_additional_attributes_are_found_if_a_default_is_omitted() -> None:
     for account in accounts:
         account.note = "remember"  # type: ignore[attr-defined] # on purpose
 
-    with pytest.raises(ConfigurationError, match=r"Bank\.it\[0\]\.note has the type str"):
+    with pytest.raises(ConfigurationError, match=r"Bank\.it\[0\]\.note is no field"):
         come_back(accounts, list[Closing])
 
 

@@ -18,9 +18,10 @@ import msgspec
 from msgspec import UNSET, Struct
 
 from liferaft.serialization.compiler import Compiler
+from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.messagepack import encode, make_decoder
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.records.layout import STAND_IN, Field, Layout
+from liferaft.serialization.records.layout import Layout
 from liferaft.serialization.stored.field_check import encoded_defaults
 
 _PATHS_PER_RECORD_MAX: Final = 16
@@ -29,18 +30,17 @@ _PATHS_PER_RECORD_MAX: Final = 16
 
 class _Place(NamedTuple):
     path: str
-    struct: Any
     slot: str
-    owner: type
-    field: Field
+    record: RecordConverter
+    position: int
 
 
 def defaults_by_path(hint: Any) -> dict[str, bytes]:
     """Return the encoded constant default of each field in a type, or `b""` if it has none."""
     compiler = Compiler(Mode.STATE)
     return {
-        each.path: (*encoded_defaults(each.owner, each.field), b"")[0]
-        for each in _places(compiler.compile(hint).wire_type())
+        each.path: (*encoded_defaults(each.record, each.position), b"")[0]
+        for each in _places(compiler.compile(hint).wire_type(), compiler)
     }
 
 
@@ -54,17 +54,18 @@ def make_default_check(hint: Any, changed: Mapping[str, bytes]) -> msgspec.msgpa
     def has_same_value(path: str) -> bool:
         # Different bytes can still mean the same default, if the default is a record whose class
         # has gained a field. So encode the first default with the current class, and compare that.
-        owner, field = places[path].owner, places[path].field
-        converter = compiler.compile_field(owner, field)
+        place = places[path]
+        converter = place.record.children[place.position]
         first = converter.unpack(make_decoder(converter.wire_type()).decode(changed[path]))
-        return encode(converter.pack(first)) in encoded_defaults(owner, field)
+        return encode(converter.pack(first)) in encoded_defaults(place.record, place.position)
 
     def check(record: object) -> None:
-        for path, struct, slot, _, field in places.values():
-            is_missing = type(record) is struct and getattr(record, slot) is UNSET
+        for path, slot, owner, position in places.values():
+            is_missing = type(record) is owner.struct and getattr(record, slot) is UNSET
             if is_missing and not has_same_value(path):
+                field = owner.layout.fields[position]
                 raise ValueError(
-                    f"{struct.__name__}.{field.name} is missing, and its default has changed:"
+                    f"{owner.name}.{field.name} is missing, and its default has changed:"
                     f" restore the default {msgspec.msgpack.decode(changed[path])!r:.80}"
                 )
 
@@ -77,11 +78,12 @@ def make_default_check(hint: Any, changed: Mapping[str, bytes]) -> msgspec.msgpa
 
     compiler = Compiler(Mode.STATE, adapt=adapt)
     wire_type = compiler.compile(hint).wire_type()
-    places = {each.path: each for each in _places(wire_type) if each.path in changed}
+    places = {each.path: each for each in _places(wire_type, compiler) if each.path in changed}
     return make_decoder(wire_type)
 
 
-def _places(wire_type: Any) -> Iterator[_Place]:
+def _places(wire_type: Any, compiler: Compiler) -> Iterator[_Place]:
+    records = {each.struct: each for each in compiler.records.values()}
     visits = Counter[type]()
     found = [("", wire_type)]
     for path, hint in found:
@@ -98,5 +100,5 @@ def _places(wire_type: Any) -> Iterator[_Place]:
             for index, slot in enumerate(hint.__struct_fields__):
                 key = index if config.array_like else hint.__struct_encode_fields__[index]
                 found += [(f"{prefix}.{key}", hint.__annotations__[slot])]
-                if layout := getattr(hint, STAND_IN, None):
-                    yield _Place(f"{prefix}.{key}", hint, slot, layout.cls, layout.fields[index])
+                if hint in records:
+                    yield _Place(f"{prefix}.{key}", slot, records[hint], index)

@@ -15,6 +15,7 @@ from liferaft.serialization.converters.arrays import ArrayConverter
 from liferaft.serialization.converters.base import Converter, reachable
 from liferaft.serialization.converters.collections import StandardContainerConverter
 from liferaft.serialization.converters.custom import CustomConverter
+from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.unions import UnionConverter
 from liferaft.serialization.converters.untyped import AnyConverter
@@ -33,12 +34,23 @@ def check_type(root: Converter, rules: StateRules) -> None:
     if not rules.allows_defaultdict and any(each.cls is defaultdict for each in containers):
         raise UnsupportedType(DEFAULTDICT_ADVICE)
     found = [root, *containers]  # The items of a container are also checked inside a model.
+    fields: dict[Converter, str] = {}  # The innermost field that contains each converter.
     for converter in found:
         # A codec may return any value, and a model may have fields that only pydantic knows.
         if isinstance(converter, CustomConverter) or is_model(converter.hint):
             continue
-        _check_one(converter, rules)
+        try:
+            _check_one(converter, rules)
+        except UnsupportedType as error:
+            if converter in fields:
+                error.inside(fields[converter])
+            raise
         found += [child for child in converter.children if child not in found]
+        if isinstance(converter, RecordConverter):
+            names = [f"{converter.name}.{each.name}" for each in converter.layout.fields]
+            fields.update(zip(converter.children, names, strict=True))
+        elif converter in fields:
+            fields.update(dict.fromkeys(converter.children, fields[converter]))
 
 
 def _check_one(converter: Converter, rules: StateRules) -> None:

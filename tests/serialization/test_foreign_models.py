@@ -1,0 +1,105 @@
+"""Forms of models that other libraries and applications have. See also tests/real_models."""
+
+from dataclasses import dataclass, field, make_dataclass
+from typing import Any, Self
+
+import pydantic
+import pytest
+
+from liferaft.errors import ConfigurationError
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.serialization import compiler
+from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.messagepack import encode
+from liferaft.serialization.records.classes import layout_of
+from liferaft.serialization.stored.encoding_check import EncodingCheck
+from liferaft.serialization.stored.rules import REPLICATED
+from liferaft.serialization.stored.state_codec import StateCodec
+from liferaft.serialization.values import ValueCodec
+
+
+class Note(pydantic.BaseModel):
+    title: str
+
+    @classmethod
+    def model_validate(cls, data: Any) -> Self:  # type: ignore[override] # as in SQLModel
+        return cls(**data)
+
+
+def test_a_model_may_override_model_validate_without_its_parameters() -> None:
+    codec = ValueCodec(Note)
+
+    assert Note(title="tea") == codec.decode(encode(codec.pack(Note(title="tea"))))
+
+
+def test_an_attribute_that_a_library_adds_to_a_model_would_be_lost() -> None:
+    note: Any = Note(title="tea")
+    note._request_id = "r1"
+
+    with pytest.raises(
+        ConfigurationError, match=r"note\._request_id is no field, and would be lost"
+    ):
+        StateCodec(Note, REPLICATED).encode(note, "note", EncodingCheck())
+
+
+def test_the_refusal_of_any_in_a_state_names_the_innermost_field() -> None:
+    hint: Any = make_dataclass("Hint", [("text", str), ("details", dict[str, Any] | None)])
+    line = make_dataclass("Line", [("hints", list[hint])])
+
+    with pytest.raises(UnsupportedType, match=r"^Hint\.details: a missing type"):
+        StateCodec(line, REPLICATED)
+
+
+@dataclass
+class Link:
+    target: pydantic.HttpUrl | None = None
+    others: list[pydantic.HttpUrl] = field(default_factory=list)
+
+
+class Page(pydantic.BaseModel):
+    link: Link
+
+
+def test_a_dataclass_in_a_model_may_have_a_default_for_a_type_of_pydantic() -> None:
+    codec = StateCodec(Page, REPLICATED)
+
+    assert encode(None) == codec.defaults_by_path["[0].link.target"]
+    assert codec.default_digests
+
+
+def compilations_in_a_start(monkeypatch: pytest.MonkeyPatch, default: Any) -> int:
+    """Count the compiled records for six models, of which each refers to all earlier ones."""
+    models: list[Any] = []
+    for number in range(6):
+        fields: Any = {each.__name__.lower(): (list[each] | None, default) for each in models}
+        models.append(pydantic.create_model(f"Model{number}", **fields))
+    last = models[-1]
+
+    class Desk:
+        items: list[last]  # type: ignore[valid-type] # made at run time
+
+        def __init__(self) -> None:
+            self.items = []
+
+        def add(self, item: last) -> None: ...  # type: ignore[valid-type] # made at run time
+
+    hints = []
+
+    def counted(hint: Any, mode: Any) -> Any:
+        hints.append(hint)
+        return layout_of(hint, mode)
+
+    monkeypatch.setattr(compiler, "layout_of", counted)
+    list(ReplicatedMachine({"Desk": Desk()}).snapshot())
+    return len(hints)
+
+
+@pytest.mark.parametrize("default", [None, []])
+def test_the_default_of_a_field_does_not_compile_its_records_again(
+    monkeypatch: pytest.MonkeyPatch, default: Any
+) -> None:
+    compilations_in_a_start(monkeypatch, ...)  # The first start also compiles records of liferaft.
+
+    assert compilations_in_a_start(monkeypatch, ...) == compilations_in_a_start(
+        monkeypatch, default
+    )
