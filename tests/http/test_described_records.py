@@ -1,0 +1,184 @@
+"""Records in a client that has only their description, as `liferaft http` and the dashboard do."""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass, make_dataclass
+from pathlib import PurePosixPath
+from typing import Any, Generic, TypedDict, TypeVar
+
+import httpx
+import msgspec
+import pydantic
+import pytest
+from openapi_spec_validator import validate
+
+import liferaft
+from liferaft.http import Gateway
+from liferaft.http.dashboard.history import History
+from liferaft.http.dashboard.objects import Objects
+from liferaft.recipes.helpers.values import Values
+from liferaft.recipes.job_json import JSON_MARK
+from liferaft.testing import SimulatedCluster
+from tests.actors.harness import simulated
+
+
+class Address(pydantic.BaseModel):
+    city: str = "Rome"
+    street: str | None = None
+
+
+@dataclass
+class Visit:
+    address: Address
+    days: int = 1
+
+
+class Change(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = None
+    tags: list[str] = []
+    address: Address | None = None
+    visits: list[Visit] = []
+
+
+class Users:
+    def update(self, change: Change) -> str:
+        return change.model_dump_json(exclude_unset=True)
+
+
+class NewerUsers:
+    def update(self, change: Change, reason: str = "") -> str:
+        return change.model_dump_json(exclude_unset=True)
+
+
+CHANGES: list[dict[str, Any]] = [
+    {},
+    {"name": "Anna"},
+    {"email": None, "tags": []},
+    {"address": {"street": "Via Appia"}},
+    {"visits": [{"address": {"city": "Rome"}, "days": 1}]},
+]
+
+
+async def post(app: Any, path: str, body: object) -> Any:
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
+        response = await client.post(f"http://localhost/{path}", json=body)
+    assert 200 == response.status_code, response.text
+    return response.json()
+
+
+async def as_updated(app: Any, path: str) -> list[Any]:
+    """Send each of the changes, and return the fields that the method sees as set."""
+    texts = [await post(app, path, {"change": each}) for each in CHANGES]
+    return list(map(msgspec.json.decode, texts))
+
+
+@contextlib.contextmanager
+def gateway_for(cls: type, *, is_described: bool = True, served: Any = None) -> Iterator[Gateway]:
+    """Host a stub for `cls` or for its description. The server may run another version."""
+    served = served or cls
+    name = cls.__name__
+    with liferaft.serve(cls(), cls, "127.0.0.1:0") as first:
+        described = liferaft.interface_class(liferaft.describe(first.address, name=name))
+    interface = described if is_described else cls
+    with (
+        liferaft.serve(served(), served, "127.0.0.1:0", name=name) as server,
+        liferaft.connect(interface, server.address, name=name) as stub,
+        contextlib.closing(Gateway()) as gateway,
+    ):
+        gateway.host(stub, interface)
+        yield gateway
+
+
+with_class_or_description = pytest.mark.parametrize("is_described", [False, True])
+
+
+@with_class_or_description
+@pytest.mark.parametrize("served", [Users, NewerUsers])
+async def test_a_served_object_sees_only_the_fields_of_the_request_as_set(
+    is_described: bool, served: type
+) -> None:
+    with gateway_for(Users, is_described=is_described, served=served) as gateway:
+        assert CHANGES == await as_updated(gateway, "Users/update")
+
+
+@simulated
+async def test_an_actor_sees_only_the_fields_of_the_request_as_set(
+    cluster: SimulatedCluster,
+) -> None:
+    async with liferaft.Worker([Users], cluster=cluster.client()):
+        await liferaft.acall(liferaft.Actors(Users)["ann"].update, Change())
+        gateway = Gateway()
+        gateway.host_actors(await liferaft.Actors.anamed("Users"))
+
+        assert CHANGES == await as_updated(gateway, "Users/ann/update")
+
+
+def test_a_replicated_object_sees_only_the_fields_that_the_dashboard_got_as_set() -> None:
+    async def through_the_dashboard() -> list[Any]:
+        objects = Objects(cluster.client(), History(), shows_data=True)
+        await objects.host("Users")
+        updated = await as_updated(objects.gateway, "Users/update")
+        await objects.close()
+        return updated
+
+    with SimulatedCluster(Users) as cluster:
+        assert CHANGES == cluster.run(through_the_dashboard())
+
+
+@pytest.mark.parametrize("change", CHANGES, ids=str)
+def test_a_job_in_json_has_only_its_own_fields_set(change: dict[str, Any]) -> None:
+    job = Values[Change](Change).decode(JSON_MARK + msgspec.json.encode(change), 1)
+
+    assert change == job.model_dump(exclude_unset=True)
+
+
+Mail = TypedDict("Mail", {"from": str, "reply-to": str})
+Parcel = TypedDict("Parcel", {"from": PurePosixPath, "reply-to": str})
+
+
+class Office:
+    def mail(self, item: Mail) -> Mail:
+        return item
+
+    def parcel(self, item: Parcel) -> Parcel:
+        return item
+
+
+@with_class_or_description
+@pytest.mark.parametrize("method", ["mail", "parcel"])
+async def test_the_key_of_a_typed_dict_may_be_any_string(is_described: bool, method: str) -> None:
+    item = {"from": "ann", "reply-to": "bob"}
+
+    with gateway_for(Office, is_described=is_described) as gateway:
+        assert item == await post(gateway, f"Office/{method}", {"item": item})
+        validate(gateway.openapi())
+
+
+ItemT = TypeVar("ItemT")
+
+
+class Page(pydantic.BaseModel, Generic[ItemT]):
+    items: list[ItemT]
+
+
+OfUser: Any = pydantic.create_model("Summary", __module__="users", name=str)
+OfOrder: Any = pydantic.create_model("Summary", __module__="orders", cents=int)
+OfOldOrder: Any = pydantic.create_model("Summary", __module__="orders", price=int)
+OfStock: Any = make_dataclass("Summary", [("count", int)])
+
+
+class Shop:
+    def compare(self, users: Page[OfUser], orders: Page[OfOrder], old: OfOldOrder) -> OfStock:
+        return OfStock(1)
+
+
+@with_class_or_description
+def test_the_openapi_document_has_each_class_of_one_name(is_described: bool) -> None:
+    with gateway_for(Shop, is_described=is_described) as gateway:
+        document = gateway.openapi()
+
+    validate(document)
+    required = [each.get("required") for each in document["components"]["schemas"].values()]
+    assert [1, 1, 1, 1] == [required.count([each]) for each in ("name", "cents", "price", "count")]
+    assert 2 == required.count(["items"])
