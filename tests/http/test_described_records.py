@@ -80,7 +80,7 @@ def gateway_for(cls: type, *, is_described: bool = True, served: Any = None) -> 
     name = cls.__name__
     with liferaft.serve(cls(), cls, "127.0.0.1:0") as first:
         described = liferaft.interface_class(liferaft.describe(first.address, name=name))
-    interface = described if is_described else cls
+    interface: Any = described if is_described else cls
     with (
         liferaft.serve(served(), served, "127.0.0.1:0", name=name) as server,
         liferaft.connect(interface, server.address, name=name) as stub,

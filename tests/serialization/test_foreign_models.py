@@ -1,6 +1,7 @@
 """Forms of models that other libraries and applications have. See also tests/real_models."""
 
 from dataclasses import dataclass, field, make_dataclass
+from types import GenericAlias
 from typing import Any, Self
 
 import pydantic
@@ -71,7 +72,9 @@ def compilations_in_a_start(monkeypatch: pytest.MonkeyPatch, default: Any) -> in
     """Count the compiled records for six models, of which each refers to all earlier ones."""
     models: list[Any] = []
     for number in range(6):
-        fields: Any = {each.__name__.lower(): (list[each] | None, default) for each in models}
+        fields: Any = {
+            each.__name__.lower(): (GenericAlias(list, each) | None, default) for each in models
+        }
         models.append(pydantic.create_model(f"Model{number}", **fields))
     last = models[-1]
 

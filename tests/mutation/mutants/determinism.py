@@ -7,6 +7,8 @@ REACHED = "test_the_code_that_a_command_reaches_is_checked_too"
 DEFAULT = "test_a_clock_or_chance_as_the_default_of_a_stored_field_is_refused"
 COUNTER = "test_a_counter_outside_of_the_object_is_refused"
 CHANGED = "test_a_variable_that_a_command_has_changed_is_found"
+REPLAY = "test_a_hook_that_reads_the_clock_loses_no_write_in_a_replay"
+HOOK = "test_a_clock_in_a_hook_is_refused_with_its_line_and_must_move_into_the_command"
 WARNING = "test_each_node_warns_once_of_a_changed_global_variable_and_stays_healthy"
 
 
@@ -42,6 +44,41 @@ MUTANTS = (
         "replacement not in SETTINGS",
         "True",
         "test_other_defaults_of_a_stored_field_are_accepted",
+    ),
+    guard(
+        "ignore_the_hooks_of_arguments",
+        "_uses_of",
+        "uses.follow_hooks(each, is_called=False)",
+        "pass",
+        REPLAY,
+    ),
+    guard(
+        "ignore_the_hooks_of_created_records",
+        "_Uses._visit",
+        "self.follow_hooks(value, is_called=True)",
+        "pass",
+        HOOK,
+    ),
+    guard(
+        "ignore_an_argument_in_quotes",
+        "fingerprint:walk_of",
+        "argument_classes(cls)",
+        "()",
+        "test_the_hook_of_an_argument_in_quotes_is_part_of_the_fingerprint",
+    ),
+    guard(
+        "crash_with_a_forward_reference",
+        "functions_of",
+        "list(vars(cls).values())",
+        "vars(cls).values()",
+        "test_a_stored_model_may_name_a_later_one",
+    ),
+    guard(
+        "accept_arguments_that_are_too_deep",
+        "_argument_check",
+        "is_deeper_than(memoryview(data), ARGUMENT_NESTING_MAX)",
+        "False",
+        "test_deeper_arguments_are_refused",
     ),
     guard(
         "accept_a_global_counter",

@@ -254,4 +254,34 @@ QUICK_CHECKS = (
     ),
 )
 
-MUTANTS = (*COMPILER, *CRASHES, *MODES, *STORED_STATE, *RECORDS, *QUICK_CHECKS)
+OWN_MODELS = "test_the_models_of_an_application_come_back_equal"
+PARTIAL_UPDATE = "test_a_served_object_sees_only_the_fields_of_the_request_as_set"
+
+FOREIGN_MODELS = (
+    Mutant(
+        "call_the_model_validate_of_sqlmodel",
+        Edit(
+            "pydantic_models:_validate",
+            "cls.__pydantic_validator__.validate_python",
+            "lambda *given, **options: cls.model_validate(*given, **options)",
+        ),
+        test=OWN_MODELS,
+    ),
+    Mutant(
+        "store_a_row_of_a_table",
+        Edit("model_layout", "hasattr(cls, '_sa_class_manager')", "False"),
+        test=OWN_MODELS,
+    ),
+    Mutant(
+        "fill_in_the_defaults_of_a_described_model",
+        Edit("Classes._factory", "owner.is_model", "False"),
+        test=(PARTIAL_UPDATE, OWN_MODELS),
+    ),
+    Mutant(
+        "fill_in_the_defaults_of_a_model_for_another_version",
+        Edit("_Translator.record", "source.is_model", "False"),
+        test=PARTIAL_UPDATE,
+    ),
+)
+
+MUTANTS = (*COMPILER, *CRASHES, *MODES, *STORED_STATE, *RECORDS, *QUICK_CHECKS, *FOREIGN_MODELS)

@@ -353,8 +353,13 @@ class Shop:
 """
 
 
-@pytest.mark.slow
-def test_the_hook_of_an_argument_in_quotes_is_part_of_the_fingerprint(tmp_path: Path) -> None:
-    stricter = QUOTED.replace("1000", "10")
+def test_the_hook_of_an_argument_in_quotes_is_part_of_the_fingerprint(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fingerprints = []
+    for limit in ("1000", "10"):
+        (folder := tmp_path / limit).mkdir()
+        (folder / "indirect.py").write_text(QUOTED.replace("1000", limit))
+        fingerprints.append(fingerprint_in_this_process(folder, monkeypatch))
 
-    assert fingerprint(tmp_path / "a", QUOTED, "") != fingerprint(tmp_path / "b", stricter, "")
+    assert fingerprints[0] != fingerprints[1]
