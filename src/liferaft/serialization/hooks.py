@@ -29,22 +29,20 @@ def hooks_of(cls: Any, *, is_called: bool) -> Iterator[object]:
     """Yield the functions that run when an instance of a class is decoded.
 
     With `is_called`, also yield those that only a call of the class runs, because the decoder
-    bypasses the `__init__` of dataclasses and attrs classes. Default factories are left out.
+    bypasses the `__init__` of dataclasses and attrs classes. The default factories of fields
+    are left out, because the sender runs those.
     """
-    yield from (getattr(cls, name) for name in _HOOKS if hasattr(cls, name))
+    parts = list(_schema_parts(cls, is_called=is_called))
+    yield from (part["function"] for _, _, part in parts if part.get("type") in _VALIDATOR_KINDS)
+    # pydantic also creates the records inside a model, if it gets their fields as dicts.
+    for each in dict.fromkeys([cls, *(owner for owner, _, _ in parts)]):
+        yield from (getattr(each, name) for name in _HOOKS if hasattr(each, name))
+        if is_model(each):
+            yield from _model_hooks(each)
     for field in getattr(cls, "__attrs_attrs__", ()):
         yield from _attrs_functions(field.validator)
         if is_called:
             yield from _attrs_functions(field.converter)
-    if is_model(cls):
-        yield cls.__init__
-    for _, _, part in _schema_parts(cls, is_called=is_called):
-        if part.get("type") in _VALIDATOR_KINDS:
-            yield part["function"]
-    if is_model(cls):
-        # The schema has the validators in the style of pydantic 1 only inside closures.
-        declared = cls.__pydantic_decorators__
-        yield from (getattr(cls, name) for name in declared.validators | declared.root_validators)
     if codec := CODECS.get(cls):
         yield cls.__init__ if codec.decode is cls else codec.decode
 
@@ -58,6 +56,16 @@ def varying_fields(cls: type, *, is_called: bool) -> Iterator[tuple[type, str]]:
         function = getattr(part.get("function"), "__qualname__", "")
         if type(part.get("now_op")) is str or function.startswith("PathType."):
             yield owner, field
+
+
+def _model_hooks(model: Any) -> Iterator[object]:
+    """Yield the further functions that create a model, which its schema does not show."""
+    yield model.__init__
+    yield model.model_validate
+    # The schema has the validators in the style of pydantic 1 only inside closures.
+    declared = model.__pydantic_decorators__
+    yield from (getattr(model, name) for name in declared.validators | declared.root_validators)
+    yield from (each.default_factory for each in model.__private_attributes__.values())
 
 
 def _attrs_functions(value: object) -> Iterator[object]:

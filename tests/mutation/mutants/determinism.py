@@ -54,8 +54,8 @@ MUTANTS = (
     ),
     guard(
         "ignore_the_hooks_of_created_records",
-        "_Uses._visit",
-        "self.follow_hooks(value, is_called=True)",
+        "_Uses._follow_constructor",
+        "self.follow_hooks(cls, is_called=True)",
         "pass",
         HOOK,
     ),
