@@ -18,6 +18,8 @@ from liferaft.http.dashboard.history import History
 from liferaft.http.dashboard.objects import Objects
 from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
+from liferaft.rpc.schema.interface import Interface, describe
+from liferaft.serialization.values import JsonCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
 
@@ -126,6 +128,50 @@ def test_a_replicated_object_sees_only_the_fields_that_the_dashboard_got_as_set(
         assert CHANGES == cluster.run(through_the_dashboard())
 
 
+class Forms:
+    def update(self, change: Change = Change(address=Address(city="Rome"))) -> str:  # noqa: B008
+        return change.model_dump_json(exclude_unset=True)
+
+
+async def test_a_model_as_a_default_keeps_the_fields_that_are_set() -> None:
+    with gateway_for(Forms) as gateway:
+        assert '{"address":{"city":"Rome"}}' == await post(gateway, "Forms/update", {})
+
+
+def trips_with(currency: str) -> type:
+    """Return a class whose model has this default, as if it came from a setting."""
+    trip: Any = pydantic.create_model("Trip", currency=(str, currency))
+
+    class Trips:
+        def add(self, item: trip) -> tuple[str, list[str]]:
+            return item.currency, sorted(item.model_fields_set)
+
+    return Trips
+
+
+async def test_a_field_that_is_not_set_has_the_default_of_the_description() -> None:
+    """Otherwise a replay of the log with other settings would change an acknowledged write."""
+    with gateway_for(trips_with("USD"), served=trips_with("GBP")) as gateway:
+        assert ["USD", []] == await post(gateway, "Trips/add", {"item": {}})
+
+
+def test_the_arguments_of_a_copy_are_encoded_like_those_of_its_model() -> None:
+    described = liferaft.interface_class(describe("Users", Interface.of(Users)))
+    own, copied = (Interface.of(each).methods["update"].arguments for each in (Users, described))
+    change = JsonCodec(copied.hint).decode('[{"name": "Anna", "address": {}}]')
+
+    assert own.encode((Change(name="Anna", address=Address()),)) == copied.encode(change)
+
+
+@pytest.mark.parametrize(("key", "name"), [("Visit\n", "Visit"), ("Visit", "Visit[\x1b]")])
+def test_a_class_name_with_a_control_character_is_refused(key: str, name: str) -> None:
+    description = describe("Users", Interface.of(Users))
+    description.classes[key] = msgspec.structs.replace(description.classes["Visit"], name=name)
+
+    with pytest.raises(liferaft.ProtocolError, match="as the name of a class"):
+        liferaft.interface_class(description)
+
+
 @pytest.mark.parametrize("change", CHANGES, ids=str)
 def test_a_job_in_json_has_only_its_own_fields_set(change: dict[str, Any]) -> None:
     job = Values[Change](Change).decode(JSON_MARK + msgspec.json.encode(change), 1)
@@ -133,8 +179,8 @@ def test_a_job_in_json_has_only_its_own_fields_set(change: dict[str, Any]) -> No
     assert change == job.model_dump(exclude_unset=True)
 
 
-Mail = TypedDict("Mail", {"from": str, "reply-to": str})
-Parcel = TypedDict("Parcel", {"from": PurePosixPath, "reply-to": str})
+Mail = TypedDict("Mail", {"from": str, "reply-to": str, "field_0": str})
+Parcel = TypedDict("Parcel", {"from": PurePosixPath, "reply-to": str, "field_0": str})
 
 
 class Office:
@@ -148,7 +194,7 @@ class Office:
 @with_class_or_description
 @pytest.mark.parametrize("method", ["mail", "parcel"])
 async def test_the_key_of_a_typed_dict_may_be_any_string(is_described: bool, method: str) -> None:
-    item = {"from": "ann", "reply-to": "bob"}
+    item = {"from": "ann", "reply-to": "bob", "field_0": "cy"}
 
     with gateway_for(Office, is_described=is_described) as gateway:
         assert item == await post(gateway, f"Office/{method}", {"item": item})

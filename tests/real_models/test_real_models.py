@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from typing import Any, NamedTuple
+from uuid import UUID
 
 import attrs
 import httpx
@@ -14,7 +15,7 @@ import pytest
 import liferaft
 from liferaft.http import Gateway
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.serialization.values import JsonCodec
+from liferaft.serialization.values import JsonCodec, ValueCodec
 from liferaft.testing import LocalActors
 from tests.real_models.instances import chosen_classes, instances_of
 from tests.replicated.commands import ALICE, Log, result_of
@@ -225,6 +226,14 @@ def test_the_records_of_a_package_come_back_equal(name: str, way: str) -> None:
 @pytest.mark.parametrize("way", WAYS)
 def test_the_models_of_an_application_come_back_equal(name: str, way: str) -> None:
     check(name, way)
+
+
+@pytest.mark.parametrize("name", ["own_models.PlayerPublic", "own_models.PlayerRow"])
+def test_the_receiver_checks_the_constraints_of_an_sqlmodel(name: str) -> None:
+    fields = {"name": "Ann", "rating": -1, "id": UUID(int=1), "joined": "2027-01-01"}
+
+    with pytest.raises(ValueError, match="greater than or equal to 0"):
+        ValueCodec(CLASSES[name]).decode(msgspec.msgpack.encode(fields))
 
 
 def test_at_least_100_classes_work_in_all_ways() -> None:

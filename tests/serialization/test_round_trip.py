@@ -30,6 +30,8 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import ENCODING_ERRORS, JsonCodec, ValueCodec
 
 JSON_MODES = (Mode.JSON, Mode.STORED_JSON)
+MODES: list[Mode] = [each for each in Mode if each is not Mode.DESCRIPTION]
+"""A default in a description is never decoded by its mode."""
 REFUSED = "(refused)"
 SAME: Any = object()
 
@@ -128,7 +130,7 @@ INVALID = [
 def combined(hint: Any, make: Callable[..., Any], *items: Example) -> Example:
     """Return the example of a value that `make` builds from items. One refused item refuses it."""
     received = {}
-    for mode in Mode:
+    for mode in MODES:
         values = [item.received[mode] for item in items]
         received[mode] = REFUSED if any(each is REFUSED for each in values) else make(*values)
     return Example(hint, make(*(item.sent for item in items)), received)
@@ -233,7 +235,7 @@ def test_a_value_arrives_as_documented_or_is_refused_in_any_order(
 ) -> None:
     for order in (parameters, parameters[::-1]):
         arguments = row(*order)
-        for mode in Mode:
+        for mode in MODES:
             received = transferred(arguments.hint, arguments.sent, mode)
 
             # `repr` also compares the classes, which `==` does not: 2 equals 2.0.

@@ -102,12 +102,16 @@ MODES = (
     ),
     Mutant(
         "store_the_enums_of_mail_by_value",
-        Edit("Mode.encodes_by_name", "self not in (Mode.CALL, Mode.JSON)", "self is Mode.STATE"),
+        Edit(
+            "Mode.encodes_by_name",
+            "self not in (Mode.CALL, Mode.JSON, Mode.DESCRIPTION)",
+            "self is Mode.STATE",
+        ),
         test="test_the_enums_of_a_model_keep_their_meaning_in_mail",
     ),
     Mutant(
         "use_extensions_in_stored_json",
-        Edit("Mode.is_exact", "(Mode.JSON, Mode.STORED_JSON)", "(Mode.JSON,)"),
+        Edit("Mode.is_exact", "Mode.STORED_JSON", "Mode.JSON"),
         test=ROUND_TRIP,
     ),
 )
@@ -260,27 +264,32 @@ PARTIAL_UPDATE = "test_a_served_object_sees_only_the_fields_of_the_request_as_se
 FOREIGN_MODELS = (
     Mutant(
         "call_the_model_validate_of_sqlmodel",
-        Edit(
-            "pydantic_models:_validate",
-            "cls.__pydantic_validator__.validate_python",
-            "lambda *given, **options: cls.model_validate(*given, **options)",
-        ),
+        Edit("_validator_of", "validate = cls.__pydantic_validator__.validate_python", "pass"),
         test=OWN_MODELS,
     ),
     Mutant(
+        "accept_any_row_of_a_table",
+        Edit("_validator_of", "_is_table(cls)", "False"),
+        test="test_the_receiver_checks_the_constraints_of_an_sqlmodel",
+    ),
+    Mutant(
         "store_a_row_of_a_table",
-        Edit("model_layout", "hasattr(cls, '_sa_class_manager')", "False"),
+        Edit("model_layout", "_is_table(cls)", "False"),
         test=OWN_MODELS,
     ),
     Mutant(
         "fill_in_the_defaults_of_a_described_model",
-        Edit("Classes._factory", "owner.is_model", "False"),
+        Edit(
+            "_make_fields",
+            "_make_model",
+            "_make_struct",
+        ),
         test=(PARTIAL_UPDATE, OWN_MODELS),
     ),
     Mutant(
-        "fill_in_the_defaults_of_a_model_for_another_version",
-        Edit("_Translator.record", "source.is_model", "False"),
-        test=PARTIAL_UPDATE,
+        "leave_the_defaults_of_a_described_model_to_the_server",
+        Edit("layout_of", "hasattr(cls, COPIED_DEFAULTS)", "False"),
+        test="test_a_field_that_is_not_set_has_the_default_of_the_description",
     ),
 )
 
