@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, make_dataclass
 from pathlib import PurePosixPath
 from typing import Any, Generic, TypedDict, TypeVar
+from uuid import UUID, uuid4
 
 import httpx
 import msgspec
@@ -128,7 +129,18 @@ def test_a_replicated_object_sees_only_the_fields_that_the_dashboard_got_as_set(
         assert CHANGES == cluster.run(through_the_dashboard())
 
 
+class Stamped(pydantic.BaseModel):
+    id: UUID = pydantic.Field(default_factory=uuid4)
+    tags: list[str] = pydantic.Field(default_factory=list)
+
+
+STAMPED = Stamped()
+
+
 class Forms:
+    def stamp(self, item: Stamped = STAMPED) -> dict[str, Any]:
+        return item.model_dump(mode="json", exclude_unset=True)
+
     def update(self, change: Change = Change(address=Address(city="Rome"))) -> str:  # noqa: B008
         return change.model_dump_json(exclude_unset=True)
 
@@ -136,6 +148,8 @@ class Forms:
 async def test_a_model_as_a_default_keeps_the_fields_that_are_set() -> None:
     with gateway_for(Forms) as gateway:
         assert '{"address":{"city":"Rome"}}' == await post(gateway, "Forms/update", {})
+        # The server could not repeat the result of this factory.
+        assert {"id": str(STAMPED.id)} == await post(gateway, "Forms/stamp", {})
 
 
 def trips_with(currency: str) -> type:
@@ -160,7 +174,10 @@ def test_the_arguments_of_a_copy_are_encoded_like_those_of_its_model() -> None:
     own, copied = (Interface.of(each).methods["update"].arguments for each in (Users, described))
     change = JsonCodec(copied.hint).decode('[{"name": "Anna", "address": {}}]')
 
-    assert own.encode((Change(name="Anna", address=Address()),)) == copied.encode(change)
+    encoded = own.encode((Change(name="Anna", address=Address()),))
+
+    assert encoded == copied.encode(change)
+    assert "Rome" == copied.decode(encoded)[0].address.city
 
 
 @pytest.mark.parametrize(("key", "name"), [("Visit\n", "Visit"), ("Visit", "Visit[\x1b]")])

@@ -5,7 +5,7 @@ from decimal import Decimal
 from uuid import UUID
 
 import pydantic
-from sqlmodel import Field, SQLModel
+from sqlmodel import Field, Relationship, SQLModel
 
 
 class PlayerBase(SQLModel):
@@ -31,6 +31,12 @@ class Team(SQLModel):
 
 class PlayerRow(PlayerBase, table=True):
     id: UUID = Field(primary_key=True)
+    items: list["ItemRow"] = Relationship()
+
+
+class ItemRow(SQLModel, table=True):
+    name: str = Field(primary_key=True)
+    player_id: UUID = Field(foreign_key="playerrow.id")
 
 
 class AliasedPlayer(SQLModel):

@@ -197,9 +197,9 @@ REFUSALS = (
     ),
     Refusal(
         "A row of a table can be sent, but not stored.",
-        "PlayerRow is a table of SQLModel",
+        "Row is a table of SQLModel",
         ("replicated", "actor"),
-        ("own_models.PlayerRow",),
+        ("own_models.ItemRow", "own_models.PlayerRow"),
     ),
 )
 

@@ -33,21 +33,6 @@ def test_a_model_may_override_model_validate_without_its_parameters() -> None:
     assert Note(title="tea") == codec.decode(encode(codec.pack(Note(title="tea"))))
 
 
-class Transfer(pydantic.BaseModel):
-    amount: int
-
-    @classmethod
-    def model_validate(cls, obj: Any, **options: Any) -> Self:
-        if obj["amount"] < 0:
-            raise ValueError("a negative amount")
-        return super().model_validate(obj, **options)
-
-
-def test_an_override_of_model_validate_that_takes_its_parameters_runs() -> None:
-    with pytest.raises(ValueError, match="a negative amount"):
-        ValueCodec(Transfer).decode(encode({"amount": -5}))
-
-
 def test_an_attribute_that_a_library_adds_to_a_model_would_be_lost() -> None:
     note: Any = Note(title="tea")
     note._request_id = "r1"

@@ -61,7 +61,6 @@ def varying_fields(cls: type, *, is_called: bool) -> Iterator[tuple[type, str]]:
 def _model_hooks(model: Any) -> Iterator[object]:
     """Yield the further functions that create a model, which its schema does not show."""
     yield model.__init__
-    yield model.model_validate
     # The schema has the validators in the style of pydantic 1 only inside closures.
     declared = model.__pydantic_decorators__
     yield from (getattr(model, name) for name in declared.validators | declared.root_validators)

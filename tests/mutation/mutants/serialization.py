@@ -264,12 +264,16 @@ PARTIAL_UPDATE = "test_a_served_object_sees_only_the_fields_of_the_request_as_se
 FOREIGN_MODELS = (
     Mutant(
         "call_the_model_validate_of_sqlmodel",
-        Edit("_validator_of", "validate = cls.__pydantic_validator__.validate_python", "pass"),
+        Edit(
+            "_run_validators",
+            "cls.__pydantic_validator__.validate_python",
+            "lambda *given, **options: cls.model_validate(*given, **options)",
+        ),
         test=OWN_MODELS,
     ),
     Mutant(
         "accept_any_row_of_a_table",
-        Edit("_validator_of", "_is_table(cls)", "False"),
+        Edit("_run_validators", "_is_table(cls)", "False"),
         test="test_the_receiver_checks_the_constraints_of_an_sqlmodel",
     ),
     Mutant(
