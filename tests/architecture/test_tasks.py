@@ -11,7 +11,6 @@ STARTERS = {"create_task", "ensure_future", "run_coroutine_threadsafe", "Task"}
 ALLOWED = {
     "Driver.spawn": "it is the rule",
     "Snapshots._begin": "`_taken` logs the failure, the status shows it, and the node tries again",
-    "Connections.ask_for_revocations": "it logs the failure, because no driver exists yet",
     "Comparison._checkpoint_reached": "the spawned `_compare` awaits it",
     "StaleDiskCheck._ask_all": "its group raises the exception in the spawned `ask_members`",
     "Links.run": "its group raises the exception in a task whose failure `node.runner` logs",

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.members.bootstrap import Connector, IdentityReport, identify
+from liferaft.cluster.members.bootstrap import ADD_A_MEMBER, Connector, IdentityReport, identify
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.cluster.status.report import StatusSource
@@ -200,8 +200,8 @@ class AutoJoin:
             if cluster is None:
                 # For an initial member this is normal, and `ClusterDiscovery` logs why it waits.
                 if self._is_joining:
-                    failures = self._contacts.failures
-                    self._on_problem("; ".join(["no member of the cluster answers", *failures]))
+                    reasons = ["no member of the cluster answers", *self._contacts.failures]
+                    self._on_problem(f"{'; '.join(reasons)}. {ADD_A_MEMBER}")
             elif not table.cluster and _is_taken(own, table.own.disk_id, cluster):
                 # The name was chosen without an answer, or from an outdated one.
                 self._driver.fail(restart_error(own))

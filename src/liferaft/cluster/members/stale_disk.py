@@ -30,6 +30,7 @@ from liferaft.cluster.members.bootstrap import (
 )
 from liferaft.cluster.members.envelope import NOTHING
 from liferaft.cluster.members.member_table import MemberTable
+from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.errors import LiferaftError, OutdatedDirectory
 from liferaft.raft.configuration import members
 from liferaft.raft.events import Started
@@ -95,11 +96,16 @@ class StaleDiskCheck:
         # Also drop the request of a transfer: its candidate may have read `TimeoutNow` late.
         return isinstance(message, RequestVote)
 
-    async def ask_members(self) -> None:
-        """Verify what each member remembers, and then let the node take part in elections."""
+    async def ask_members(self, waited: float = 0.0) -> None:
+        """Verify what each member remembers, and then let the node take part in elections.
+
+        The node has already `waited` some seconds for the revoked names of the same members.
+        """
         nodes = members(self._driver.core.configuration)
         known = self._table.addresses.current
-        timer = asyncio.get_running_loop().call_later(MEMBERS_WAIT_MAX, self._end_waiting)
+        # The two waits must not add up, but this one keeps enough time for an answer.
+        seconds = MEMBERS_WAIT_MAX - min(waited, QUESTION_TIMEOUT)
+        timer = asyncio.get_running_loop().call_later(seconds, self._end_waiting)
         try:
             async with asyncio.TaskGroup() as group:
                 self._ask_all(group, {node: at for node, at in known.items() if node in nodes})
