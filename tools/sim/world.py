@@ -2,17 +2,20 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 from typing_extensions import override
 
+from liferaft.cluster.config import NodeConfig
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import NodeId
 from liferaft.testing.sim.environment.fault_log import FaultLog
 from liferaft.testing.sim.report.events import CycleObserver
 from liferaft.testing.sim.world import DATA, MakeMachine, Settings, World
+from tools.sim import tokens
 from tools.sim.checks.blobs import BlobChecker
 from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases
 from tools.sim.tally import BrokenTally
@@ -40,11 +43,12 @@ def with_sufficient_limits(settings: Settings) -> Settings:
 
 
 class OwnWorld(World):
-    """A `World` with two optional parts.
+    """A `World` with three optional parts.
 
     With `has_releases`, the nodes also serve a `Tally`, whose class and environment change during
     the run. With `has_blobs`, the values that the nodes keep on disk are checked. A run with
-    `has_lasting_conditions` ends with slow networks and disks, and needs higher limits.
+    `has_lasting_conditions` ends with slow networks and disks, and needs higher limits. With a
+    `token_folder`, the nodes have tokens, so they refuse removed nodes, and ask for their names.
     """
 
     def __init__(
@@ -59,6 +63,7 @@ class OwnWorld(World):
         has_lasting_conditions: bool,
         has_releases: bool,
         has_blobs: bool,
+        token_folder: Path | None,
     ) -> None:
         super().__init__(seed, node_count, objects, observers, fault_log, timing=timing)
         if has_lasting_conditions:
@@ -66,6 +71,9 @@ class OwnWorld(World):
         if has_releases:
             self.settings = replace(self.settings, compare_interval=2.0)
         self.releases: Final = Releases(self.violate) if has_releases else None
+        self._token_folder = token_folder
+        if token_folder is not None:
+            self.client_token = tokens.CLIENT_TOKEN
         self.blobs: BlobChecker | None = None
         if has_blobs:
             self.blobs = BlobChecker(
@@ -83,6 +91,12 @@ class OwnWorld(World):
             self.counts["a node refuses a failing migration"] += 1
             self.fault_log.begin(node_id, "down", f"it did not start: {error}")
             return False
+
+    @override
+    def _config_of(self, node_id: NodeId) -> NodeConfig:
+        config = super()._config_of(node_id)
+        folder = self._token_folder
+        return config if folder is None else tokens.with_tokens(config, folder)
 
     @override
     def _hosted(self, node_id: NodeId) -> tuple[Mapping[str, object], MakeMachine]:
