@@ -10,6 +10,9 @@ without recursion and without creating objects. A loop in Python needs 40 times 
 small records, and 80 times as long for a hostile frame.
 """
 
+import re
+import sys
+from itertools import accumulate
 from typing import Final
 
 import msgpack  # type: ignore[import-untyped]
@@ -30,6 +33,13 @@ _CONTAINERS: Final = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 _OTHERS: Final = bytes(sorted(set(range(256)) - set(_CONTAINERS)))
 _COUNTED_BYTES_MAX: Final = 2 * 1024
 """Up to this size, counting the bytes that may start a container is the fastest check."""
+
+_SAFE_RECURSION_LIMIT: Final = 10_000
+"""Up to this limit, Python refuses deep JSON itself. Python 3.11 has crashed at 30,000 levels."""
+
+_JSON_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_BRACKET_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NOT_BRACKETS: Final = bytes(sorted(set(range(256)) - set(b"[{]}")))
 
 _VALUES_MAX: Final = 48
 """Maximum number of values that `_has_few_values` examines.
@@ -67,6 +77,16 @@ def is_deeper_than(data: memoryview, levels: int) -> bool:
     except (msgpack.OutOfData, msgpack.FormatError):
         return False  # the decoder reports invalid data, and stops at the same byte
     return False
+
+
+def check_json_depth(data: bytes) -> None:
+    """Raise `RecursionError` for JSON that could overflow the stack with a high recursion limit."""
+    if min(len(data), sys.getrecursionlimit()) <= _SAFE_RECURSION_LIMIT:
+        return
+    # Each bracket outside of the strings becomes the signed byte 1 or -1.
+    steps = _JSON_STRING.sub(b"", data).translate(_BRACKET_STEPS, _NOT_BRACKETS)
+    if max(accumulate(memoryview(steps).cast("b")), default=0) > NESTING_MAX:
+        raise RecursionError(f"it is nested more than {NESTING_MAX} deep")
 
 
 def _has_few_values(data: bytes) -> bool:

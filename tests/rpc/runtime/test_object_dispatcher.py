@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from liferaft.errors import (
     ConfigurationError,
     DeadlineExceeded,
+    InvalidArgument,
     LiferaftError,
     OutcomeUnknown,
     Overloaded,
@@ -26,7 +28,7 @@ from liferaft.rpc.schema.interface import Interface, raises
 from liferaft.rpc.transport.base import FRAME_BYTES_MAX
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode
+from liferaft.rpc.wire.codec import ArgumentsCodec, decode_failure, decode_frame, encode
 from liferaft.rpc.wire.frames import Call, Failure, Reply
 from tests.rpc.objects import Counter, CounterObject
 
@@ -119,6 +121,30 @@ async def test_a_repeated_call_gets_the_first_answer() -> None:
 
     assert [1, 1, 1] == answers
     assert (1, 1) == (object_.count, dispatcher.calls_served)
+
+
+class Notes:
+    def put(self, note: Any) -> None: ...
+
+
+@pytest.mark.parametrize("position", ["9", "9" * 5000], ids=["large", "too long for an int"])
+async def test_a_key_that_looks_like_the_position_of_an_error_is_refused(position: str) -> None:
+    dispatcher = await dispatcher_of(Notes(), Notes)
+    note = {f"` - at `$[{position}]": msgspec.msgpack.Ext(9, b"")}
+
+    assert isinstance(await ask(dispatcher, 1, "put", note), InvalidArgument)
+
+
+async def test_an_unexpected_exception_in_the_decoder_ends_the_call(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    dispatcher = await dispatcher_of(CounterObject())
+    monkeypatch.setattr(ArgumentsCodec, "decode", Mock(side_effect=IndexError))
+
+    assert dispatcher.bind_arguments(FakeRequest(1, "increment", 1).call) is None
+    assert isinstance(await ask(dispatcher, 1, "increment", 1), RemoteError)
+    assert [] == list(dispatcher._sessions.get(SESSION).running)  # type: ignore[union-attr] # it exists
+    assert "the arguments of increment could not be decoded" in caplog.text
 
 
 async def test_the_call_limit_refuses_new_calls_but_not_duplicates() -> None:
