@@ -104,8 +104,9 @@ class Load:
             raise TimeoutError(held.text)
         held.raise_for_status()
         assert 404 == self._http.post(f"{gateway}/{key}/unknown", json={}).status_code
-        events = f"http://{self._host}:7480/api/stream?token={self._token}"
-        with self._http.stream("GET", events) as response:
+        events = f"http://{self._host}:7480/api/stream"
+        token = {"Authorization": f"Bearer {self._token}"}
+        with self._http.stream("GET", events, headers=token) as response:
             next(response.raise_for_status().iter_lines())
         socket.create_connection((self._host, 7400)).close()  # A load balancer's health check.
 

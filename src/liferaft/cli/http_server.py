@@ -156,7 +156,7 @@ async def serving(
         exposure,
         listen,
         takes_signals=False,
-        log_level="warning",  # The log of requests would contain the dashboard's token.
+        log_level="warning",
         timeout_graceful_shutdown=5,
         tls=Tls(certificate, key) if certificate else None,
     )

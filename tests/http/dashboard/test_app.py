@@ -43,6 +43,7 @@ async def test_each_path_with_data_needs_the_token_and_the_own_site(dashboard: D
                 "GET" if path in READS else "POST", f"/api/{path}", headers=own
             )
             assert (403, True) == (answer.status_code, f"-{option} to allow" in answer.text)
+        assert 401 == (await client.get(f"/api/history?token={dashboard.token}")).status_code
         page, guide = await client.get("/"), await client.get("/guide")
         assert 200 == (await client.get("/api/history", headers=own)).status_code
 

@@ -75,6 +75,35 @@ def test_the_page_follows_the_loss_of_the_leader_and_of_the_majority(
         expect(health).to_contain_text("No current data")
 
 
+def test_the_token_is_in_no_address_of_the_stream_or_of_the_link_to_json(
+    page: Page, tmp_path: Path
+) -> None:
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path, stack, ("n1",))
+        cluster.start_all()
+        options = ["--listen=127.0.0.1:0", "--json", "--config", cluster.config("client")]
+        dashboard = stack.enter_context(running(*LIFERAFT, "dashboard", *options))
+        url = json.loads(line_of(dashboard))["url"]
+        addresses: list[str] = []
+        page.on("request", lambda request: addresses.append(request.url))
+        health = page.get_by_role("region", name="Health")
+
+        # The first stream breaks, and the second ends. The page connects again each time.
+        page.route("**/api/stream", lambda route: route.fulfill(body=""), times=1)
+        page.route("**/api/stream", lambda route: route.abort(), times=1)
+        page.goto(url)
+        expect(health).to_have_class("health good")
+        page.get_by_role("link", name="JSON").click()
+        expect(page.locator("pre")).to_contain_text('"health"')
+        page.go_back()
+        expect(health).to_have_class("health good")
+        cluster.kill("n1")
+        expect(health).to_contain_text("No node answers")
+
+    assert sum(each.endswith("/api/stream") for each in addresses) >= 3
+    assert [] == [each for each in addresses if url.partition("#token=")[2] in each]
+
+
 def test_data_stays_text_and_each_change_asks_first(page: Page, tmp_path: Path) -> None:
     up = Up(tmp_path, nodes=2)
     with ExitStack() as stack:

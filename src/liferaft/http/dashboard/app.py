@@ -39,6 +39,7 @@ from liferaft.http.media_types import register_media_types
 from liferaft.recipes.helpers.session import AsyncSession
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.server.access import new_token
+from liferaft.serialization.values import JsonCodec
 from liferaft.system.tasks import log_failure
 
 READ_TIMEOUT: Final = 3.0
@@ -171,9 +172,8 @@ class Dashboard:
         if scope["type"] != "http":
             return
         request = Request(scope)
-        # EventSource cannot send a header.
+        # A token in the address would be in the logs of web servers and proxies.
         given = request.headers.get("authorization", "").removeprefix("Bearer ")
-        given = given or request.query_params.get("token", "")
         if hmac.compare_digest(given.encode(errors="replace"), self.token.encode()):
             await self._api(scope, receive, send)
         else:
@@ -188,7 +188,7 @@ class Dashboard:
                 return _encoded(await read(request))
             except LiferaftError:
                 raise
-            except (ValueError, msgspec.MsgspecError) as error:
+            except (ValueError, RecursionError, msgspec.MsgspecError) as error:
                 raise HTTPException(400, f"the request is invalid: {error}") from error
 
         return respond
@@ -265,7 +265,7 @@ class Dashboard:
 
     async def _change(self, request: Request) -> object:
         _require(self._allow_changes, "--allow-changes")
-        change = msgspec.json.decode(await request.body() or b"{}", type=_Change)
+        change: _Change = JsonCodec(_Change).decode(await request.body() or b"{}")
         match request.path_params["kind"]:
             case "transfer":
                 await self._admin.transfer(change.name)

@@ -16,14 +16,9 @@ export function takeToken() {
   return Boolean(given);
 }
 
-/** Return the address of a path under /api, with the token, for links and for EventSource. */
-export function addressOf(path) {
-  return `api/${path}?token=${encodeURIComponent(sessionStorage.getItem("token") ?? "")}`;
-}
-
-/** Return the JSON of a GET, or of a POST with the text `body`. An error has the HTTP `status`. */
-export async function request(path, body) {
-  const response = await fetch(`api/${path}`, {
+/** Fetch a path under /api. The token is in a header, because servers log the addresses. */
+function send(path, body) {
+  return fetch(`api/${path}`, {
     method: body === undefined ? "GET" : "POST",
     headers: {
       "Authorization": `Bearer ${sessionStorage.getItem("token") ?? ""}`,
@@ -31,6 +26,33 @@ export async function request(path, body) {
     },
     body,
   });
+}
+
+/** Show the answer to a GET in place of the page. A link cannot send a header. */
+export async function show(path) {
+  const response = await send(path);
+  location.assign(URL.createObjectURL(await response.blob()));
+}
+
+/** Pass each event of a stream to `take`, until it ends. EventSource cannot send a header. */
+async function follow(path, take) {
+  const response = await send(path);
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let unfinished = "";
+  while (true) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    const lines = (unfinished + value).split("\n");
+    unfinished = lines.pop();
+    for (const line of lines) {
+      if (line.startsWith("data:")) take(JSON.parse(line.slice("data:".length)));
+    }
+  }
+}
+
+/** Return the JSON of a GET, or of a POST with the text `body`. An error has the HTTP `status`. */
+export async function request(path, body) {
+  const response = await send(path, body);
   const answer = await response.json().catch(() => ({ detail: response.statusText }));
   if (response.ok) return answer;
   throw Object.assign(new Error(answer.detail || answer.title), { status: response.status });
@@ -77,12 +99,13 @@ export function useCluster() {
         if (error.status !== 401) setTimeout(connect, REFRESH_MS);
         return;
       }
-      const stream = new EventSource(addressOf("stream"));
-      stream.onmessage = (message) => setCluster((old) => updated(old, JSON.parse(message.data)));
-      stream.onerror = () => {
-        stream.close();
-        setTimeout(connect, REFRESH_MS);
-      };
+      try {
+        await follow("stream", (update) => setCluster((old) => updated(old, update)));
+      } catch (error) {
+        // If the server is gone, the next attempt shows that on the page.
+        console.debug("The stream has broken.", error);
+      }
+      setTimeout(connect, REFRESH_MS);
     };
     connect();
   }, []);

@@ -2,7 +2,7 @@
 
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { addressOf, request, takeToken, useCluster, useData } from "./api.js";
+import { request, show, takeToken, useCluster, useData } from "./api.js";
 import { Activity } from "./activity.js";
 import { Actors } from "./actors.js";
 import { Application, Warnings } from "./application.js";
@@ -18,6 +18,11 @@ const KINDS = { healthy: "good", degraded: "warning", unavailable: "bad" };
 
 /** Seconds without data after which the page no longer claims to know the health. */
 const STALE_AFTER = 4;
+
+function showStatus(click) {
+  click.preventDefault();
+  show("status");
+}
 
 function App() {
   const cluster = useCluster();
@@ -64,7 +69,7 @@ function App() {
         <nav aria-label="Views">${Object.keys(VIEWS).map(link)}</nav>
         <p class="muted age">
           ${moment && (age < 2 ? "Live" : `Data is ${parts.duration(Math.round(age))} old`)}
-          <a href=${addressOf("status")}>JSON</a><a href="guide">Help</a>
+          <a href=${location.hash || "#"} onClick=${showStatus}>JSON</a><a href="guide">Help</a>
         </p>
       </header>
       <main>
