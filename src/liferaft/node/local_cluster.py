@@ -408,7 +408,7 @@ class LocalCluster:
 
     def _command(self, node: NodeId) -> list[str]:
         peers = ",".join(f"{name}={address}" for name, address in self._peers[node].items())
-        command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"]
+        command = [sys.executable, "-P", "-m", "liferaft", "node", "--stop-with-stdin"]
         command += ["--id", node, "--peers", peers]
         command += ["--data", str(self.data(node)), f"--segment-bytes={self._segment_bytes}"]
         if self._has_faults:

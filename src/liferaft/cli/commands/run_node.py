@@ -23,6 +23,7 @@ from liferaft.system.operating_system import (
     notify_service_manager,
     replace_process,
 )
+from liferaft.system.user_modules import search_directory_for
 
 node = App(name="node")
 
@@ -59,7 +60,7 @@ def run(
 
     log_to_stderr(settings.log_level.upper(), settings.log_format, settings.id)
     raise_limit()
-    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    search_directory_for(settings.object or ())
     check_directory(Path(settings.data))
     check_data_user(Path(settings.data))
     recipes = RECIPES if settings.recipes or not settings.object else {}

@@ -10,7 +10,6 @@ from concurrent.futures import wait
 from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, replace
 from functools import partial
-from pathlib import Path
 from typing import Annotated, Any, Final, Literal, NoReturn
 
 import msgspec
@@ -40,6 +39,7 @@ from liferaft.rpc.server.callee_stub import CalleeStub, WithThreads, running_met
 from liferaft.rpc.transport.address import NAME_PREFIX
 from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.system.operating_system import IS_WINDOWS, SIGNAL_WAIT_SLICE, export_command
+from liferaft.system.user_modules import search_directory_for
 
 CANCEL_TIMEOUT: Final = 2.0
 """Seconds for the `finally` blocks of interrupted tasks. User code may block the loop for ever."""
@@ -126,7 +126,7 @@ def serve(
     # dotenv does.
     if register or file or cluster.address != ADDRESS_DEFAULT:
         cluster.make_default()
-    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    search_directory_for([served])
     with redirect_stdout(sys.stderr):  # The first line of stdout says that the server is ready.
         set_up_django()
         found = find_named(served)

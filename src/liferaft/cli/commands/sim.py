@@ -18,6 +18,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.system.hash_seed import FIXED_SEED
 from liferaft.system.operating_system import replace_process
+from liferaft.system.user_modules import search_directory_for
 from liferaft.testing.sim.isolation import run_isolated
 from liferaft.testing.sim.options import Changes, SimulationOptions, UserOptions, check_options
 from liferaft.testing.sim.report.recording import Recording
@@ -126,7 +127,7 @@ def sim(
             "name a class and an async function that calls it: liferaft sim module:Class"
             " --workload module:function. See `liferaft sim --help`."
         )
-    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    search_directory_for([target, workload, *(invariant or ())])
     _fix_hash_seed()
     options = UserOptions(
         target=target, workload=workload, invariants=tuple(invariant or ()), burst=burst

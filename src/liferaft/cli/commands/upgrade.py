@@ -11,6 +11,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, report
 from liferaft.errors import ConfigurationError
 from liferaft.node.loader import load_objects
+from liferaft.system.user_modules import search_directory_for
 
 
 def upgrade(
@@ -61,7 +62,7 @@ def upgrade(
 
 
 def _check(classes: list[str], data: Path, old: Path, *, is_json: bool) -> int:
-    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    search_directory_for(classes)
     found = check_upgrade(data, load_objects(classes), old, partial(print, file=sys.stderr))
     if found.problem:
         report(is_json, found, found.problem)

@@ -48,6 +48,7 @@ from liferaft.storage.inspection import inspect, inspect_running, read_entries
 from liferaft.storage.snapshots.file import read_state
 from liferaft.storage.snapshots.store import valid_snapshots
 from liferaft.system.hash_seed import FIXED_SEED
+from liferaft.system.user_modules import search_directory_for
 
 COPY_ATTEMPTS: Final = 5
 """The maximum number of attempts to copy the data directory. A copy is inconsistent if the node
@@ -318,7 +319,7 @@ def _compute_old_state(copy: Path, old_code: Path) -> _OldState:
 def _run_old_code(task: Literal["replay", "load"], copy: Path, old_code: Path, file: Path) -> str:
     """Run `_with_old_code` in a second process; return why it failed, or ""."""
     ended = subprocess.run(  # noqa: S603 - this interpreter, without a shell
-        [sys.executable, "-m", __name__, task, copy, old_code.absolute(), file],
+        [sys.executable, "-P", "-m", __name__, task, copy, old_code.absolute(), file],
         env=os.environ | FIXED_SEED,  # The replay must have the results that the nodes had.
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
@@ -333,8 +334,8 @@ def _run_old_code(task: Literal["replay", "load"], copy: Path, old_code: Path, f
 
 def _with_old_code(task: str, copy: Path, old_code: Path, file: Path) -> None:
     """Load the snapshot in `file` for the task "load". Otherwise write an `_OldState` to `file`."""
-    sys.path.insert(0, str(old_code))
     recording = _Recording(copy)
+    search_directory_for((each.path for each in recording.active.classes.values()), old_code)
     machine = recording.load({})
     own = ids_of(machine.versions.own)
     for name, active in recording.active.classes.items():

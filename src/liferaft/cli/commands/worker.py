@@ -1,9 +1,7 @@
 """`liferaft worker`: runs the methods of actors, in this process or in supervised ones."""
 
 import asyncio
-import sys
 from dataclasses import asdict
-from pathlib import Path
 from typing import Annotated, Literal
 
 from cyclopts import Parameter
@@ -18,6 +16,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import always_print, log_to_stderr
 from liferaft.rpc.context.django import set_up_django
+from liferaft.system.user_modules import search_directory_for
 
 
 def worker(
@@ -72,7 +71,7 @@ def worker(
         return asyncio.run(supervisor.run())
     request = StopRequest(is_supervised=supervised)
     connection.make_default()
-    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    search_directory_for(classes)
     set_up_django()
     found = [_find_class(each) for each in classes]
     # This comes after the imports, because a module may configure the log.

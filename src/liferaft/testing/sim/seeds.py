@@ -12,12 +12,10 @@ Input", IEEE TSE 2002 (ddmin).
 import hashlib
 import multiprocessing
 import signal
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from itertools import islice
-from pathlib import Path
 
 import msgspec
 
@@ -108,8 +106,7 @@ def _run_all(
 
 
 def _prepare_job() -> None:
-    """Make the user's modules importable, as they are in the parent process."""
-    sys.path.insert(0, str(Path.cwd()))
+    """Let Ctrl-C end this process."""
     # The pool would take `KeyboardInterrupt` for the result of one seed, and begin the next.
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
