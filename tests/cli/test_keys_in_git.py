@@ -1,4 +1,4 @@
-"""`git add .` takes no secret that `liferaft init` or `liferaft certs` has written."""
+"""`git add .` takes no secret of `liferaft init` or `liferaft certs`, and no data of `up`."""
 
 import os
 import shutil
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from liferaft.cli import main
+from liferaft.cli.up_data import Contents, UpData
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("git"), reason="needs git")]
 
@@ -126,3 +127,21 @@ def test_git_takes_neither_the_data_nor_the_backups_of_a_node() -> None:
         Path("cluster/n1", name, "private").write_text("data")
 
     assert [] == [name for name in staged() if name.endswith("private")]
+
+
+@pytest.mark.parametrize("data", ["liferaft-data", "."])
+def test_git_takes_the_files_of_the_user_but_not_the_data_of_up(data: str) -> None:
+    UpData(Path(data)).write(Contents())
+    Path(data, "n1").mkdir()
+    for name in (f"{data}/n1/identity", f"{data}/n1.log", "shop.py"):
+        Path(name).touch()
+
+    assert {"shop.py"} == staged()
+
+
+def test_up_keeps_the_gitignore_of_the_user() -> None:
+    Path(".gitignore").write_text(".env")
+
+    UpData(Path()).write(Contents())
+
+    assert ".env" == Path(".gitignore").read_text()

@@ -6,7 +6,7 @@ starts any node, and `liferaft kill` finds the cluster.
 
 import shutil
 from collections.abc import Collection
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +21,15 @@ from liferaft.system.operating_system import IS_WINDOWS
 DATA_DEFAULT: Final = Path("liferaft-data")
 
 START_ANEW: Final = "add --data FOLDER to use another folder, or --reset to delete the data"
+
+_GITIGNORE: Final = """\
+# The data of `liferaft up`.
+/.gitignore
+/up.json
+/n[1-9]/
+/n[1-9].log
+"""
+"""It has no `*`, because `--data` may name a folder that has the user's files too."""
 
 
 class Contents(msgspec.Struct, frozen=True):
@@ -61,8 +70,11 @@ class UpData:
             raise ConfigurationError(f"{self._note} is damaged: delete this file") from error
 
     def write(self, contents: Contents) -> None:
-        """Replace the note."""
+        """Replace the note, and keep the data out of git."""
         self._path.mkdir(parents=True, exist_ok=True)
+        # The user may have a file of that name already, as with `--data .`.
+        with suppress(FileExistsError), (self._path / ".gitignore").open("x") as file:
+            file.write(_GITIGNORE)
         new = self._note.with_suffix(".new")
         new.write_bytes(msgspec.json.encode(contents))
         new.replace(self._note)
