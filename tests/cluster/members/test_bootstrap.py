@@ -296,6 +296,7 @@ class Answers:
     """Other nodes with answers that the test chooses."""
 
     revoked: tuple[str, ...] = ()
+    revoked_in_log: tuple[str, ...] = ()
     configuration = Configuration(THREE)
     disks: Mapping[NodeId, str] = {}
 
