@@ -2,6 +2,7 @@
 
 import datetime as dt
 from decimal import Decimal
+from typing import Any
 from uuid import UUID
 
 import pydantic
@@ -37,6 +38,11 @@ class PlayerRow(PlayerBase, table=True):
 class ItemRow(SQLModel, table=True):
     name: str = Field(primary_key=True)
     player_id: UUID = Field(foreign_key="playerrow.id")
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _strip(cls, fields: dict[str, Any]) -> dict[str, Any]:
+        return {**fields, "name": fields["name"].strip()}
 
 
 class AliasedPlayer(SQLModel):

@@ -12,7 +12,7 @@ from typing import Any, Final
 from liferaft.serialization.converters.base import Converter, reachable
 from liferaft.serialization.custom import CODECS
 from liferaft.serialization.records.classes import field_names
-from liferaft.serialization.records.pydantic_models import is_model
+from liferaft.serialization.records.pydantic_models import is_model, is_table
 
 _HOOKS: Final = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__", "model_post_init")
 _VALIDATOR_KINDS: Final = ("no-info", "with-info")
@@ -61,6 +61,8 @@ def varying_fields(cls: type, *, is_called: bool) -> Iterator[tuple[type, str]]:
 def _model_hooks(model: Any) -> Iterator[object]:
     """Yield the further functions that create a model, which its schema does not show."""
     yield model.__init__
+    if is_table(model):
+        yield model.model_validate
     # The schema has the validators in the style of pydantic 1 only inside closures.
     declared = model.__pydantic_decorators__
     yield from (getattr(model, name) for name in declared.validators | declared.root_validators)

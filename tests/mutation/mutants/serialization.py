@@ -273,12 +273,12 @@ FOREIGN_MODELS = (
     ),
     Mutant(
         "accept_any_row_of_a_table",
-        Edit("_run_validators", "_is_table(cls)", "False"),
+        Edit("_run_validators", "is_table(cls)", "False"),
         test="test_the_receiver_checks_the_constraints_of_an_sqlmodel",
     ),
     Mutant(
         "store_a_row_of_a_table",
-        Edit("model_layout", "_is_table(cls)", "False"),
+        Edit("model_layout", "is_table(cls)", "False"),
         test=OWN_MODELS,
     ),
     Mutant(
