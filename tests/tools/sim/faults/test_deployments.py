@@ -67,3 +67,9 @@ def test_a_node_that_ignores_the_change_is_found(
 def test_the_operator_finds_the_release_for_a_rise_that_no_node_has_applied() -> None:
     """All nodes get a new environment while the entry that raises the version is not applied."""
     simulate(4300650, OwnOptions())
+
+
+@pytest.mark.slow
+def test_the_operator_accepts_changed_code_if_the_old_code_cannot_store_its_state() -> None:
+    """All founders are removed before the added nodes have copied the state from one of them."""
+    assert simulate(1340079, OwnOptions(changes="all")).faults["changed code is accepted"]
