@@ -10,7 +10,7 @@ modules outside of the standard library and site-packages. For a constant, the f
 the code that computes it, because its value may differ between nodes (`HOST =
 os.environ["HOSTNAME"]`) or between starts (`STARTED = time.time()`). Docstrings, comments and
 formatting are ignored. A module that is used as a value, as in `getattr(rules, name)`, is covered
-whole. So are the classes of the commands' arguments, even if an annotation names them in quotes.
+whole. The classes of the commands' arguments are covered even if their annotations are in quotes.
 
 If it is unclear whether a statement affects the class, the fingerprint includes it. A needless
 change of the fingerprint only causes a pause during an upgrade. A code change that the fingerprint
