@@ -19,6 +19,7 @@ from liferaft.http.dashboard.history import History
 from liferaft.http.dashboard.objects import Objects
 from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
+from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.serialization.values import JsonCodec
 from liferaft.testing import SimulatedCluster
@@ -185,7 +186,7 @@ def test_a_class_name_with_a_control_character_is_refused(key: str, name: str) -
     description = describe("Users", Interface.of(Users))
     description.classes[key] = msgspec.structs.replace(description.classes["Visit"], name=name)
 
-    with pytest.raises(liferaft.ProtocolError, match="as the name of a class"):
+    with pytest.raises(liferaft.ProtocolError, match="a printable name is required"):
         liferaft.interface_class(description)
 
 
@@ -210,12 +211,44 @@ class Office:
 
 @with_class_or_description
 @pytest.mark.parametrize("method", ["mail", "parcel"])
-async def test_the_key_of_a_typed_dict_may_be_any_string(is_described: bool, method: str) -> None:
+async def test_the_key_of_a_typed_dict_need_not_be_an_identifier(
+    is_described: bool, method: str
+) -> None:
     item = {"from": "ann", "reply-to": "bob", "field_0": "cy"}
 
     with gateway_for(Office, is_described=is_described) as gateway:
         assert item == await post(gateway, f"Office/{method}", {"item": item})
         validate(gateway.openapi())
+
+
+def with_forged_mail(field: dict[str, str], **changes: Any) -> Description:
+    """Return the description of `Office`, with changes to `Mail` and to its only field."""
+    description = describe("Office", Interface.of(Office))
+    mail: Any = description.classes["Mail"]
+    fields = [msgspec.structs.replace(mail.fields[0], **{"name": "sender"} | field)]
+    description.classes["Mail"] = msgspec.structs.replace(mail, fields=fields, **changes)
+    return description
+
+
+@pytest.mark.parametrize(
+    ("field", "changes"),
+    [
+        ({"name": "\x9b2J"}, {}),
+        ({"encode_name": "\x9b2J"}, {"kind": "struct"}),
+        ({}, {"kind": "struct", "tag": "mail", "tag_field": "\x9b2J"}),
+    ],
+    ids=["key", "encoded name", "tag field"],
+)
+def test_a_key_with_a_control_character_is_refused(
+    field: dict[str, str], changes: dict[str, str]
+) -> None:
+    with pytest.raises(liferaft.ProtocolError, match="a printable name is required"):
+        liferaft.interface_class(with_forged_mail(field, **changes))
+
+
+def test_a_typed_dict_that_poses_as_a_model_needs_identifiers() -> None:
+    with pytest.raises(liferaft.ProtocolError, match="an identifier is required"):
+        liferaft.interface_class(with_forged_mail({"name": "__init__"}, is_model=True))
 
 
 ItemT = TypeVar("ItemT")
