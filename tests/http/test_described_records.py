@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, make_dataclass
 from pathlib import PurePosixPath
-from typing import Any, Generic, TypedDict, TypeVar
+from typing import Any, Generic, Self, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
 import httpx
@@ -128,6 +128,35 @@ def test_a_replicated_object_sees_only_the_fields_that_the_dashboard_got_as_set(
 
     with SimulatedCluster(Users) as cluster:
         assert CHANGES == cluster.run(through_the_dashboard())
+
+
+class Edit(pydantic.BaseModel):
+    title: str | None = None
+    slug: str | None = None
+    summary: str | None = None
+    words: list[str] = pydantic.Field(default_factory=list)
+
+    @pydantic.model_validator(mode="after")
+    def _derive(self) -> Self:
+        if self.title is not None:
+            self.slug = self.title.lower()
+            self.summary = None
+            self.words = self.title.split()
+        return self
+
+
+class Pages:
+    def edit(self, edit: Edit) -> dict[str, Any]:
+        return edit.model_dump(exclude_unset=True)
+
+
+@with_class_or_description
+async def test_a_field_that_a_validator_derives_counts_as_set(is_described: bool) -> None:
+    derived = {"title": "Tea", "slug": "tea", "summary": None, "words": ["Tea"]}
+
+    with gateway_for(Pages, is_described=is_described) as gateway:
+        assert derived == await post(gateway, "Pages/edit", {"edit": {"title": "Tea"}})
+        assert {} == await post(gateway, "Pages/edit", {"edit": {}})
 
 
 class Stamped(pydantic.BaseModel):

@@ -282,6 +282,11 @@ FOREIGN_MODELS = (
         test=OWN_MODELS,
     ),
     Mutant(
+        "unset_a_derived_field",
+        Edit("model_layout", "unset.intersection_update(values)", "pass"),
+        test="test_a_field_that_a_validator_derives_counts_as_set",
+    ),
+    Mutant(
         "fill_in_the_defaults_of_a_described_model",
         Edit(
             "_make_fields",
