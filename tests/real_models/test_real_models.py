@@ -11,6 +11,8 @@ import httpx
 import msgspec
 import pydantic
 import pytest
+import sqlmodel
+from sqlalchemy.orm import registry
 
 import liferaft
 from liferaft.http import Gateway
@@ -234,6 +236,25 @@ def test_the_receiver_checks_the_constraints_of_an_sqlmodel(name: str) -> None:
 
     with pytest.raises(ValueError, match="greater than or equal to 0"):
         ValueCodec(CLASSES[name]).decode(msgspec.msgpack.encode(fields))
+
+
+@pytest.mark.parametrize("is_table", [False, True])
+def test_an_optional_field_with_an_alias_is_refused_unless_its_name_is_accepted(
+    is_table: bool,
+) -> None:
+    def member_with(**config: Any) -> Any:
+        class Member(sqlmodel.SQLModel, table=is_table, registry=registry()):
+            model_config = config  # type: ignore[assignment] # differs between the calls
+
+            id: int = sqlmodel.Field(default=1, primary_key=True)
+            first_name: str | None = sqlmodel.Field(default=None, alias="firstName")
+
+        return JsonCodec(Member)
+
+    assert member_with().decode("{}").first_name is None
+    with pytest.raises(ValueError, match="would lose its field first_name"):
+        member_with().decode('{"first_name": "Anna"}')
+    assert "Anna" == member_with(populate_by_name=True).decode('{"first_name": "Anna"}').first_name
 
 
 def test_at_least_100_classes_work_in_all_ways() -> None:

@@ -33,6 +33,17 @@ def test_a_model_may_override_model_validate_without_its_parameters() -> None:
     assert Note(title="tea") == codec.decode(encode(codec.pack(Note(title="tea"))))
 
 
+class Letter(pydantic.BaseModel):
+    sender: str = pydantic.Field("", alias="from")
+
+    def __init__(self, sender: str = "", **fields: Any) -> None:
+        super().__init__(**{"from": sender} | fields)
+
+
+def test_the_own_init_of_a_model_may_take_the_name_of_a_field_that_has_an_alias() -> None:
+    assert "Ann" == ValueCodec(Letter).decode(encode({"sender": "Ann"})).sender
+
+
 def test_an_attribute_that_a_library_adds_to_a_model_would_be_lost() -> None:
     note: Any = Note(title="tea")
     note._request_id = "r1"
