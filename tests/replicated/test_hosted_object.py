@@ -21,17 +21,32 @@ class Mood(enum.Enum):
 class Comment:
     mood: Mood
     replies: "list[Comment]"
+    topic: "Constant | str" = ""  # Its tag adds only one level to the stored comment.
     id: UUID = field(default_factory=uuid4)
+
+
+class Constant(enum.Enum):
+    ONE = 1
+
+
+@dataclass
+class Negation:
+    operand: "Negation | Constant | str"
 
 
 class Note(pydantic.BaseModel):
     details: Any
 
 
+class Riddle(pydantic.BaseModel):
+    answer: pydantic.Secret[Mood] | None = None
+
+
 class Book:
     def __init__(self) -> None:
         self.comments: dict[str, list[Comment]] = {"all": []}
         self.notes: list[Note] = []
+        self.terms: list[Negation] = []
 
     def post(self, comment: Comment) -> None:
         self.comments["all"].append(comment)
@@ -39,12 +54,15 @@ class Book:
     def note(self, details: Any) -> None:
         self.notes.append(Note(details=details))
 
+    def negate(self, term: Negation) -> None:
+        self.terms.append(term)
+
     @query
     def count(self, comment: Comment) -> int:
         return len(comment.replies)
 
 
-KINDS = ["a recursive class", "Any"]
+KINDS = ["a recursive class", "Any", "a union that has tags only in the state"]
 
 
 def comment_with(levels: int) -> list[Any]:
@@ -62,6 +80,13 @@ def lists_with(levels: int) -> list[Any]:
     return lists
 
 
+def negation_with(levels: int) -> list[Any]:
+    term: Any = "x"
+    for _ in range(levels - 1):
+        term = {"operand": term}
+    return [term]
+
+
 def reply_to(machine: ReplicatedMachine, method: str, arguments: list[Any]) -> list[bytes]:
     log = Log()
     machine.apply(log.opening(ALICE))
@@ -69,7 +94,9 @@ def reply_to(machine: ReplicatedMachine, method: str, arguments: list[Any]) -> l
 
 
 @pytest.mark.parametrize(
-    ("method", "arguments"), [("post", comment_with(111)), ("note", lists_with(112))], ids=KINDS
+    ("method", "arguments"),
+    [("post", comment_with(111)), ("note", lists_with(112)), ("negate", negation_with(56))],
+    ids=KINDS,
 )
 def test_the_deepest_arguments_can_be_stored(method: str, arguments: list[Any]) -> None:
     machine, restored = ReplicatedMachine({"Book": Book()}), ReplicatedMachine({"Book": Book()})
@@ -83,16 +110,31 @@ def test_the_deepest_arguments_can_be_stored(method: str, arguments: list[Any]) 
 
 
 @pytest.mark.parametrize(
-    ("method", "arguments"), [("post", comment_with(113)), ("note", lists_with(113))], ids=KINDS
+    ("method", "arguments", "limit"),
+    [
+        ("post", comment_with(113), 112),
+        ("note", lists_with(113), 112),
+        ("negate", negation_with(57), 56),
+    ],
+    ids=KINDS,
 )
-def test_deeper_arguments_are_refused(method: str, arguments: list[Any]) -> None:
+def test_deeper_arguments_are_refused(method: str, arguments: list[Any], limit: int) -> None:
     book = Book()
 
     failure = failure_of(reply_to(ReplicatedMachine({"Book": book}), method, arguments))
 
     assert failure.type_name.endswith("InvalidArgument")
-    assert "nested more than 112 deep" in failure.message
+    assert f"nested more than {limit} deep" in failure.message
     assert vars(Book()) == vars(book)
+
+
+def test_a_recursive_argument_may_have_a_type_that_cannot_be_stored() -> None:
+    class Vault:
+        def open(self, term: Negation, secret: Riddle) -> None: ...
+
+    machine = ReplicatedMachine({"Book": Vault()})
+
+    assert result_of(reply_to(machine, "open", [*negation_with(3), {}])) is None
 
 
 def test_a_query_may_have_deeper_arguments() -> None:

@@ -17,6 +17,11 @@ def guard(name: str, function: str, old: str, new: str, test: str) -> Mutant:
 
 
 MUTANTS = (
+    Mutant(
+        "ignore_the_tags_that_only_the_state_has",
+        Edit("_argument_check", "method.arguments.is_deeper_when_stored()", "False"),
+        test="test_deeper_arguments_are_refused",
+    ),
     guard(
         "accept_a_clock_without_its_time",
         "replacement_for",
