@@ -160,6 +160,31 @@ def test_a_class_beside_the_recipes_is_checked_upgraded_and_undone(tmp_path: Pat
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("checked", ["shop:Shop", "liferaft.recipes:KeyValue"])
+def test_the_check_finds_the_unchanged_modules_in_the_current_directory(
+    tmp_path: Path, checked: str
+) -> None:
+    (tmp_path / "old").mkdir()
+    (tmp_path / "prices.py").write_text("TEA = 3")
+    shop = "import prices\nclass Shop:\n    def sell(self) -> int: return prices.TEA"
+    for folder in (tmp_path, tmp_path / "old"):
+        (folder / "shop.py").write_text(shop)
+    (address,) = free_addresses(1)
+    # As in the script `liferaft`, the current directory is not in the search path.
+    program = [sys.executable, "-P", "-m", "liferaft"]
+    options = ["--id=n1", f"--peers=n1={address}", "--data=data", "--recipes", "--object=shop:Shop"]
+    with running(*program, "node", *options, cwd=tmp_path) as node:
+        assert "listens on" in output_of(node).readline()
+        subprocess.run([*program, "call", address, "Shop.sell"], check=True, timeout=60)
+        node.terminate()
+        assert 0 == node.wait(60)
+
+    command = [*program, "upgrade", f"--check={checked}", "--data=data", "--old=old"]
+
+    assert 0 == subprocess.run(command, cwd=tmp_path, check=False, timeout=60).returncode
+
+
+@pytest.mark.slow
 def test_the_state_includes_the_entries_that_no_snapshot_covers(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -121,6 +121,11 @@ class _Recording:
                 " clients have used the cluster and it has taken a snapshot"
             )
 
+    @property
+    def class_paths(self) -> list[str]:
+        """The active classes, each as `module:Class`."""
+        return [each.path for each in self.active.classes.values()]
+
     def _entries(self) -> Iterator[Entry]:
         """Yield the entries for the state machine."""
         entries = read_entries(self._disk, self._log, self.base + 1, self._log.last)
@@ -158,6 +163,7 @@ def check_upgrade(
         copy = Path(scratch, "data")
         on_step(f"copying {data}")
         recording = _copy(data, copy)
+        search_directory_for(recording.class_paths)
         machine = recording.load(_named(objects, recording.active))
         if objects.keys() != recording.active.classes.keys():
             checked = ", ".join(_named(objects, recording.active))
@@ -335,7 +341,9 @@ def _run_old_code(task: Literal["replay", "load"], copy: Path, old_code: Path, f
 def _with_old_code(task: str, copy: Path, old_code: Path, file: Path) -> None:
     """Load the snapshot in `file` for the task "load". Otherwise write an `_OldState` to `file`."""
     recording = _Recording(copy)
-    search_directory_for((each.path for each in recording.active.classes.values()), old_code)
+    # The old directory is searched first. It need not have the modules that have not changed.
+    search_directory_for(recording.class_paths)
+    search_directory_for(recording.class_paths, old_code)
     machine = recording.load({})
     own = ids_of(machine.versions.own)
     for name, active in recording.active.classes.items():
