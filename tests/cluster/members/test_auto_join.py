@@ -9,12 +9,13 @@ from functools import partial
 from itertools import count
 from random import Random
 from typing import cast
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
 from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.cluster.members.auto_join import Contacts, choose_name
+from liferaft.cluster.members.auto_join import AutoJoin, Contacts, choose_name
 from liferaft.cluster.members.force_new import recover_alone
 from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import ChangeRefused, DataDirectoryError, DiskFailed, Refused, Removed
@@ -162,6 +163,26 @@ async def test_a_pod_ignores_a_cluster_with_another_name(pods: StatefulSet) -> N
     await asyncio.sleep(5)
 
     assert "n2" == pods.nodes["n2"].config.node_id
+
+
+def test_a_pod_whose_contacts_are_gone_advises_adding_a_present_member() -> None:
+    problems: list[str] = []
+    driver = mock.Mock()
+    driver.core.configuration_at.return_value = Configuration(())
+    joining = AutoJoin(
+        mock.Mock(node_id="n4"),
+        driver,
+        Contacts("liferaft", ["n1"], mock.Mock(side_effect=OSError("refused"))),
+        replaces="",
+        is_joining=True,
+        connect=mock.Mock(),
+        on_problem=problems.append,
+    )
+
+    with pytest.raises(TimeoutError):
+        run_simulated(lambda: asyncio.wait_for(joining.run(), 5))
+
+    assert "n1: refused. If --peers lists no present member, add one" in problems[0]
 
 
 def test_an_initial_member_that_missed_the_bootstrap_keeps_its_name() -> None:

@@ -233,6 +233,18 @@ async def test_the_wait_ends_after_five_seconds_but_the_questions_continue(error
     assert asking.driver.fail.called
 
 
+async def test_a_long_wait_for_the_revoked_names_leaves_two_seconds_for_the_answers() -> None:
+    asking = Asking(OSError())
+    task = asyncio.create_task(asking.check.ask_members(waited=60))
+    await asyncio.sleep(1.9)
+    was_asking = asking.check.is_asking
+    await asyncio.sleep(0.2)
+
+    assert (True, False) == (was_asking, asking.check.is_asking)
+    asking.answer = REPORT
+    await task
+
+
 async def test_a_former_member_is_not_asked() -> None:
     asking = Asking(replace(REPORT, addresses={}))
     asking.driver.core.configuration = Configuration(voters=("a", "b"))
