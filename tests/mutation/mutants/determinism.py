@@ -17,11 +17,6 @@ def guard(name: str, function: str, old: str, new: str, test: str) -> Mutant:
 
 
 MUTANTS = (
-    Mutant(
-        "ignore_the_tags_that_only_the_state_has",
-        Edit("_argument_check", "method.arguments.is_deeper_when_stored()", "False"),
-        test="test_deeper_arguments_are_refused",
-    ),
     guard(
         "accept_a_clock_without_its_time",
         "replacement_for",
@@ -69,7 +64,7 @@ MUTANTS = (
         "fingerprint:walk_of",
         "argument_classes(cls)",
         "()",
-        "test_the_hook_of_an_argument_in_quotes_is_part_of_the_fingerprint",
+        "test_the_limit_of_a_type_in_quotes_is_part_of_the_fingerprint",
     ),
     guard(
         "crash_with_a_forward_reference",
@@ -81,7 +76,14 @@ MUTANTS = (
     guard(
         "accept_arguments_that_are_too_deep",
         "_argument_check",
-        "is_deeper_than(memoryview(data), ARGUMENT_NESTING_MAX)",
+        "is_deeper_than(memoryview(data), levels)",
+        "False",
+        "test_deeper_arguments_are_refused",
+    ),
+    guard(
+        "ignore_the_tags_that_only_the_state_has",
+        "_argument_check",
+        "method.arguments.is_deeper_when_stored()",
         "False",
         "test_deeper_arguments_are_refused",
     ),

@@ -338,28 +338,47 @@ def test_liferaft_itself_does_not_count_for_classes_of_users(
 
 QUOTED = """
 from dataclasses import dataclass
+from typing import Annotated, Generic, Literal, TypeVar
+import msgspec, pydantic
 
-@dataclass
-class Order:
-    lines: list["Line"]
+T = TypeVar("T")
+Lines = list["Line"]
+Pages = list["Page[int]"]
+
+class Shop:
+    {member}
 
 @dataclass
 class Line:
     amount: int
     def __post_init__(self): assert self.amount < 1000
 
-class Shop:
-    def add(self, order: Order) -> None: pass
+class Page(pydantic.BaseModel, Generic[T]):
+    first: T = pydantic.Field(lt=1000)
+
+Amount = Annotated[int, msgspec.Meta(lt=1000)]
 """
 
 
-def test_the_hook_of_an_argument_in_quotes_is_part_of_the_fingerprint(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("member", "is_covered"),
+    [
+        ('def add(self, lines: list["Line"]) -> None: pass', True),
+        ('def add(self, amounts: dict[str, "Amount"] | None) -> None: pass', True),
+        ('total: "Amount"', True),
+        ("def add(self, lines: Lines) -> None: pass", True),
+        ("def add(self, pages: Pages) -> None: pass", True),
+        ('def add(self, unit: Literal["Amount"]) -> None: pass', False),
+        ('total: Annotated[int, "not an Amount", pydantic.Field(title="Amount")]', False),
+    ],
+)
+def test_the_limit_of_a_type_in_quotes_is_part_of_the_fingerprint(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, member: str, is_covered: bool
 ) -> None:
     fingerprints = []
     for limit in ("1000", "10"):
         (folder := tmp_path / limit).mkdir()
-        (folder / "indirect.py").write_text(QUOTED.replace("1000", limit))
+        (folder / "indirect.py").write_text(QUOTED.format(member=member).replace("1000", limit))
         fingerprints.append(fingerprint_in_this_process(folder, monkeypatch))
 
-    assert fingerprints[0] != fingerprints[1]
+    assert is_covered == (fingerprints[0] != fingerprints[1])

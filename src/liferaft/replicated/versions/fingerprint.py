@@ -10,7 +10,7 @@ modules outside of the standard library and site-packages. For a constant, the f
 the code that computes it, because its value may differ between nodes (`HOST =
 os.environ["HOSTNAME"]`) or between starts (`STARTED = time.time()`). Docstrings, comments and
 formatting are ignored. A module that is used as a value, as in `getattr(rules, name)`, is covered
-whole. The classes of the commands' arguments are covered even if their annotations are in quotes.
+whole. A name in an annotation counts even if it is in quotes.
 
 If it is unclear whether a statement affects the class, the fingerprint includes it. A needless
 change of the fingerprint only causes a pause during an upgrade. A code change that the fingerprint
@@ -111,9 +111,9 @@ def _digest(text: str) -> str:
 class Walk:
     """Finds the dependencies of a class, and describes each class, function and constant once.
 
-    It follows the names in the source, which do not lead to a class in quotes. So it also starts
-    from the classes of the `arguments`. With `imports`, it loads the application's modules that a
-    function imports when it runs.
+    It follows the names in the source, which do not lead to the class in an alias such as
+    `Lines = list["Line"]`. So it also starts from the classes of the `arguments`. With `imports`,
+    it loads the application's modules that a function imports when it runs.
     """
 
     def __init__(self, root: type, arguments: Iterable[type] = (), *, imports: bool = True) -> None:
@@ -447,9 +447,30 @@ def _tree_of(module_name: str) -> ast.Module:
     try:
         # `getsource` would ask the `__getattr__` of the module for `__wrapped__`.
         lines, _ = inspect.findsource(sys.modules[module_name])
-        return ast.parse("".join(lines))
+        tree = ast.parse("".join(lines))
     except (KeyError, OSError, TypeError, SyntaxError):
         return ast.Module([], [])
+    for node in ast.walk(tree):
+        if isinstance(node, ast.arg | ast.AnnAssign) and node.annotation:
+            node.annotation = _unquoted(node.annotation)
+    return tree
+
+
+def _unquoted(annotation: ast.expr) -> ast.expr:
+    """Remove the quotes in an annotation, so that `list["Line"]` leads to the class `Line`."""
+    match annotation:
+        case ast.Constant(str() as text):
+            with contextlib.suppress(SyntaxError, ValueError):  # a remark inside `Annotated`
+                parsed = ast.parse(text, mode="eval").body
+                return ast.increment_lineno(parsed, annotation.lineno - 1)
+        case ast.Subscript(generic, arguments) if not ast.unparse(generic).endswith("Literal"):
+            annotation.slice = _unquoted(arguments)
+        case ast.Tuple(parts):
+            annotation.elts = list(map(_unquoted, parts))
+        case ast.BinOp(left, ast.BitOr(), right):
+            annotation.left = _unquoted(left)
+            annotation.right = _unquoted(right)
+    return annotation
 
 
 @functools.cache
