@@ -26,7 +26,7 @@ def classes_in(converters: Iterable[Converter]) -> list[type]:
 
 
 def hooks_of(cls: Any, *, is_called: bool) -> Iterator[object]:
-    """Yield the functions that run when an instance of a class is decoded.
+    """Yield the functions and classes that are called when an instance of a class is decoded.
 
     With `is_called`, also yield those that only a call of the class runs, because the decoder
     bypasses the `__init__` of dataclasses and attrs classes. The default factories of fields
@@ -44,7 +44,7 @@ def hooks_of(cls: Any, *, is_called: bool) -> Iterator[object]:
         if is_called:
             yield from _attrs_functions(field.converter)
     if codec := CODECS.get(cls):
-        yield cls.__init__ if codec.decode is cls else codec.decode
+        yield codec.decode
 
 
 def varying_fields(cls: type, *, is_called: bool) -> Iterator[tuple[type, str]]:
@@ -70,7 +70,7 @@ def _model_hooks(model: Any) -> Iterator[object]:
 
 
 def _attrs_functions(value: object) -> Iterator[object]:
-    """Yield a validator or a converter of attrs, or those that it combines, as `optional` does."""
+    """Yield a validator or a converter of attrs, or the validators that one such as `and_` has."""
     if isinstance(value, list | tuple):
         for each in value:
             yield from _attrs_functions(each)
