@@ -210,6 +210,14 @@ def test_the_arguments_of_a_copy_are_encoded_like_those_of_its_model() -> None:
     assert "Rome" == copied.decode(encoded)[0].address.city
 
 
+def test_the_description_of_a_copy_says_that_it_is_a_model() -> None:
+    described = liferaft.interface_class(describe("Users", Interface.of(Users)))
+
+    change: Any = describe("Users", Interface.of(described)).classes["Change"]
+
+    assert change.is_model is True
+
+
 @pytest.mark.parametrize(("key", "name"), [("Visit\n", "Visit"), ("Visit", "Visit[\x1b]")])
 def test_a_class_name_with_a_control_character_is_refused(key: str, name: str) -> None:
     description = describe("Users", Interface.of(Users))
@@ -307,3 +315,10 @@ def test_the_openapi_document_has_each_class_of_one_name(is_described: bool) -> 
     required = [each.get("required") for each in document["components"]["schemas"].values()]
     assert [1, 1, 1, 1] == [required.count([each]) for each in ("name", "cents", "price", "count")]
     assert 2 == required.count(["items"])
+
+
+def test_the_openapi_document_tells_classes_of_one_name_apart_by_their_modules() -> None:
+    with gateway_for(Shop, is_described=False) as gateway:
+        schemas = gateway.openapi()["components"]["schemas"]
+
+    assert ["name"] == schemas["users.Summary"]["required"]

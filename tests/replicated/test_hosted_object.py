@@ -9,6 +9,7 @@ import pydantic
 import pytest
 
 from liferaft import query
+from liferaft.recipes.kv import KeyValue, Transaction
 from liferaft.replicated.machine import ReplicatedMachine
 from tests.replicated.commands import ALICE, Log, failure_of, result_of
 
@@ -135,6 +136,14 @@ def test_a_recursive_argument_may_have_a_type_that_cannot_be_stored() -> None:
     machine = ReplicatedMachine({"Book": Vault()})
 
     assert result_of(reply_to(machine, "open", [*negation_with(3), {}])) is None
+
+
+def test_a_recipe_may_have_deeper_arguments_because_it_does_not_store_them() -> None:
+    transaction = Transaction()
+    for _ in range(57):
+        transaction = Transaction(success=[transaction])
+
+    assert result_of(reply_to(ReplicatedMachine({"Book": KeyValue()}), "transact", [transaction]))
 
 
 def test_a_query_may_have_deeper_arguments() -> None:
