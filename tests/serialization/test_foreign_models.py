@@ -11,6 +11,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.serialization import compiler
 from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.hooks import varying_fields
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.records.classes import layout_of
 from liferaft.serialization.stored.encoding_check import EncodingCheck
@@ -31,6 +32,18 @@ def test_a_model_may_override_model_validate_without_its_parameters() -> None:
     codec = ValueCodec(Note)
 
     assert Note(title="tea") == codec.decode(encode(codec.pack(Note(title="tea"))))
+
+
+class Trip(pydantic.BaseModel):
+    legs: list["Leg"]
+
+
+class Leg(pydantic.BaseModel):
+    start: pydantic.FutureDate
+
+
+def test_the_fields_of_a_model_are_found_before_anything_has_completed_it() -> None:
+    assert [(Leg, "start")] == list(varying_fields(Trip, is_called=True))
 
 
 class Letter(pydantic.BaseModel):

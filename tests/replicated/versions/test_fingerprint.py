@@ -382,3 +382,16 @@ def test_the_limit_of_a_type_in_quotes_is_part_of_the_fingerprint(
         fingerprints.append(fingerprint_in_this_process(folder, monkeypatch))
 
     assert is_covered == (fingerprints[0] != fingerprints[1])
+
+
+def test_a_generic_model_as_an_argument_does_not_make_the_comments_of_its_module_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = QUOTED.format(member="def add(self, pages: Pages) -> None: pass")
+    fingerprints = []
+    for comment in ("one", "two"):
+        (folder := tmp_path / comment).mkdir()
+        (folder / "indirect.py").write_text(f"{source}# {comment}")
+        fingerprints.append(fingerprint_in_this_process(folder, monkeypatch))
+
+    assert fingerprints[0] == fingerprints[1]
