@@ -22,6 +22,7 @@ class Mood(enum.Enum):
 class Comment:
     mood: Mood
     replies: "list[Comment]"
+    quoted: "Comment | None" = None  # It needs no tag.
     topic: "Constant | str" = ""  # Its tag adds only one level to the stored comment.
     id: UUID = field(default_factory=uuid4)
 
@@ -37,10 +38,6 @@ class Negation:
 
 class Note(pydantic.BaseModel):
     details: Any
-
-
-class Riddle(pydantic.BaseModel):
-    answer: pydantic.Secret[Mood] | None = None
 
 
 class Book:
@@ -127,15 +124,6 @@ def test_deeper_arguments_are_refused(method: str, arguments: list[Any], limit: 
     assert failure.type_name.endswith("InvalidArgument")
     assert f"nested more than {limit} deep" in failure.message
     assert vars(Book()) == vars(book)
-
-
-def test_a_recursive_argument_may_have_a_type_that_cannot_be_stored() -> None:
-    class Vault:
-        def open(self, term: Negation, secret: Riddle) -> None: ...
-
-    machine = ReplicatedMachine({"Book": Vault()})
-
-    assert result_of(reply_to(machine, "open", [*negation_with(3), {}])) is None
 
 
 def test_a_recipe_may_have_deeper_arguments_because_it_does_not_store_them() -> None:

@@ -83,7 +83,7 @@ MUTANTS = (
     guard(
         "ignore_the_tags_that_only_the_state_has",
         "_argument_check",
-        "method.arguments.is_deeper_when_stored()",
+        "method.arguments.may_be_deeper_when_stored",
         "False",
         "test_deeper_arguments_are_refused",
     ),
