@@ -366,10 +366,13 @@ Amount = Annotated[int, msgspec.Meta(lt=1000)]
         ('def add(self, lines: list["Line"]) -> None: pass', True),
         ('def add(self, amounts: dict[str, "Amount"] | None) -> None: pass', True),
         ('total: "Amount"', True),
+        ("total: None | list[\"list['Amount']\"]", True),
+        ('total: Annotated["Amount", "in cents"]', True),
         ("def add(self, lines: Lines) -> None: pass", True),
         ("def add(self, pages: Pages) -> None: pass", True),
         ('def add(self, unit: Literal["Amount"]) -> None: pass', False),
-        ('total: Annotated[int, "not an Amount", pydantic.Field(title="Amount")]', False),
+        ('total: Annotated[int, "Amount", pydantic.Field(title="Amount")]', False),
+        ('total: "not an Amount"', False),
     ],
 )
 def test_the_limit_of_a_type_in_quotes_is_part_of_the_fingerprint(

@@ -460,9 +460,11 @@ def _unquoted(annotation: ast.expr) -> ast.expr:
     """Remove the quotes in an annotation, so that `list["Line"]` leads to the class `Line`."""
     match annotation:
         case ast.Constant(str() as text):
-            with contextlib.suppress(SyntaxError, ValueError):  # a remark inside `Annotated`
+            with contextlib.suppress(SyntaxError):  # A library may give a string another meaning.
                 parsed = ast.parse(text, mode="eval").body
-                return ast.increment_lineno(parsed, annotation.lineno - 1)
+                return _unquoted(ast.increment_lineno(parsed, annotation.lineno - 1))
+        case ast.Subscript(generic, ast.Tuple(parts)) if ast.unparse(generic).endswith("Annotated"):
+            parts[:1] = map(_unquoted, parts[:1])  # The other strings are remarks.
         case ast.Subscript(generic, arguments) if not ast.unparse(generic).endswith("Literal"):
             annotation.slice = _unquoted(arguments)
         case ast.Tuple(parts):
