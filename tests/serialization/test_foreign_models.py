@@ -57,6 +57,31 @@ def test_the_own_init_of_a_model_may_take_the_name_of_a_field_that_has_an_alias(
     assert "Ann" == ValueCodec(Letter).decode(encode({"sender": "Ann"})).sender
 
 
+class Profile(pydantic.BaseModel, extra="allow"):
+    first_name: str = pydantic.Field("", alias="firstName")
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(**fields)
+
+
+def test_a_field_that_would_become_an_extra_is_refused() -> None:
+    with pytest.raises(ValueError, match="would lose its field first_name"):
+        ValueCodec(Profile).decode(encode({"first_name": "Anna"}))
+
+
+class Account(pydantic.BaseModel):
+    last_note: Note = pydantic.Field(default_factory=lambda: Note(title=""), alias="lastNote")
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(**fields)
+
+
+def test_a_field_with_an_alias_may_be_ignored_if_its_default_has_the_same_value() -> None:
+    codec = ValueCodec(Account)
+
+    assert Account() == codec.decode(encode(codec.pack(Account())))
+
+
 def test_an_attribute_that_a_library_adds_to_a_model_would_be_lost() -> None:
     note: Any = Note(title="tea")
     note._request_id = "r1"
