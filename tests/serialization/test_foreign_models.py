@@ -1,5 +1,6 @@
 """Forms of models that other libraries and applications have. See also tests/real_models."""
 
+import datetime as dt
 from dataclasses import dataclass, field, make_dataclass
 from types import GenericAlias
 from typing import Any, Self
@@ -69,17 +70,22 @@ def test_a_field_that_would_become_an_extra_is_refused() -> None:
         ValueCodec(Profile).decode(encode({"first_name": "Anna"}))
 
 
-class Account(pydantic.BaseModel):
-    last_note: Note = pydantic.Field(default_factory=lambda: Note(title=""), alias="lastNote")
+class Booking(pydantic.BaseModel, populate_by_name=True, validate_by_name=False):
+    booked_on: dt.date = pydantic.Field(default_factory=dt.date.today, alias="bookedOn")
+    is_paid: bool = pydantic.Field(default=False, alias="isPaid")
 
     def __init__(self, **fields: Any) -> None:
         super().__init__(**fields)
 
 
-def test_a_field_with_an_alias_may_be_ignored_if_its_default_has_the_same_value() -> None:
-    codec = ValueCodec(Account)
+def test_a_default_factory_that_would_run_again_in_a_replay_is_refused() -> None:
+    with pytest.raises(ValueError, match="would lose its field booked_on"):
+        ValueCodec(Booking).pack(Booking())
 
-    assert Account() == codec.decode(encode(codec.pack(Account())))
+
+def test_an_ignored_field_is_refused_although_it_was_set_to_its_default() -> None:
+    with pytest.raises(ValueError, match="would lose its field is_paid"):
+        ValueCodec(Booking).decode(encode({"is_paid": False}))
 
 
 def test_an_attribute_that_a_library_adds_to_a_model_would_be_lost() -> None:
