@@ -373,6 +373,7 @@ Amount = Annotated[int, msgspec.Meta(lt=1000)]
         ('def add(self, unit: Literal["Amount"]) -> None: pass', False),
         ('total: Annotated[int, "Amount", pydantic.Field(title="Amount")]', False),
         ('total: "not an Amount"', False),
+        ('total: "\\ud800"', False),
     ],
 )
 def test_the_limit_of_a_type_in_quotes_is_part_of_the_fingerprint(

@@ -460,7 +460,8 @@ def _unquoted(annotation: ast.expr) -> ast.expr:
     """Remove the quotes in an annotation, so that `list["Line"]` leads to the class `Line`."""
     match annotation:
         case ast.Constant(str() as text):
-            with contextlib.suppress(SyntaxError):  # A library may give a string another meaning.
+            # A library may give a string in an annotation another meaning.
+            with contextlib.suppress(SyntaxError, ValueError):
                 parsed = ast.parse(text, mode="eval").body
                 return _unquoted(ast.increment_lineno(parsed, annotation.lineno - 1))
         case ast.Subscript(generic, ast.Tuple(parts)) if ast.unparse(generic).endswith("Annotated"):
