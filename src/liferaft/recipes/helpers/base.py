@@ -291,7 +291,37 @@ def _with_advice(error: Exception) -> Exception:
     return error
 
 
-async def call_handler(handler: Callable[[Any], object], value: object) -> Any:
+async def call_handler(
+    handler: Callable[[Any], object], value: object, *, is_attempt: bool = True
+) -> Any:
+    """Await a user's function in a task of its own, which is cancelled with the caller.
+
+    The function may leave its task marked as cancelled, as a failed `TaskGroup` does before Python
+    3.13. In the caller's task, that mark would turn the next loss of a grant into the worker's end.
+
+    A cancellation can reach the caller just after the function has ended. The outcome of an attempt
+    at a job or at a run then takes its place, because that outcome must be reported.
+    """
+
+    async def call() -> tuple[Any, BaseException | None]:
+        try:
+            return await _await_handler(handler, value), None
+        except (SystemExit, KeyboardInterrupt) as error:  # In a task, these stop the event loop.
+            return None, error
+
+    task = asyncio.create_task(call())
+    try:
+        await task
+    except asyncio.CancelledError:
+        if task.cancelled() or not is_attempt:
+            raise
+    result, error = task.result()
+    if error is not None:
+        raise error
+    return result
+
+
+async def _await_handler(handler: Callable[[Any], object], value: object) -> Any:
     """Await a user's function. A plain `def` has done its work when it returns, so it succeeds."""
     result = handler(value)
     if inspect.isgenerator(result) or inspect.isasyncgen(result):

@@ -281,7 +281,8 @@ class AsyncSession(AsyncHelper[Coordination]):
         """Become the leader, await `function(grant)`, resign, and return the function's result.
 
         If the leadership is lost, the function is cancelled, and the client stands for election
-        again.
+        again. The function runs in a task of its own, so it does not hold its caller's reentrant
+        locks.
 
         Args:
             name: the name of the election.
@@ -306,7 +307,7 @@ class AsyncSession(AsyncHelper[Coordination]):
             async with self._claimed(name, "lock", 1, value, timeout) as grant:
                 try:
                     async with guarded_by(grant):
-                        result: ResultT = await call_handler(function, grant)
+                        result: ResultT = await call_handler(function, grant, is_attempt=False)
                         return result
                 except LockLost:
                     if not grant.is_lost:

@@ -1,0 +1,179 @@
+"""The handler of an async helper runs in a task of its own."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any
+
+import pytest
+
+from liferaft.recipes import AsyncCron, AsyncJobs, AsyncSession, Grant, Task
+from liferaft.testing.simulated import SimulatedCluster
+from tests.recipes.harness import simulated
+
+tenant: ContextVar[str] = ContextVar("tenant")
+
+
+async def mark_task_as_cancelled() -> None:
+    """Do on each version of Python what a failed `TaskGroup` does before 3.13."""
+    task = asyncio.current_task()
+    assert task is not None
+    task.cancel()
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(1)
+
+
+async def catch_failed_task_group() -> None:
+    async def fail() -> None:
+        raise OSError("the address is down")
+
+    with suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+
+
+Mark = Callable[[], Coroutine[Any, Any, None]]
+each_mark = pytest.mark.parametrize("mark", [mark_task_as_cancelled, catch_failed_task_group])
+
+
+@each_mark
+@simulated("Coordination")
+async def test_a_marked_leader_is_cancelled_at_a_loss_and_leads_again(
+    cluster: SimulatedCluster, mark: Mark
+) -> None:
+    events = []
+
+    async def lead(_: Grant) -> None:
+        await mark()
+        try:
+            await asyncio.sleep(60)
+        except asyncio.CancelledError:
+            events.append("cancelled")
+            raise
+        events.append("done")
+
+    async with AsyncSession(cluster.client()) as session, AsyncSession(cluster.client()) as other:
+        leading = asyncio.create_task(session.lead("scheduler", lead))
+        await asyncio.sleep(1)
+        await other.force_release("scheduler")
+        await leading
+
+    assert ["cancelled", "done"] == events
+
+
+@each_mark
+@simulated("JobQueue")
+async def test_a_marked_handler_is_cancelled_at_a_loss_and_its_worker_continues(
+    cluster: SimulatedCluster, mark: Mark
+) -> None:
+    events = []
+
+    async def handle(task: Task[str]) -> None:
+        await mark()
+        try:
+            await asyncio.sleep(60)
+        except asyncio.CancelledError:
+            events.append(f"{task.value} cancelled")
+            raise
+        events.append(f"{task.value} done")
+        await jobs.stop()
+
+    jobs: AsyncJobs[str] = AsyncJobs("q", cluster=cluster.client())
+    async with jobs:
+        first = await jobs.put("first")
+        await jobs.put("second")
+        working = asyncio.create_task(jobs.work(handle))
+        await asyncio.sleep(1)
+        await jobs.delete(first)
+        await working
+
+    assert ["first cancelled", "second done"] == events
+
+
+@each_mark
+@simulated("Schedule")
+async def test_a_marked_run_that_awaits_something_cancelled_has_failed(
+    cluster: SimulatedCluster, mark: Mark
+) -> None:
+    async def run(_: object) -> None:
+        await mark()
+        cancelled: asyncio.Future[None] = asyncio.Future()
+        cancelled.cancel()
+        await cancelled
+
+    async with AsyncCron("report", "* * * * *", cluster=cluster.client()) as cron:
+        running = asyncio.create_task(cron.run(run))
+        await asyncio.sleep(150)
+
+        assert not running.done()
+        assert {"HandlerExited"} == {run.result.split(":")[0] for run in await cron.history()}
+        await cron.stop()
+        await running
+
+
+@simulated("JobQueue")
+async def test_each_handler_begins_with_the_context_variables_of_its_worker(
+    cluster: SimulatedCluster,
+) -> None:
+    seen = []
+
+    async def handle(task: Task[str]) -> None:
+        seen.append(tenant.get())
+        tenant.set(task.value)
+        if task.value == "last":
+            await jobs.stop()
+
+    jobs: AsyncJobs[str] = AsyncJobs("q", cluster=cluster.client())
+    async with jobs:
+        await jobs.put("first")
+        await jobs.put("last")
+        tenant.set("worker")
+        await jobs.work(handle)
+
+    assert ["worker", "worker"] == seen
+
+
+@simulated("Coordination")
+async def test_a_leader_sees_the_context_variables_of_its_caller(cluster: SimulatedCluster) -> None:
+    async def lead(_: Grant) -> str:
+        return tenant.get()
+
+    async with AsyncSession(cluster.client()) as session:
+        tenant.set("caller")
+
+        assert "caller" == await session.lead("scheduler", lead)
+
+
+@simulated("JobQueue")
+async def test_a_job_is_done_if_its_worker_is_cancelled_just_after_the_handler_has_returned(
+    cluster: SimulatedCluster,
+) -> None:
+    async def handle(_: object) -> None:
+        working.cancel()
+
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
+        job_id = await jobs.put("job")
+        working = asyncio.create_task(jobs.work(handle))
+        await asyncio.wait([working])
+
+        assert working.cancelled()
+        assert await jobs.job(job_id) is None
+
+
+@simulated("Coordination")
+async def test_a_deposed_leader_that_is_cancelled_just_after_its_return_does_not_stand_again(
+    cluster: SimulatedCluster,
+) -> None:
+    async def lead(_: Grant) -> None:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+        asyncio.get_running_loop().call_soon(leading.cancel)
+
+    async with AsyncSession(cluster.client()) as session, AsyncSession(cluster.client()) as other:
+        leading = asyncio.create_task(session.lead("scheduler", lead))
+        await asyncio.sleep(1)
+        await other.force_release("scheduler")
+        await asyncio.wait([leading], timeout=10)
+
+        assert leading.cancelled()
