@@ -153,3 +153,9 @@ async def test_only_a_wait_for_the_tasks_own_lock_is_a_warning(
 
             await wait()
             assert "reentrant=True" in caplog.text
+
+
+def test_a_lock_is_no_decorator_because_a_coroutine_or_generator_would_run_without_it() -> None:
+    with LocalActors(), Session() as session:
+        assert not callable(session.lock("a"))
+        assert not callable(AsyncSession().lock("a"))

@@ -1,7 +1,6 @@
 """The ambient deadline and its clocks."""
 
 import asyncio
-from typing import Any
 
 import pytest
 
@@ -76,12 +75,5 @@ def test_outside_an_event_loop_a_deadline_uses_the_system_clock() -> None:
     assert 900.0 < left <= 1000.0
 
 
-def test_a_decorated_function_has_its_own_deadline_in_each_call() -> None:
-    def descend(depth: int) -> Any:
-        return limited(depth - 1) if depth else time_left()
-
-    decorator: Any = deadline(5)
-    limited = decorator(descend)
-
-    assert 0 < limited(2) <= 5
-    assert time_left() is None
+def test_a_deadline_is_no_decorator_because_a_coroutine_would_run_outside_of_it() -> None:
+    assert not callable(deadline(5))

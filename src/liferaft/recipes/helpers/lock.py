@@ -12,8 +12,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
-    AsyncContextDecorator,
-    ContextDecorator,
     asynccontextmanager,
     contextmanager,
     suppress,
@@ -113,7 +111,7 @@ class _Holds(Generic[BlockT]):
         return own + [hold for hold in holds if hold.owner != owner]
 
 
-class AsyncLock(AsyncContextDecorator):
+class AsyncLock:
     """A lock or a semaphore of an `AsyncSession`. Tasks can share it, and use it again and again.
 
     `async with lock as grant` raises `NotGranted` after the lock's `timeout`. If the grant is lost,
@@ -230,7 +228,7 @@ class AsyncLock(AsyncContextDecorator):
 # ruff: noqa: SLF001 - `Lock` is the blocking form of `AsyncLock`, and a part of its session.
 
 
-class Lock(ContextDecorator):
+class Lock:
     """A lock or a semaphore of a `Session`. Threads can share it, and use it again and again.
 
     `with lock as grant` raises `NotGranted` after the lock's `timeout`, and `LockLost` at its end

@@ -9,7 +9,6 @@ starts gets a copy of its context, and must lose the call's deadline when the me
 """
 
 import asyncio
-import contextlib
 import math
 import time
 from collections.abc import Callable
@@ -56,7 +55,7 @@ def deadline(seconds: float) -> "_Block":
     return _Block(seconds)
 
 
-class _Block(contextlib.ContextDecorator):
+class _Block:
     """The result of `deadline`. It takes half the time of a `contextlib.contextmanager`."""
 
     def __init__(self, seconds: float) -> None:
@@ -73,10 +72,6 @@ class _Block(contextlib.ContextDecorator):
 
     async def __aexit__(self, *_: object) -> None:
         self.__exit__()
-
-    def _recreate_cm(self) -> "_Block":
-        # Each call of a decorated function needs its own token.
-        return _Block(self._seconds)
 
 
 def checked_seconds(subject: str, seconds: float | None) -> float | None:
