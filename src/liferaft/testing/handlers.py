@@ -15,7 +15,7 @@ from liferaft.actors.threads import Threads
 from liferaft.client.client import stand_in_for
 from liferaft.client.process import Process
 from liferaft.errors import UsageError
-from liferaft.recipes.helpers.base import call_handler
+from liferaft.recipes.helpers.base import call_handler, refuse_generator
 from liferaft.recipes.helpers.blocking import Blocking
 from liferaft.recipes.helpers.cron import AsyncCron, Cron, Firing
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs
@@ -52,7 +52,7 @@ class Handler(ABC):
         """Run the function once. A blocking one runs on this thread."""
         if self.is_blocking:
             with self._next() as value, database.attempt():
-                self._function(value)
+                refuse_generator(self._function, self._function(value))
         else:
             Threads().wait(self.arun(database))
 

@@ -1,4 +1,4 @@
-"""An async helper gets a function that returns nothing to await."""
+"""A helper gets a function that returns nothing to await, or only a generator."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from liferaft.errors import UsageError
-from liferaft.recipes import AsyncCron, AsyncJobs, AsyncSession
+from liferaft.recipes import AsyncCron, AsyncJobs, AsyncSession, Jobs, Session
 from liferaft.recipes.helpers.base import call_handler
 from liferaft.testing import LocalActors
 from liferaft.testing.simulated import SimulatedCluster
@@ -65,3 +65,35 @@ async def test_a_generator_is_no_successful_handler() -> None:
     for handler in (blocking, awaiting):
         with pytest.raises(UsageError, match="remove its `yield`"):
             await call_handler(handler, 1)
+
+
+def yield_value(value: object) -> Iterator[object]:
+    yield value
+
+
+def test_a_blocking_leader_with_yield_is_refused() -> None:
+    with LocalActors(), Session() as session, pytest.raises(UsageError, match="remove its `yield`"):
+        session.lead("chief", yield_value)
+
+
+def test_a_blocking_worker_does_not_complete_the_job_of_a_generator() -> None:
+    def stop_and_make_generator(task: object) -> Iterator[object]:
+        jobs.stop()
+        return yield_value(task)
+
+    jobs: Jobs[str] = Jobs("q")
+    with LocalActors(), jobs:
+        jobs.put("job", attempts=1)
+        jobs.work(stop_and_make_generator)
+        (letter,) = jobs.dead_letters()
+
+    assert "remove its `yield`" in letter.error
+
+
+def test_a_test_reports_a_blocking_handler_with_yield() -> None:
+    with LocalActors() as world, Jobs("q") as jobs:
+        world.work(jobs, yield_value)
+        jobs.put("job", attempts=1)
+
+        with pytest.raises(AssertionError, match="remove its `yield`"):
+            world.advance(1)

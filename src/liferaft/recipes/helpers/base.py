@@ -324,8 +324,7 @@ async def call_handler(
 async def _await_handler(handler: Callable[[Any], object], value: object) -> Any:
     """Await a user's function. A plain `def` has done its work when it returns, so it succeeds."""
     result = handler(value)
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise UsageError(f"{handler!r} is a generator, and was not executed: remove its `yield`")
+    refuse_generator(handler, result)
     if inspect.isawaitable(result):
         return await result
     log.warning(
@@ -334,3 +333,9 @@ async def _await_handler(handler: Callable[[Any], object], value: object) -> Any
         handler,
     )
     return result
+
+
+def refuse_generator(handler: object, result: object) -> None:
+    """Raise `UsageError` if the call of a user's function has only made a generator."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise UsageError(f"{handler!r} is a generator, and was not executed: remove its `yield`")

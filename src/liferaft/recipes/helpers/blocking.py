@@ -30,7 +30,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias,
 from liferaft.client.client import stand_in_for
 from liferaft.errors import StubClosed, UsageError
 from liferaft.recipes.errors import Lost
-from liferaft.recipes.helpers.base import AsyncHelper, log
+from liferaft.recipes.helpers.base import AsyncHelper, log, refuse_generator
 from liferaft.recipes.helpers.grant import Grant, lose
 from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, ends_worker, is_interruption
 from liferaft.rpc.context.django import like_a_request
@@ -159,6 +159,7 @@ class Blocking(Generic[HelperT]):
         def answer(request: _Request) -> None:
             with call.answering(request), _around_handler(is_attempt=is_attempt):
                 request.result = function(request.value)
+                refuse_generator(function, request.result)
                 if inspect.iscoroutine(request.result):
                     # The work was not done, so it must not count as a success.
                     request.result.close()
