@@ -327,3 +327,26 @@ def test_threads_of_gevent_are_refused(is_early: bool) -> None:
 
 def test_gevent_works_with_the_options_that_the_error_recommends() -> None:
     assert "2" == output_of(PATCH.format("thread=False, queue=False"), START, "print(double(1))")
+
+
+def test_a_lock_under_gevent_belongs_only_to_the_thread_that_has_acquired_it() -> None:
+    program = """
+        import gevent.threadpool
+        from liferaft.recipes import Session
+        from liferaft.testing import LocalActors
+
+        def try_lock():
+            return lock.is_acquired or lock.acquire()
+
+        with LocalActors(), Session() as session:
+            lock = session.lock("a", timeout=0, reentrant=True)
+            print(lock.acquire(), gevent.spawn(lambda: lock.is_acquired).get())
+            lock.release()
+            holders = 0
+            for _ in range(10):
+                pool = gevent.threadpool.ThreadPool(1)
+                holders += pool.apply(try_lock)
+                pool.kill()
+            print(holders)
+    """
+    assert "True True\n1" == output_of(PATCH.format("thread=False, queue=False"), program)

@@ -127,6 +127,20 @@ def test_a_lock_is_acquired_only_in_the_thread_that_holds_it() -> None:
         assert not other.submit(lambda: lock.is_acquired).result()
 
 
+def test_a_new_thread_with_the_id_of_the_ended_holder_does_not_hold_the_lock() -> None:
+    def try_lock() -> tuple[bool, bool]:
+        return lock.is_acquired, lock.acquire()
+
+    with LocalActors(), Session() as session:
+        lock = session.lock("a", timeout=0, reentrant=True)
+        outcomes = []
+        for _ in range(10):  # Nearly every thread gets the id of the one before it.
+            with ThreadPoolExecutor(1) as thread:
+                outcomes.append(thread.submit(try_lock).result())
+
+    assert [(False, True)] + [(False, False)] * 9 == outcomes
+
+
 def test_a_thread_that_waits_for_its_own_lock_is_warned_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

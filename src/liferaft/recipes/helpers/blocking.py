@@ -44,8 +44,22 @@ Params = ParamSpec("Params")
 
 HandOver: TypeAlias = Callable[[Any], Awaitable[Any]]
 
-calling_thread: Final[ContextVar[int | None]] = ContextVar("liferaft_thread", default=None)
-"""The id of the thread for which an async helper runs, or None if a task uses it directly."""
+
+class _ThisThread(threading.local):
+    """Gives each thread an `identity` that no later thread has.
+
+    A new thread often gets the id of an ended one. If `threading` has not started it, as in the
+    thread pool of gevent, it also gets the same `current_thread()`.
+    """
+
+    def __init__(self) -> None:
+        self.identity = object()
+
+
+this_thread: Final = _ThisThread()
+
+calling_thread: Final[ContextVar[object]] = ContextVar("liferaft_thread", default=None)
+"""The identity of the thread for which an async helper runs, or None if a task uses it directly."""
 
 is_in_handler: Final = ContextVar("liferaft_is_in_handler", default=False)
 """Whether the running code is a blocking attempt at a job or at a run."""
@@ -223,7 +237,7 @@ class Blocking(Generic[HelperT]):
     ) -> Iterator["_Call[ResultT]"]:
         """Start `start` as a `_Call`, and wait for its end when the block is left."""
         # Each call is a new task, so a reentrant lock must recognize its owner by the thread.
-        thread = threading.get_ident()
+        thread = this_thread.identity
 
         begun: list[_Call[ResultT]] = []
 

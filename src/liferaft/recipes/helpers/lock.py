@@ -7,7 +7,6 @@ the same way as processes do.
 
 import asyncio
 import os
-import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -22,7 +21,7 @@ from typing import Any, Generic, TypeVar
 
 from liferaft.errors import StubClosed, UsageError
 from liferaft.recipes.errors import NotGranted
-from liferaft.recipes.helpers.blocking import Blocking, calling_thread
+from liferaft.recipes.helpers.blocking import Blocking, calling_thread, this_thread
 from liferaft.recipes.helpers.grant import Grant, guarded_by
 
 BlockT = TypeVar("BlockT")
@@ -44,7 +43,7 @@ def _caller() -> object:
 @contextmanager
 def owned_by_thread() -> Iterator[None]:
     """Make this thread the `current_owner` in the calls of a blocking helper."""
-    token = calling_thread.set(threading.get_ident())
+    token = calling_thread.set(this_thread.identity)
     try:
         yield
     finally:
@@ -244,7 +243,7 @@ class Lock:
     def __enter__(self) -> Grant:
         block = self._session._enter(self._make)
         grant = block.__enter__()
-        self._holds.add(threading.get_ident(), grant, block)
+        self._holds.add(this_thread.identity, grant, block)
         return grant
 
     def __exit__(
@@ -253,17 +252,17 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._holds.pop_block(threading.get_ident()).__exit__(kind, error, traceback)
+        self._holds.pop_block(this_thread.identity).__exit__(kind, error, traceback)
 
     @property
     def grant(self) -> Grant:
         """The grant of this thread, or else of another; see `AsyncLock.grant`."""
-        return self._holds.grant(threading.get_ident())
+        return self._holds.grant(this_thread.identity)
 
     @property
     def is_acquired(self) -> bool:
         """Whether this thread has a grant from this object that is not lost."""
-        return self._holds.is_acquired_by(threading.get_ident())
+        return self._holds.is_acquired_by(this_thread.identity)
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Wait for a grant, and hold it until `release`.
@@ -285,7 +284,7 @@ class Lock:
             LockLost: if a reentrant lock is taken again after its grant was lost.
         """
         seconds = timeout if blocking else 0
-        thread = threading.get_ident()
+        thread = this_thread.identity
         granted: list[Grant] = []
 
         async def take(lock: AsyncLock) -> None:
@@ -319,7 +318,7 @@ class Lock:
             LockLost: if the grant was lost before.
             UsageError: if this object has no grant from `acquire`.
         """
-        grant = self._holds.pop_acquired(threading.get_ident())
+        grant = self._holds.pop_acquired(this_thread.identity)
         try:
             self._session._run(lambda session: self._make(session)._release(grant))
         except StubClosed:
