@@ -44,6 +44,7 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
     ("name", "text"),
     [
         ("Strict", "Strict.sell(customer) has no default, and the sender lacks it"),
+        ("Wider", "Till.sell would run, but they may reject its result"),
         ("Printing", "Till.sell was removed"),
         ("Reduced", "was removed\nthe new class loads and migrates the state"),
         ("Printing", "\nthe snapshot has Printing.sum"),

@@ -258,8 +258,10 @@ def _interface_problems(machine: ReplicatedMachine, active: ActiveCode) -> str:
             new = interface.methods.get(method.name)
             if new is None:
                 problems.append(f"{name}.{method.name} was removed")
-            elif new.key in served and served[new.key].problem:
-                problems.append(served[new.key].problem)
+            elif (adapter := served.get(new.key)) and adapter.problem:
+                problems.append(adapter.problem)
+            elif adapter and not adapter.is_result_by_name:
+                problems.append(f"{name}.{method.name} would run, but they may reject its result")
     heading = "clients with the old interface could not make these calls any more:"
     return "\n  ".join([heading, *problems]) if problems else ""
 
