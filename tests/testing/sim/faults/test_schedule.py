@@ -1,12 +1,14 @@
 """The fault schedule is drawn before the run, and each of its steps is independent."""
 
+import asyncio
 from itertools import pairwise
+from unittest.mock import MagicMock
 
 import pytest
 
 from liferaft.errors import ConfigurationError
-from liferaft.testing.sim.faults.schedule import FAMILIES, KINDS, draw_schedule
-from liferaft.testing.sim.options import PROFILES
+from liferaft.testing.sim.faults.schedule import FAMILIES, KINDS, FaultInjector, draw_schedule
+from liferaft.testing.sim.options import PROFILES, FaultStep
 
 
 def test_the_same_seed_draws_the_same_schedule_in_the_order_of_time() -> None:
@@ -35,3 +37,19 @@ def test_an_unknown_profile_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="use one of"):
         draw_schedule(1, profile="sunny", seconds=1.0)
     assert "mixed" in PROFILES
+
+
+@pytest.mark.looptime
+async def test_a_fault_that_is_cancelled_fails_the_run() -> None:
+    async def await_cancelled(*_: object) -> None:
+        cancelled: asyncio.Future[None] = asyncio.Future()
+        cancelled.cancel()
+        await cancelled
+
+    kind = next(iter(FAMILIES["process"]))
+    world = MagicMock(node_ids=[], violations=[])
+    world.violate = world.violations.append
+
+    await FaultInjector(world, {kind: await_cancelled}).run([FaultStep(0, 0.0, kind)], 0.0)
+
+    assert ["a fault was cancelled before its end"] == list(map(str, world.violations))
