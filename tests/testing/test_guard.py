@@ -30,6 +30,7 @@ USES: dict[str, Callable[[], object]] = {
     "connect": lambda: put_and_close(liferaft.connect(KeyValue)),
     "client": lambda: put_and_close(liferaft.Client().connect(KeyValue)),
     "admin": lambda: liferaft.Admin().revoke("web"),
+    "status": liferaft.status,
 }
 
 
@@ -79,3 +80,14 @@ def test_the_newest_local_cluster_takes_the_place_of_the_configured_one(
         assert [] == list(store.items(""))
     with Store(cluster=newer.address) as store:
         assert ["actor", "client", "connect", "helper"] == [key for key, _ in store.items("")]
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_status_and_admin_reach_the_local_cluster(local_cluster: LocalClusterFactory) -> None:
+    admin = liferaft.Admin()
+    cluster = local_cluster(liferaft.RECIPES, size=1)
+    admin.revoke("web")
+
+    assert "web" in liferaft.Admin(cluster.address).revoked()
+    assert cluster.nodes == tuple(liferaft.status().nodes)

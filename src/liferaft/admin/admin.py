@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from typing_extensions import TypeForm, override
 
 from liferaft.admin.monitor import AsyncMonitor
-from liferaft.client.client import Client, as_client
+from liferaft.client.client import Client, as_client, network_client_of
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.status.problems import ProblemKind
@@ -167,7 +167,8 @@ class AsyncAdmin:
 
     @asynccontextmanager
     async def _leader(self, interface: TypeForm[StubT], name: str) -> AsyncIterator[StubT]:
-        async with AsyncMonitor(self._client) as monitor:
+        client = network_client_of(self._client)
+        async with AsyncMonitor(client) as monitor:
             found = await monitor.wait_leader()
         # The monitor picks the cluster with more addresses, which may be an abandoned one. The
         # configured name cannot decide either, because it is still the old one during a recovery.
@@ -182,11 +183,11 @@ class AsyncAdmin:
             raise NoLeader(text if found.nodes else f"{text}. Advice: {found.problems[0].action}")
         # Use the address at which the leader has answered. The one that the cluster knows may not
         # be reachable from here.
-        stub = await self._client.stub_creator(interface, name).aconnect(monitor.leader_address)
+        stub = await client.stub_creator(interface, name).aconnect(monitor.leader_address)
         try:
             yield stub
         finally:
-            await self._client.aclose(stub)
+            await client.aclose(stub)
 
 
 def blocking(
