@@ -359,3 +359,22 @@ def test_a_value_of_a_class_that_was_defined_again_is_refused_with_the_reason() 
         with pytest.raises(liferaft.InvalidArgument, match="a different class of the same name"):
             stub.train(define()(size=1))
         liferaft.close(stub)
+
+
+@dataclasses.dataclass
+class Folder:
+    parent: "Folder | None"
+
+
+def test_a_cycle_in_a_stream_is_refused_with_its_reason() -> None:
+    class Disk:
+        def walk(self) -> Iterator[Folder]:
+            root = Folder(None)
+            root.parent = root
+            yield root
+
+    with liferaft.serve(Disk(), "127.0.0.1:0") as server:
+        disk = liferaft.connect(Disk, server.address)
+        with pytest.raises(liferaft.RemoteError, match="invalid item: the value contains itself"):
+            list(disk.walk())
+        liferaft.close(disk)
