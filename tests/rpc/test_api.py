@@ -378,3 +378,16 @@ def test_a_cycle_in_a_stream_is_refused_with_its_reason() -> None:
         with pytest.raises(liferaft.RemoteError, match="invalid item: the value contains itself"):
             list(disk.walk())
         liferaft.close(disk)
+
+
+def test_a_class_whose_name_begins_with_an_underscore_needs_another_name() -> None:
+    class _Mailbox:
+        def count(self) -> int:
+            return 3
+
+    with pytest.raises(ConfigurationError, match="'_Mailbox' begins with _"):
+        liferaft.serve(_Mailbox(), "127.0.0.1:0").stop()
+    with liferaft.serve(_Mailbox(), "127.0.0.1:0", name="Mailbox") as server:
+        mailbox = liferaft.connect(_Mailbox, server.address)
+        assert 3 == mailbox.count()
+        liferaft.close(mailbox)
