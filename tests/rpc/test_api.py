@@ -6,7 +6,7 @@ import gc
 import logging
 import socket
 import threading
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -391,3 +391,30 @@ def test_a_class_whose_name_begins_with_an_underscore_needs_another_name() -> No
         mailbox = liferaft.connect(_Mailbox, server.address)
         assert 3 == mailbox.count()
         liferaft.close(mailbox)
+
+
+PAIR: Any = ("127.0.0.1", 7400)
+SECRET: Any = "s" * 32
+TRUE: Any = True
+FOREIGN_SPELLINGS: list[tuple[Callable[[], object], str]] = [
+    (lambda: liferaft.serve(TodoList(), PAIR), 'write "127.0.0.1:7400"'),
+    (lambda: liferaft.serve(TodoList(), Todo, PAIR), 'write "127.0.0.1:7400"'),
+    (lambda: liferaft.serve(TodoList(), PAIR[1]), 'write "host:port"'),
+    (lambda: liferaft.connect(Todo, PAIR), 'write "127.0.0.1:7400"'),
+    (lambda: liferaft.describe(PAIR), 'write "127.0.0.1:7400"'),
+    (lambda: liferaft.CallerStubCreator(Todo).connect(PAIR), 'write "127.0.0.1:7400"'),
+    (lambda: liferaft.serve(TodoList(), "127.0.0.1:0", tokens=SECRET), "tokens=liferaft.Tokens("),
+    (lambda: liferaft.serve(TodoList(), "127.0.0.1:0", tls=TRUE), "tls=liferaft.Tls(certificate"),
+    (lambda: liferaft.connect(Todo, "127.0.0.1:7400", tls=TRUE), "tls=liferaft.Tls()"),
+]
+
+
+@pytest.mark.parametrize(("call", "advice"), FOREIGN_SPELLINGS)
+def test_an_option_in_the_form_of_another_library_is_refused_with_its_spelling(
+    call: Callable[[], object], advice: str
+) -> None:
+    with pytest.raises(ConfigurationError) as refused:
+        call()
+
+    assert advice in str(refused.value)
+    assert SECRET not in str(refused.value)

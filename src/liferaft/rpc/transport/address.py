@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from liferaft.errors import AddressError
+from liferaft.errors import AddressError, ConfigurationError
 
 NAME_PREFIX = "name:"
 """`connect` takes "name:model" for the servers that are registered as "model"."""
@@ -50,8 +50,21 @@ class Address(msgspec.Struct, frozen=True):
         return f"{host}:{self.port}"
 
 
+def check_is_text(address: object) -> None:
+    """Raise `ConfigurationError` unless a user's address is a string. Others pass a pair."""
+    match address:
+        case str():
+            return
+        case [str(host), int(port)] if host:
+            spelling = f'"{Address("tcp", host, port)}"'
+        case _:
+            spelling = '"host:port", or "host:port,host:port" for several servers'
+    raise ConfigurationError(f"the address {address!r} is not a string: write {spelling}")
+
+
 def parse_address(text: str) -> Address:
     """Parse one address; raises `AddressError` if it is malformed."""
+    check_is_text(text)
     text = text.strip()
     if not text:
         raise AddressError(f"the address is empty: use {_FORMS}")
@@ -79,6 +92,7 @@ def parse_addresses(text: str) -> tuple[Address, ...]:
 
     Raises `AddressError` if an address is malformed or is listed twice.
     """
+    check_is_text(text)
     addresses = tuple(parse_address(part) for part in text.split(","))
     for position, address in enumerate(addresses):
         if address in addresses[:position]:

@@ -32,7 +32,13 @@ class SystemNetwork:
         tls: Tls | None = None,
         insecure: bool = False,
     ) -> None:
-        """Raise `ConfigurationError` if `frame_timeout` is out of range."""
+        """Raise `ConfigurationError` if `frame_timeout` is out of range, or `tls` is no `Tls`."""
+        if not isinstance(tls, Tls | None):
+            raise ConfigurationError(
+                f"tls= is a {type(tls).__name__}: write tls=liferaft.Tls(certificate=..., key=...)"
+                " for a server. For a client, write tls=liferaft.Tls(), and add authority=..."
+                " unless the system trusts the server's certificate"
+            )
         if not 0 < frame_timeout < float("inf"):
             raise ConfigurationError(
                 f"frame_timeout is {frame_timeout}: it must be a number of seconds above 0"
