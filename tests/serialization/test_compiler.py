@@ -3,7 +3,7 @@
 import enum
 from dataclasses import dataclass, make_dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import msgspec
 import pydantic
@@ -11,7 +11,7 @@ import pytest
 import typing_extensions
 
 import liferaft
-from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import JsonCodec, PublicTypes, ValueCodec
@@ -157,3 +157,15 @@ def test_a_schema_defines_each_class_once(step: int) -> None:
 
     assert {"Order", "Shelf", "Item", "Shirt", "Size", "Tagged_Item", "Tagged_Shirt"} == {*classes}
     assert {"type": "integer", "exclusiveMinimum": 0} == classes["Item"]["properties"]["count"]
+
+
+ItemT = TypeVar("ItemT")
+
+
+class Page(pydantic.BaseModel, Generic[ItemT]):
+    items: list[ItemT]
+
+
+def test_a_generic_model_without_its_type_arguments_is_refused_with_their_spelling() -> None:
+    with pytest.raises(Mismatch, match=r"type arguments, as in `Page\[int\]\(\.\.\.\)`"):
+        ValueCodec(Page[int]).pack(Page(items=[1]))
