@@ -269,6 +269,8 @@ def test_a_pod_that_started_in_a_partition_is_restarted_and_renamed(*, is_remove
         await pods.wait_voters()
 
         assert [Refused] == [type(error) for _, error in pods.endings]
+        # A node whose `--peers` lists no present member would end in this way at each start.
+        assert "add the present members to its --peers" in str(pods.endings[0][1])
 
     run(scenario)
 

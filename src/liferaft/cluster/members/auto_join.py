@@ -151,7 +151,7 @@ def restart_error(name: NodeId) -> Refused:
     """
     return Refused(
         f"the cluster knows node {name} with another data directory: start the node again, and it"
-        " joins under a new name"
+        " joins under a new name. If this error repeats, add the present members to its --peers"
     )
 
 
