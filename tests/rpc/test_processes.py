@@ -350,3 +350,21 @@ def test_a_lock_under_gevent_belongs_only_to_the_thread_that_has_acquired_it() -
             print(holders)
     """
     assert "True True\n1" == output_of(PATCH.format("thread=False, queue=False"), program)
+
+
+def test_a_remote_traceback_does_not_mention_django_in_a_program_without_it() -> None:
+    program = """
+        class Broken:
+            def divide(self) -> float:
+                return 1 / 0
+
+        server.host(Broken())
+        try:
+            liferaft.connect(Broken, server.address, timeout=60).divide()
+        except ZeroDivisionError as error:
+            print(error.remote_traceback)
+    """
+    output = output_of(START, program)
+
+    assert "in divide" in output
+    assert "django.py" not in output

@@ -23,7 +23,7 @@ from liferaft.actors.worker.turn import RunningTurn
 from liferaft.client.client import Client
 from liferaft.recipes.errors import TimeLimitExceeded
 from liferaft.recipes.helpers.worker import Pool
-from liferaft.rpc.context.django import call_like_a_request
+from liferaft.rpc.context.django import as_request
 
 
 class WorkerSetup(Struct, frozen=True):
@@ -175,7 +175,7 @@ class TurnRunner:
             mail: TurnMail | None = first
             try:
                 while mail is not None:
-                    contextvars.copy_context().run(call_like_a_request, partial(turn.run, mail))
+                    contextvars.copy_context().run(as_request(partial(turn.run, mail)))
                     mail = self._following(turn, is_async=False)
             finally:
                 self._setup.background.post(on_end)

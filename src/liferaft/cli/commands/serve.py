@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, replace
-from functools import partial
 from typing import Annotated, Any, Final, Literal, NoReturn
 
 import msgspec
@@ -27,7 +26,7 @@ from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError, RemoteError
 from liferaft.node.loader import find_named
 from liferaft.node.log_format import log_to_stderr
-from liferaft.rpc.context.django import call_like_a_request, set_up_django
+from liferaft.rpc.context.django import as_request, set_up_django
 from liferaft.rpc.context.user_code import failed_to_load
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.object_lock import is_concurrent
@@ -200,7 +199,7 @@ async def _make(found: object, pool: ThreadPool) -> object:
     try:
         with redirect_stdout(sys.stderr):
             if not is_async:
-                return await CallThread(pool.submit).run(partial(call_like_a_request, found))
+                return await CallThread(pool.submit).run(as_request(found))
             return found() if isinstance(found, type) else await found()
     except (Exception, SystemExit) as error:
         text = f"{found.__name__}() raised {type(error).__name__}: {error}"
