@@ -297,17 +297,34 @@ class _Reader:
         The headers cannot show that, because a later record may replace entries of this segment.
         Raises `DataDirectoryError` if a later segment has an unknown format version.
         """
-        if self._base.index == 0:
+        has_snapshot = self._base.index > 0
+        if not has_snapshot:
             return False
-        while True:
-            rest = _Reader(self._disk, self._directory, self._base).read_after(number)
-            if rest.damage is None:
-                return rest.position.segment > 0
-            if rest.terms.last > self._base.index:
-                return True  # A repair is still needed, but it will lose less.
-            if rest.damage.segment <= number:
-                return False
-            number = rest.damage.segment
+        rest = self._read_past_damage(number)
+        if rest.damage is None:
+            # The node needs one valid segment, because the snapshot lacks the term and the vote.
+            return rest.position.segment > 0
+        # The rest needs a repair too. If it has entries after the snapshot, that will lose less.
+        return rest.terms.last > self._base.index
+
+    def _read_past_damage(self, damaged: int) -> Examined:
+        """Read the log without the segments up to `damaged`.
+
+        Later damaged segments are left out too, until an entry after the snapshot has been read.
+        """
+        rest = self._read_anew_after(damaged)
+        while (
+            rest.damage is not None
+            and rest.damage.segment > damaged  # Leaving out files cannot cure a missing one.
+            and rest.terms.last <= self._base.index
+        ):
+            damaged = rest.damage.segment
+            rest = self._read_anew_after(damaged)
+        return rest
+
+    def _read_anew_after(self, skipped: int) -> Examined:
+        # A reader makes only one pass.
+        return _Reader(self._disk, self._directory, self._base).read_after(skipped)
 
     def read_after(self, skipped: int) -> Examined:
         """Read the segments with higher numbers than `skipped`, up to the first damage."""
