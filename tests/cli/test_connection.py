@@ -8,7 +8,7 @@ import pytest
 
 import liferaft
 from liferaft.cli.connection import ConnectionOptions
-from liferaft.client.client import credentials_of, has_only_nodes
+from liferaft.client.client import details_of
 from tests.cli.recipes import LIFERAFT, line_of
 from tests.support.running import running
 
@@ -29,8 +29,8 @@ def test_the_default_survives_a_change_of_the_directory() -> None:
     client = liferaft.Client()
 
     assert "own:1" == client.address
-    assert "secret-of-the-worker" == credentials_of(client)[1]
-    assert has_only_nodes(client)
+    assert "secret-of-the-worker" == details_of(client).token
+    assert details_of(client).has_only_nodes
 
 
 def test_the_default_ignores_a_file_that_appears_later() -> None:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from typing_extensions import TypeForm, override
 
 from liferaft.admin.monitor import AsyncMonitor
-from liferaft.client.client import Client, as_client, network_client_of
+from liferaft.client.client import Client, client_to_keep, client_to_use
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.status.problems import ProblemKind
@@ -52,7 +52,7 @@ class AsyncAdmin:
     """
 
     def __init__(self, cluster: str | Client = "") -> None:
-        self._client = as_client(cluster)
+        self._client = client_to_keep(cluster)
 
     async def members(self) -> Membership:
         """Return the members with their states."""
@@ -167,7 +167,7 @@ class AsyncAdmin:
 
     @asynccontextmanager
     async def _leader(self, interface: TypeForm[StubT], name: str) -> AsyncIterator[StubT]:
-        client = network_client_of(self._client)
+        client = client_to_use(self._client)
         async with AsyncMonitor(client) as monitor:
             found = await monitor.wait_leader()
         # The monitor picks the cluster with more addresses, which may be an abandoned one. The

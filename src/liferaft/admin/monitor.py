@@ -10,7 +10,7 @@ from typing import Final, Self
 
 from liferaft.admin.health import ClusterStatus, most_current, summarize, with_other_clusters
 from liferaft.admin.node_connection import NodeConnection
-from liferaft.client.client import Client, network_client_of
+from liferaft.client.client import Client, client_to_use
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NODE_OBJECT, ConnectionStatus, NodeStatus, StatusSource
 from liferaft.errors import (
@@ -76,7 +76,7 @@ class AsyncMonitor:
     def __init__(self, cluster: str | Client = "") -> None:
         self.leader_address = ""
         """The address at which the leader answered the last request; empty without a leader."""
-        self._client = network_client_of(cluster)
+        self._client = client_to_use(cluster)
         self._creator = self._client.stub_creator(StatusSource, NODE_OBJECT)
         self._given = [str(each) for each in parse_addresses(self._client.address)]
         self._cluster = ""

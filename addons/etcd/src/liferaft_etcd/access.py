@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NoReturn
 
 from liferaft.admin.monitor import AsyncMonitor
-from liferaft.client.client import Client, credentials_of
+from liferaft.client.client import Client, details_of
 from liferaft.errors import ConfigurationError, LiferaftError, Unreachable
 from liferaft.node.tls_log import watch_handshakes
 from liferaft.rpc.transport.address import Address
@@ -36,11 +36,12 @@ def listen(address: Address, client: Client, settings: Mapping[str, Any]) -> soc
     `settings` are those of a node that the configuration has. Raises `ConfigurationError` and
     `AddressError`.
     """
-    tls, token, is_insecure = credentials_of(client)
-    has_tokens = bool(token or settings.get("tokens"))
+    details = details_of(client)
+    tls = details.tls
+    has_tokens = bool(details.token or settings.get("tokens"))
     checks_clients = bool(tls and tls.authority)
     # Other users of this machine can reach a loopback address too.
-    if has_tokens and not (is_insecure or checks_clients):
+    if has_tokens and not (details.insecure or checks_clients):
         raise ConfigurationError(
             "etcd's clients send no token, so the etcd API would bypass the cluster's tokens:"
             " require client certificates with the setting tls_authority. On 127.0.0.1, the setting"
@@ -56,7 +57,7 @@ def listen(address: Address, client: Client, settings: Mapping[str, Any]) -> soc
         lends_credentials=has_tokens or has_client_certificate,
         is_encrypted=tls is not None,
         checks_clients=checks_clients,
-        allows_plaintext=is_insecure,
+        allows_plaintext=details.insecure,
     )
     return open_listener(address, exposure)
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from liferaft.admin.monitor import AsyncMonitor
-from liferaft.client.client import Client, credentials_of
+from liferaft.client.client import Client, details_of
 from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.errors import AddressError, ConfigurationError
@@ -81,7 +81,7 @@ class Front:
         self._has_tokens = bool(settings.get("tokens"))
         self._client = Client(options.address, config=options.config, timeout=CALL_TIMEOUT)
         parse_addresses(self._client.address)  # A later error would have another exit status.
-        tls, _, _ = credentials_of(self._client)
+        tls = details_of(self._client).tls
         self._credentials = None if tls is None else Credentials(tls, is_server=True)
 
         scheme = "http" if tls is None else "https"

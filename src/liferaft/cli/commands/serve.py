@@ -20,7 +20,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.supervisor import StopRequest, Supervisor, supervised_command
-from liferaft.client.client import has_only_nodes
+from liferaft.client.client import details_of
 from liferaft.client.settings import ADDRESS_DEFAULT, find_config, read_sources
 from liferaft.client.termination import catching_sigterm
 from liferaft.errors import AddressError, ConfigurationError, RemoteError
@@ -130,7 +130,7 @@ def serve(
         set_up_django()
         found = find_named(served)
     # Clients accept only nodes at the addresses of the setting `peers`.
-    takes_free_port = register or has_only_nodes(pinned.client())
+    takes_free_port = register or details_of(pinned.client()).has_only_nodes
     default = "127.0.0.1:0" if takes_free_port else connection.address.partition(",")[0]
 
     async def start() -> tuple[CalleeStub, object]:

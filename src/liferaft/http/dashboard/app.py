@@ -30,7 +30,7 @@ from starlette.types import Receive, Scope, Send
 
 from liferaft.admin.admin import AsyncAdmin
 from liferaft.admin.monitor import AsyncMonitor
-from liferaft.client.client import Client, as_client, with_any_cluster
+from liferaft.client.client import Client, client_to_keep, with_any_cluster
 from liferaft.errors import LiferaftError, NoSuchObject, PermissionDenied, Refused, RemoteError
 from liferaft.http.dashboard.history import History, key_of
 from liferaft.http.dashboard.objects import Objects
@@ -86,7 +86,7 @@ class Dashboard:
         allow_host: Collection[str] = (),
     ) -> None:
         self.token: Final = token or new_token()
-        self._client = with_any_cluster(as_client(cluster))
+        self._client = with_any_cluster(client_to_keep(cluster))
         AsyncMonitor(self._client)  # This checks the address now.
         self._allow_changes = allow_changes
         self._show_data = show_data

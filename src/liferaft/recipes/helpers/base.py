@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
 
-from liferaft.client.client import Client, as_client, stand_in_for, staying_with
+from liferaft.client.client import Client, client_to_keep, stand_in_for, staying_with
 from liferaft.errors import (
     ClusterReplaced,
     NoSuchObject,
@@ -62,7 +62,7 @@ class AsyncHelper(Generic[ObjectT]):
     """
 
     def __init__(self, interface: type[ObjectT], cluster: Cluster) -> None:
-        self._given: Final = as_client(cluster)
+        self._given: Final = client_to_keep(cluster)
         self._stand_in = stand_in_for(self._given)
         self._client = self._stand_in or self._given
         self._interface = interface
