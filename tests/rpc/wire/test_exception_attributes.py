@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import enum
 import pickle
+import traceback
 import types
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -20,7 +21,7 @@ from liferaft.rpc.wire import exceptions, undeclared
 from liferaft.rpc.wire.codec import decode_failure, encode
 from liferaft.rpc.wire.exception_attributes import BUILT_IN_SLOTS, attributes_in, has_fitting_args
 from liferaft.rpc.wire.exceptions import ExceptionCodec
-from liferaft.rpc.wire.frames import Failure
+from liferaft.rpc.wire.frames import NOTHING, Failure
 from liferaft.serialization.values import ValueCodec
 from liferaft.testing import LocalActors, SimulatedCluster
 
@@ -212,6 +213,40 @@ def test_a_class_from_a_description_cannot_pose_as_one_either() -> None:
     failure = Failure(1, "declared", "Described", "", "", msgspec.Raw(encode([[], 1, 2])))
 
     assert {"lineno": 2, "remote_traceback": ""} == vars(decode_failure(failure, [codec]))
+
+
+class ApiError(Exception):
+    """Shows the items of a response as its attributes."""
+
+    def __getattr__(self, name: str) -> Any:
+        try:
+            return vars(self)["body"][name]
+        except KeyError:
+            raise AttributeError(name) from None
+
+
+def received_declared(body: dict[str, Any]) -> Any:
+    details = {"attributes": ValueCodec(Any).pack({"body": body})}
+    encoded = msgspec.Raw(encode([[]])), msgspec.Raw(encode(details))
+    # The text fits the empty `args`, so the class needs no subclass for its text.
+    failure = Failure(1, "declared", "ApiError", "", "", *encoded)
+    return decode_failure(failure, [ExceptionCodec(ApiError, {})])
+
+
+def received_undeclared(body: dict[str, Any]) -> Any:
+    details = {"classes": [":ApiError"], "attributes": ValueCodec(Any).pack({"body": body})}
+    failure = Failure(1, "remote", "ApiError", "", "", NOTHING, msgspec.Raw(encode(details)))
+    return decode_failure(failure, [], undeclared.UndeclaredCodec(__name__))
+
+
+@pytest.mark.parametrize("receive", [received_declared, received_undeclared])
+def test_a_peer_cannot_supply_a_trusted_name_through_getattr(receive: Any) -> None:
+    error = receive({"status": 404, "__notes__": ["\x1b[2J"], "print_file_and_line": None})
+
+    assert isinstance(error, ApiError)
+    assert 404 == error.status
+    assert not hasattr(error, "print_file_and_line")
+    assert "\x1b" not in "".join(traceback.format_exception(error))
 
 
 def test_a_sender_leaves_out_what_the_receiver_would_drop() -> None:

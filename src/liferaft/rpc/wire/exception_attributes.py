@@ -142,6 +142,21 @@ def is_state(cls: type, name: str) -> bool:
     return not is_special and not callable(getattr(cls, name, None))
 
 
+def guarded_getattr(cls: Any) -> dict[str, Any]:
+    """Return a safe `__getattr__` for the namespace of a subclass, if `cls` has that method.
+
+    The method often looks into an attribute that the peer has set, such as the body of a response.
+    The peer could then supply a name that Python trusts, such as `__notes__`.
+    """
+
+    def find(error: BaseException, name: str) -> Any:
+        if not is_state(cls, name):
+            raise AttributeError(name)
+        return cls.__getattr__(error, name)
+
+    return {"__getattr__": find} if hasattr(cls, "__getattr__") else {}
+
+
 def attributes_in(error: BaseException) -> dict[str, Any]:
     """Return the attributes of an exception that a peer may set, also those in slots."""
     cls = type(error)
