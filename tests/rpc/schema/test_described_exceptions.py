@@ -99,3 +99,17 @@ def test_a_class_in_types_that_would_mislead_its_caller_is_not_chosen() -> None:
 def test_a_built_in_exception_still_keeps_its_class() -> None:
     with described_shutter(Jammed) as shutter, pytest.raises(KeyError):
         shutter.find()
+
+
+def test_a_server_keeps_the_attributes_of_a_class_in_types() -> None:
+    """The class may be a library's, whose attributes hold secrets."""
+    with liferaft.serve(Shutter(), "127.0.0.1:0") as server:
+        interface = liferaft.interface_class(liferaft.describe(server.address), types=[Jammed])
+
+    with (
+        liferaft.serve(Shutter(), interface, "127.0.0.1:0") as server,
+        pytest.raises(Jammed, match="is stuck") as raised,
+    ):
+        liferaft.connect(Shutter, server.address).open()
+
+    assert not hasattr(raised.value, "blade")
