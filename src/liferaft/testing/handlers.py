@@ -52,7 +52,7 @@ class Handler(ABC):
         """Run the function once. A blocking one runs on this thread."""
         if self.is_blocking:
             with self._next() as value, database.attempt():
-                refuse_generator(self._function, self._function(value))
+                refuse_generator(self._function(value))
         else:
             Threads().wait(self.arun(database))
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -97,3 +98,13 @@ def test_a_test_reports_a_blocking_handler_with_yield() -> None:
 
         with pytest.raises(AssertionError, match="remove its `yield`"):
             world.advance(1)
+
+
+async def test_the_refusal_of_a_generator_does_not_show_the_arguments_of_the_handler() -> None:
+    def charge(job: object, api_key: str) -> Iterator[object]:
+        yield job
+
+    with pytest.raises(UsageError, match="charge is a generator") as raised:
+        await call_handler(partial(charge, api_key="secret"), "job")
+
+    assert "secret" not in str(raised.value)

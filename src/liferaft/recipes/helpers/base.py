@@ -324,7 +324,7 @@ async def call_handler(
 async def _await_handler(handler: Callable[[Any], object], value: object) -> Any:
     """Await a user's function. A plain `def` has done its work when it returns, so it succeeds."""
     result = handler(value)
-    refuse_generator(handler, result)
+    refuse_generator(result)
     if inspect.isawaitable(result):
         return await result
     log.warning(
@@ -335,7 +335,9 @@ async def _await_handler(handler: Callable[[Any], object], value: object) -> Any
     return result
 
 
-def refuse_generator(handler: object, result: object) -> None:
+def refuse_generator(result: object) -> None:
     """Raise `UsageError` if the call of a user's function has only made a generator."""
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise UsageError(f"{handler!r} is a generator, and was not executed: remove its `yield`")
+        # A dead letter stores this text, and the `repr` of a handler may show its secrets.
+        name = result.__qualname__
+        raise UsageError(f"{name} is a generator, and was not executed: remove its `yield`")

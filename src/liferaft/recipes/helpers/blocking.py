@@ -173,7 +173,7 @@ class Blocking(Generic[HelperT]):
         def answer(request: _Request) -> None:
             with call.answering(request), _around_handler(is_attempt=is_attempt):
                 request.result = function(request.value)
-                refuse_generator(function, request.result)
+                refuse_generator(request.result)
                 if inspect.iscoroutine(request.result):
                     # The work was not done, so it must not count as a success.
                     request.result.close()
