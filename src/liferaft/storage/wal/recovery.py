@@ -313,9 +313,11 @@ class _Reader:
         Later damaged segments are left out too, until an entry after the snapshot has been read.
         """
         rest = self._read_anew_after(damaged)
+        # Each round must leave out a further segment. Otherwise the loop would not end if the
+        # newest segment is missing, because that is reported even after it was left out.
         while (
             rest.damage is not None
-            and rest.damage.segment > damaged  # Leaving out files cannot cure a missing one.
+            and rest.damage.segment > damaged
             and rest.terms.last <= self._base.index
         ):
             damaged = rest.damage.segment
@@ -363,8 +365,8 @@ class _Reader:
                     # dropping was interrupted, the numbers have a gap, and the segments before the
                     # gap are obsolete.
                     has_snapshot = self._base.index > 0
-                    is_covered = has_snapshot and header.first <= self._base.index + 1
-                    if not is_covered and (headers or self._base.index == 0):
+                    follows_snapshot = has_snapshot and header.first <= self._base.index + 1
+                    if not follows_snapshot and (headers or self._base.index == 0):
                         return headers, Damage(expected, 0, "the file is missing")
                     self._strays += [each.number for each in headers]
                     headers.clear()
