@@ -45,6 +45,7 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
     [
         ("Strict", "Strict.sell(customer) has no default, and the sender lacks it"),
         ("Wider", "Till.sell would run, but they may reject its result"),
+        ("Wider", "loads and migrates the state\nyou can go back to the old class"),
         ("Printing", "Till.sell was removed"),
         ("Reduced", "was removed\nthe new class loads and migrates the state"),
         ("Printing", "\nthe snapshot has Printing.sum"),

@@ -65,7 +65,7 @@ def _check(classes: list[str], data: Path, old: Path, *, is_json: bool) -> int:
     search_directory_for(classes)
     found = check_upgrade(data, load_objects(classes), old, partial(print, file=sys.stderr))
     if found.problem:
-        report(is_json, found, found.problem)
+        report(is_json, found, f"{found.problem}\n{found.going_back}".rstrip())
         return ExitStatus.NEGATIVE
     text = (
         f"the new class loads and migrates the state after entry {found.last_index}, and serves"

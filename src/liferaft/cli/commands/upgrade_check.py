@@ -181,12 +181,14 @@ def check_upgrade(
             problem = ""
         except (CannotApply, ConfigurationError, InvariantViolated) as error:
             problem = str(error)
-        if broken_calls := _interface_problems(machine, recording.active):
-            # The operator may know that no client makes these calls, and must still learn whether
-            # the new class can start.
-            problem = f"{broken_calls}\n{problem or 'the new class loads and migrates the state'}"
+        broken_calls = _interface_problems(machine, recording.active)
         if problem:
-            return replace(report, problem=problem)
+            return replace(report, problem=f"{broken_calls}\n{problem}".lstrip())
+        if broken_calls:
+            # The operator may know that no client makes these calls, and must still learn whether
+            # the new class can start, and whether the change can be undone.
+            text = f"{broken_calls}\nthe new class loads and migrates the state"
+            report = replace(report, problem=text)
         on_step("trying to go back to the old code")
         if obstacle := _obstacle_to_going_back(machine, recording.active, copy, old_code):
             return replace(report, going_back=f"this change cannot be undone: {obstacle}")
