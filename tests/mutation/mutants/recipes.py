@@ -52,7 +52,7 @@ MUTANTS = (
     ),
     Mutant(
         "complete_a_job_whose_handler_was_cancelled",
-        Edit("AsyncJobs._holding", "was_cancelled or task._has_shown_loss", "False"),
+        Edit("_Attempt.note_return", "was_cancelled or task._has_shown_loss", "False"),
         test="test_a_handler_that_returns_because_its_job_is_lost_has_not_done_it",
     ),
     Mutant(

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from liferaft.recipes import AsyncCron, AsyncJobs, AsyncSession, Grant, Task
+from liferaft.recipes.helpers.base import call_handler
+from liferaft.recipes.helpers.worker import _pools
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import simulated
 
@@ -177,3 +179,49 @@ async def test_a_deposed_leader_that_is_cancelled_just_after_its_return_does_not
         await asyncio.wait([leading], timeout=10)
 
         assert leading.cancelled()
+
+
+@simulated("JobQueue")
+async def test_a_job_is_done_if_its_time_limit_ends_just_after_the_handler_has_returned(
+    cluster: SimulatedCluster,
+) -> None:
+    async def handle(_: object) -> None:
+        await jobs.stop()
+        # A blocking step has let the limit's timer become due. It runs after this turn.
+        (handler,) = next(iter(_pools))._running.values()
+        assert handler.limit is not None
+        handler.limit.reschedule(0)
+
+    jobs: AsyncJobs[str] = AsyncJobs("q", cluster=cluster.client())
+    async with jobs:
+        job_id = await jobs.put("job")
+        await jobs.work(handle, time_limit=5)
+
+        assert await jobs.job(job_id) is None
+
+
+@simulated("JobQueue")
+async def test_a_job_is_done_if_its_lease_ends_just_after_the_handler_has_returned(
+    cluster: SimulatedCluster,
+) -> None:
+    async def handle(_: object) -> None:
+        await jobs.stop()
+        asyncio.get_running_loop().call_soon(jobs._attempts[job_id].renewal.set_state, "lost")
+
+    jobs: AsyncJobs[str] = AsyncJobs("q", cluster=cluster.client())
+    async with jobs:
+        job_id = await jobs.put("job")
+        await jobs.work(handle)
+
+        assert await jobs.job(job_id) is None
+
+
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
+async def test_an_exit_of_the_handler_reaches_its_caller_and_not_the_event_loop(
+    kind: type[BaseException],
+) -> None:
+    async def handle(_: object) -> None:
+        raise kind
+
+    with pytest.raises(kind):
+        await call_handler(handle, None)

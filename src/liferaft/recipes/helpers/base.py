@@ -292,7 +292,11 @@ def _with_advice(error: Exception) -> Exception:
 
 
 async def call_handler(
-    handler: Callable[[Any], object], value: object, *, is_attempt: bool = True
+    handler: Callable[[Any], object],
+    value: object,
+    *,
+    is_attempt: bool = True,
+    on_return: Callable[[], None] = lambda: None,
 ) -> Any:
     """Await a user's function in a task of its own, which is cancelled with the caller.
 
@@ -300,14 +304,17 @@ async def call_handler(
     3.13. In the caller's task, that mark would turn the next loss of a grant into the worker's end.
 
     A cancellation can reach the caller just after the function has ended. The outcome of an attempt
-    at a job or at a run then takes its place, because that outcome must be reported.
+    at a job or at a run then takes its place, because that outcome must be reported. `on_return` is
+    called as soon as the function has returned, while the caller wakes up only in a later turn.
     """
 
     async def call() -> tuple[Any, BaseException | None]:
         try:
-            return await _await_handler(handler, value), None
+            result = await _await_handler(handler, value)
         except (SystemExit, KeyboardInterrupt) as error:  # In a task, these stop the event loop.
             return None, error
+        on_return()
+        return result, None
 
     task = asyncio.create_task(call())
     try:

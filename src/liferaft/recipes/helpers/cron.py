@@ -21,7 +21,6 @@ from liferaft.recipes.errors import check_name, check_range
 from liferaft.recipes.helpers.base import (
     TEMPORARY,
     Cluster,
-    call_handler,
     describe,
     log,
     pause_after,
@@ -220,8 +219,7 @@ class AsyncCron(AsyncWorker[Schedule]):
         firing = Firing(datetime.fromtimestamp(due, self._zone), token)
         watching = self._start(self._watch_while_busy(worker, due))
         try:
-            handler = partial(call_handler, function)
-            await pool.call(handler, firing, f"the run of {self._name!r}", give_up)
+            await pool.call_in_own_task(function, firing, f"the run of {self._name!r}", give_up)
         except Exception as error:  # noqa: BLE001 - the schedule continues
             log.exception("the run of %r for %s failed", self._name, firing.time)
             await give_up(error)

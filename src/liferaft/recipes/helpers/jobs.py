@@ -22,7 +22,6 @@ from liferaft.recipes.helpers.base import (
     RELEASE_WAIT,
     TEMPORARY,
     Cluster,
-    call_handler,
     describe,
     log,
     pause_after,
@@ -97,6 +96,15 @@ class _Attempt(Generic[ValueT]):
     renewal: Renewal
     token: int
     is_done: bool = False
+
+    def note_return(self) -> None:
+        """Count the job as done, unless its code knew that it was lost when it returned."""
+        # Code that knows of the loss may have returned in the middle of its work. Async code
+        # learns of it by a cancellation, and blocking code only if it asks.
+        task = self.task
+        was_cancelled = calling_thread.get() is None and task not in self.renewal.grants
+        if not (was_cancelled or task._has_shown_loss):  # noqa: SLF001 - not a public attribute
+            self.is_done = True
 
 
 class _Isolation:
@@ -393,7 +401,9 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                     pool.begin_work()
                     _check_value(task)
                     give_up = partial(self._report_unfinished, attempt, pause=EXIT_PAUSE)
-                    await pool.call(partial(call_handler, handler), task, f"job {task.id}", give_up)
+                    await pool.call_in_own_task(
+                        handler, task, f"job {task.id}", give_up, attempt.note_return
+                    )
             except JobLost as error:
                 log.warning("%s", error)
             except Exception:
@@ -421,10 +431,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         try:
             async with guarded_by(task):
                 yield attempt
-                # Code that knows of the loss may have returned in the middle of its work. Async
-                # code learns of it by a cancellation, and blocking code only if it asks.
-                was_cancelled = calling_thread.get() is None and task not in renewal.grants
-                attempt.is_done = not (was_cancelled or task._has_shown_loss)  # noqa: SLF001
+                attempt.note_return()
         except BaseException as error:
             # `guarded_by` also raises after a block that has finished with a lost job.
             if not attempt.is_done:

@@ -23,7 +23,14 @@ from typing_extensions import override
 from liferaft.client.process import Process
 from liferaft.errors import UsageError
 from liferaft.recipes.errors import TimeLimitExceeded, check_seconds
-from liferaft.recipes.helpers.base import RELEASE_WAIT, AsyncHelper, Cluster, ObjectT, log
+from liferaft.recipes.helpers.base import (
+    RELEASE_WAIT,
+    AsyncHelper,
+    Cluster,
+    ObjectT,
+    call_handler,
+    log,
+)
 from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread
 from liferaft.recipes.helpers.outcome import as_failure, ends_worker
 from liferaft.system.tasks import log_failure
@@ -162,6 +169,30 @@ class Pool:
             raise as_failure(error) from error
         finally:
             del self._running[task]
+
+    async def call_in_own_task(
+        self,
+        function: Callable[[ValueT], object],
+        value: ValueT,
+        subject: str,
+        give_up: GiveUp,
+        on_return: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Like `call`, for a user's function; see `call_handler`.
+
+        `on_return` is called as soon as the function has returned within its time limit.
+        """
+        task = self._current_task()
+
+        def returned() -> None:
+            if limit := self._running[task].limit:
+                if limit.expired():
+                    return
+                limit.reschedule(None)  # It must not expire before the worker's task wakes up.
+            on_return()
+
+        handler = partial(call_handler, function, on_return=returned)
+        await self.call(handler, value, subject, give_up)
 
     async def _call_with_limit(
         self, call: Callable[[], Awaitable[object]], subject: str, seconds: float
