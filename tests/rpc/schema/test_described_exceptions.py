@@ -60,11 +60,25 @@ def test_an_exception_in_types_keeps_its_class_and_attributes() -> None:
     assert 3 == raised.value.blade
 
 
-def test_the_class_in_types_may_be_a_copy_in_another_module() -> None:
+def test_the_class_in_types_may_be_a_copy_of_one_beside_the_interface() -> None:
     copy = type("Jammed", (Exception,), {"__module__": "client.errors"})
 
     with described_shutter(copy) as shutter, pytest.raises(copy):
         shutter.open()
+
+
+def test_the_exception_of_a_library_is_not_taken_for_a_namesake_in_types() -> None:
+    namesake = type("Empty", (Exception,), {"__module__": "client.errors"})
+
+    with described_shutter(namesake) as shutter, pytest.raises(liferaft.RemoteError) as raised:
+        shutter.take()
+
+    assert not isinstance(raised.value, namesake)
+
+
+def test_the_exception_of_a_library_may_be_in_types() -> None:
+    with described_shutter(queue.Empty) as shutter, pytest.raises(queue.Empty):
+        shutter.take()
 
 
 def test_a_subclass_arrives_as_its_base_in_types() -> None:
