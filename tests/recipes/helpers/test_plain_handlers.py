@@ -104,7 +104,14 @@ async def test_the_refusal_of_a_generator_does_not_show_the_arguments_of_the_han
     def charge(job: object, api_key: str) -> Iterator[object]:
         yield job
 
-    with pytest.raises(UsageError, match="charge is a generator") as raised:
+    with pytest.raises(UsageError, match=r"generator .*charge") as raised:
         await call_handler(partial(charge, api_key="secret"), "job")
 
     assert "secret" not in str(raised.value)
+
+
+def test_a_blocking_leader_may_return_an_iterator() -> None:
+    with LocalActors(), Session() as session:
+        squares = session.lead("scheduler", lambda _: (n * n for n in range(3)))
+
+    assert [0, 1, 4] == list(squares)

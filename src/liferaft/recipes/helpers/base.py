@@ -343,8 +343,10 @@ async def _await_handler(handler: Callable[[Any], object], value: object) -> Any
 
 
 def refuse_generator(result: object) -> None:
-    """Raise `UsageError` if the call of a user's function has only made a generator."""
+    """Raise `UsageError` if the call of a user's function has returned a generator."""
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         # A dead letter stores this text, and the `repr` of a handler may show its secrets.
-        name = result.__qualname__
-        raise UsageError(f"{name} is a generator, and was not executed: remove its `yield`")
+        raise UsageError(
+            f"the function has returned the generator {result.__qualname__}, which liferaft does"
+            " not run: remove its `yield`, or consume it before you return"
+        )
