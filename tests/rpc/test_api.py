@@ -394,12 +394,14 @@ def test_a_class_whose_name_begins_with_an_underscore_needs_another_name() -> No
 
 
 PAIR: Any = ("127.0.0.1", 7400)
+ANY_HOST: Any = ("", 7400)
 SECRET: Any = "s" * 32
 TRUE: Any = True
 FOREIGN_SPELLINGS: list[tuple[Callable[[], object], str]] = [
     (lambda: liferaft.serve(TodoList(), PAIR), 'write "127.0.0.1:7400"'),
     (lambda: liferaft.serve(TodoList(), Todo, PAIR), 'write "127.0.0.1:7400"'),
     (lambda: liferaft.serve(TodoList(), PAIR[1]), 'write "host:port"'),
+    (lambda: liferaft.serve(TodoList(), ANY_HOST), 'write "host:port"'),
     (lambda: liferaft.connect(Todo, PAIR), 'write "127.0.0.1:7400"'),
     (lambda: liferaft.describe(PAIR), 'write "127.0.0.1:7400"'),
     (lambda: liferaft.CallerStubCreator(Todo).connect(PAIR), 'write "127.0.0.1:7400"'),

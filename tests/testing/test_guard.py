@@ -1,13 +1,14 @@
 """A test with one of the fixtures never reaches the configured cluster."""
 
 from collections.abc import Callable
+from contextlib import closing
 
 import pytest
 
 import liferaft
 from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes import KeyValue, Store
-from liferaft.testing import LocalClusterFactory, SimulatedClusterFactory
+from liferaft.testing import LocalActors, LocalClusterFactory, SimulatedClusterFactory
 
 
 class Note:
@@ -24,9 +25,19 @@ def put_and_close(stub: KeyValue) -> None:
     liferaft.close(stub)
 
 
+def put_with_a_helper() -> None:
+    with Store() as store:
+        store.put("key", "value")
+
+
+def call_an_actor() -> None:
+    with closing(liferaft.Actors(Note)) as notes:
+        notes["a"].write("value")
+
+
 USES: dict[str, Callable[[], object]] = {
-    "helper": lambda: Store().put("key", "value"),
-    "actor": lambda: liferaft.Actors(Note)["a"].write("value"),
+    "helper": put_with_a_helper,
+    "actor": call_an_actor,
     "connect": lambda: put_and_close(liferaft.connect(KeyValue)),
     "client": lambda: put_and_close(liferaft.Client().connect(KeyValue)),
     "admin": lambda: liferaft.Admin().revoke("web"),
@@ -56,6 +67,11 @@ def test_each_use_is_refused_in_a_simulation_without_a_worker(
 
     with pytest.raises(liferaft.UsageError, match="must not reach the configured cluster"):
         USES[use]()
+
+
+def test_no_server_is_found_by_its_name_in_a_test_without_nodes() -> None:
+    with LocalActors(), pytest.raises(liferaft.UsageError, match="must not reach the configured"):
+        liferaft.connect(Note, "name:notes", tls=liferaft.Tls(), timeout=1)
 
 
 @pytest.mark.slow
