@@ -240,13 +240,22 @@ def received_undeclared(body: dict[str, Any]) -> Any:
 
 
 @pytest.mark.parametrize("receive", [received_declared, received_undeclared])
-def test_a_peer_cannot_supply_a_trusted_name_through_getattr(receive: Any) -> None:
-    error = receive({"status": 404, "__notes__": ["\x1b[2J"], "print_file_and_line": None})
+@pytest.mark.parametrize("name", ["__notes__", "print_file_and_line"])
+def test_a_peer_cannot_supply_a_trusted_name_through_getattr(receive: Any, name: str) -> None:
+    error = receive({"status": 404, name: ["\x1b[2J"]})
 
     assert isinstance(error, ApiError)
     assert 404 == error.status
     assert not hasattr(error, "print_file_and_line")
     assert "\x1b" not in "".join(traceback.format_exception(error))
+
+
+def test_a_declared_class_with_getattr_arrives_as_itself_from_an_honest_peer() -> None:
+    assert ApiError is type(received_declared({"status": 404}))
+
+
+def test_the_guard_of_getattr_allows_a_name_that_is_no_identifier() -> None:
+    assert 5 == getattr(received_undeclared({"retry-after": 5}), "retry-after")
 
 
 def test_a_sender_leaves_out_what_the_receiver_would_drop() -> None:
