@@ -110,8 +110,6 @@ async def test_the_refusal_of_a_generator_does_not_show_the_arguments_of_the_han
     assert "secret" not in str(raised.value)
 
 
-def test_a_blocking_leader_may_return_an_iterator() -> None:
-    with LocalActors(), Session() as session:
-        squares = session.lead("scheduler", lambda _: (n * n for n in range(3)))
-
-    assert [0, 1, 4] == list(squares)
+def test_a_blocking_leader_that_wraps_a_generator_is_refused() -> None:
+    with LocalActors(), Session() as session, pytest.raises(UsageError, match="consume it"):
+        session.lead("scheduler", lambda _: yield_value("work"))

@@ -173,9 +173,7 @@ class Blocking(Generic[HelperT]):
         def answer(request: _Request) -> None:
             with call.answering(request), _around_handler(is_attempt=is_attempt):
                 request.result = function(request.value)
-                # The caller of `lead` gets the result, which may be an iterator that it wants.
-                if is_attempt or inspect.isgeneratorfunction(function):
-                    refuse_generator(request.result)
+                refuse_generator(request.result)
                 if inspect.iscoroutine(request.result):
                     # The work was not done, so it must not count as a success.
                     request.result.close()
