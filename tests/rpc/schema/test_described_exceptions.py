@@ -1,6 +1,7 @@
 """A stub from `interface_class` restores the undeclared exceptions in `types`, and no others."""
 
 import queue
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
@@ -25,6 +26,12 @@ class Motor(Protocol):
 
 
 class Shutter:
+    class Error(Exception):
+        pass
+
+    def fail(self) -> None:
+        raise self.Error
+
     def open(self) -> None:
         raise Jammed(3)
 
@@ -79,6 +86,18 @@ def test_the_exception_of_a_library_is_not_taken_for_a_namesake_in_types() -> No
 def test_the_exception_of_a_library_may_be_in_types() -> None:
     with described_shutter(queue.Empty) as shutter, pytest.raises(queue.Empty):
         shutter.take()
+
+
+def test_a_nested_class_is_not_taken_for_a_namesake_in_types() -> None:
+    with described_shutter(shutil.Error) as shutter, pytest.raises(liferaft.RemoteError) as raised:
+        shutter.fail()
+
+    assert not isinstance(raised.value, shutil.Error)
+
+
+def test_a_nested_class_may_be_in_types() -> None:
+    with described_shutter(Shutter.Error) as shutter, pytest.raises(Shutter.Error):
+        shutter.fail()
 
 
 def test_a_subclass_arrives_as_its_base_in_types() -> None:
