@@ -225,3 +225,20 @@ async def test_an_exit_of_the_handler_reaches_its_caller_and_not_the_event_loop(
 
     with pytest.raises(kind):
         await call_handler(handle, None)
+
+
+@simulated("Schedule")
+async def test_a_run_is_ok_if_its_time_limit_ends_just_after_the_function_has_returned(
+    cluster: SimulatedCluster,
+) -> None:
+    async def run(_: object) -> None:
+        await cron.stop()
+        (handler,) = next(iter(_pools))._running.values()
+        assert handler.limit is not None
+        handler.limit.reschedule(0)
+
+    cron = AsyncCron("report", "* * * * *", cluster=cluster.client())
+    async with cron:
+        await cron.run(run, time_limit=5)
+
+        assert ["ok"] == [each.result for each in await cron.history()]
