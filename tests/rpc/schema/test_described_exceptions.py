@@ -30,7 +30,7 @@ class Shutter:
         pass
 
     def fail(self) -> None:
-        raise self.Error
+        raise self.Error("shutter", 7)
 
     def open(self) -> None:
         raise Jammed(3)
@@ -96,8 +96,10 @@ def test_a_nested_class_is_not_taken_for_a_namesake_in_types() -> None:
 
 
 def test_a_nested_class_may_be_in_types() -> None:
-    with described_shutter(Shutter.Error) as shutter, pytest.raises(Shutter.Error):
+    with described_shutter(Shutter.Error) as shutter, pytest.raises(Shutter.Error) as raised:
         shutter.fail()
+
+    assert ("shutter", 7) == raised.value.args
 
 
 def test_a_subclass_arrives_as_its_base_in_types() -> None:

@@ -250,8 +250,33 @@ def test_a_peer_cannot_supply_a_trusted_name_through_getattr(receive: Any, name:
     assert "\x1b" not in "".join(traceback.format_exception(error))
 
 
-def test_a_declared_class_with_getattr_arrives_as_itself_from_an_honest_peer() -> None:
-    assert ApiError is type(received_declared({"status": 404}))
+def test_a_cause_cannot_supply_a_trusted_name_through_getattr() -> None:
+    class Wrapper(Exception):
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self.__cause__, name)
+
+    failure = Failure(1, "declared", "Wrapper", "", "", msgspec.Raw(encode([[]])))
+    error = decode_failure(failure, [ExceptionCodec(Wrapper, {})])
+    error.__cause__ = SyntaxError()
+
+    assert not hasattr(error, "print_file_and_line")
+
+
+def test_a_class_with_getattr_may_require_arguments_of_its_subclasses() -> None:
+    class Coded(ApiError):
+        def __init_subclass__(cls, code: int) -> None: ...
+
+    assert isinstance(received(Coded), Coded)
+
+
+def test_the_getattr_of_a_metaclass_is_not_taken_for_that_of_the_exception() -> None:
+    class Meta(type):
+        def __getattr__(cls, name: str) -> Any:
+            raise AttributeError(name)
+
+    class Plain(Exception, metaclass=Meta): ...
+
+    assert not hasattr(received(Plain), "status")
 
 
 def test_the_guard_of_getattr_allows_a_name_that_is_no_identifier() -> None:

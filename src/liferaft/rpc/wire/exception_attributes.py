@@ -6,7 +6,6 @@ names. So a slot that is implemented in C travels only if `BUILT_IN_SLOTS` allow
 Otherwise it stays empty, and the exception keeps its class and its text.
 """
 
-import contextlib
 import enum
 import sys
 import types
@@ -156,17 +155,6 @@ def guarded_getattr(cls: Any) -> dict[str, Any]:
         return cls.__getattr__(error, name)
 
     return {"__getattr__": find} if "__getattr__" in dir(cls) else {}
-
-
-def needs_guarded_getattr(error: Any) -> bool:
-    """Return whether the `__getattr__` of an exception finds a name that Python would print."""
-    if not hasattr(type(error), "__getattr__"):
-        return False
-    for name in ("__notes__", "print_file_and_line"):
-        with contextlib.suppress(Exception):  # A user's method may raise `KeyError`, for example.
-            error.__getattr__(name)
-            return True
-    return False
 
 
 def attributes_in(error: BaseException) -> dict[str, Any]:
