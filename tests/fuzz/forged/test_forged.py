@@ -7,10 +7,12 @@ versions trust fewer slots. `make soak` tries new seeds.
 import re
 import subprocess
 import sys
+from typing import Any
 
 import pytest
 
 from tests.fuzz.forged.planted import PLANTED
+from tests.fuzz.forged.values import MESSAGEPACK, ValueBatch
 from tests.mutation.mutant import ROOT
 
 pytestmark = [
@@ -32,6 +34,13 @@ def test_each_accepted_input_is_safe_to_keep(kind: str) -> None:
     assert 0 == done.returncode, done.stdout + done.stderr
     (accepted,) = re.findall(r"([\d,]+) accepted", done.stdout)
     assert int(accepted.replace(",", "")) > 1000
+
+
+def test_a_value_that_is_too_deep_for_a_frame_does_not_count_as_accepted() -> None:
+    batch = ValueBatch(Any, MESSAGEPACK, [])
+
+    assert batch.decode(b"\x91" * 200 + b"\x01")
+    assert not batch.decode(b"\x91" * 529 + b"\x01")
 
 
 @pytest.mark.parametrize(

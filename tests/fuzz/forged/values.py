@@ -21,6 +21,7 @@ from liferaft.serialization.arrays import contains_array_type
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode, UnknownFields
+from liferaft.serialization.nesting import is_nested_too_deep
 from liferaft.serialization.stored.encoding_check import EncodingCheck, is_mutable
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
 from liferaft.serialization.stored.state_codec import StateCodec
@@ -244,8 +245,12 @@ class ValueBatch:
 
     def decode(self, data: bytes) -> Sequence[Any]:
         if self._format is MESSAGEPACK:
+            arguments = b"\x91" + data
+            # A receiver refuses such a frame before it looks at the arguments.
+            if is_nested_too_deep(b"\x91" + arguments):
+                return ()
             with contextlib.suppress(InvalidArgument):
-                return self._arguments.decode(b"\x91" + data)
+                return self._arguments.decode(arguments)
             return ()
         assert self._json is not None
         with contextlib.suppress(msgspec.DecodeError, Mismatch, *ENCODING_ERRORS):
