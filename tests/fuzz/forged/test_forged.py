@@ -7,8 +7,11 @@ versions trust fewer slots. `make soak` tries new seeds.
 import re
 import subprocess
 import sys
+from collections import Counter
+from decimal import Decimal
 from typing import Any
 
+import numpy as np
 import pytest
 
 from tests.fuzz.forged.planted import PLANTED
@@ -41,6 +44,15 @@ def test_a_value_that_is_too_deep_for_a_frame_does_not_count_as_accepted() -> No
 
     assert batch.decode(b"\x91" * 200 + b"\x01")
     assert not batch.decode(b"\x91" * 529 + b"\x01")
+
+
+def test_only_a_counter_that_python_cannot_sort_may_fail_to_print() -> None:
+    batch = ValueBatch(Any, MESSAGEPACK, [])
+
+    assert batch.limit_for("print", [Counter({"a": np.zeros(2), "b": 1})])
+    assert batch.limit_for("print", Counter({"a": Decimal("NaN"), "b": 1}))
+    assert not batch.limit_for("print", Counter({"a": "text", "b": 1}))
+    assert not batch.limit_for("print", Counter({"a": 2, "b": 1}))
 
 
 @pytest.mark.parametrize(
