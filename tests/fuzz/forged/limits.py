@@ -63,6 +63,10 @@ def _has_nan_in_set(failure: Failure) -> bool:
     return _has_set(failure) and any(map(_is_nan, failure.parts))
 
 
+def _has_object_without_equality_in_set(failure: Failure) -> bool:
+    return _has_set(failure) and any(isinstance(each, Money) for each in failure.parts)
+
+
 def _has_part_of_member(value: object) -> bool:
     if not isinstance(value, enum.Flag):
         return False
@@ -159,6 +163,11 @@ LIMITS = (
         " becomes invalid.",
         _STATES,
         _has_nan_in_set,
+    ),
+    Limit(
+        "Neither does an object in a set whose class has a codec, but no `__eq__`.",
+        _STATES,
+        _has_object_without_equality_in_set,
     ),
     Limit(
         "Stored data has the names of a flag's members, and a part of a member has none. A stored"

@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 
 from tests.fuzz.forged.planted import PLANTED
+from tests.fuzz.forged.samples import Money
 from tests.fuzz.forged.values import MESSAGEPACK, ValueBatch
 from tests.mutation.mutant import ROOT
 
@@ -53,6 +54,13 @@ def test_only_a_counter_that_python_cannot_sort_may_fail_to_print() -> None:
     assert batch.limit_for("print", Counter({"a": Decimal("NaN"), "b": 1}))
     assert not batch.limit_for("print", Counter({"a": "text", "b": 1}))
     assert not batch.limit_for("print", Counter({"a": 2, "b": 1}))
+
+
+def test_an_object_without_equality_may_fail_to_be_stored_only_in_a_set() -> None:
+    batch = ValueBatch(Any, MESSAGEPACK, [])
+
+    assert batch.limit_for("actor's state", {Money(5)})
+    assert not batch.limit_for("actor's state", [Money(5)])
 
 
 @pytest.mark.parametrize(
