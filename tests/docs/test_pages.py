@@ -51,7 +51,7 @@ def test_the_code_of_a_page_prints_what_the_page_shows(name: str, tmp_path: Path
 @pytest.mark.processes
 def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None:
     """The other tests use the source tree, and an environment with all optional packages."""
-    (command,) = re.findall(r'`(pip install ".*?")`', PAGES["README.md"])
+    (command,) = re.findall(r"\$ (pip install .*)", PAGES["README.md"])
     programs = tmp_path / "venv" / "bin"
     subprocess.run([sys.executable, "-m", "venv", programs.parent], check=True)
     install = [*shlex.split(command), "-q", "-c", "constraints.txt"]
