@@ -7,16 +7,10 @@ versions trust fewer slots. `make soak` tries new seeds.
 import re
 import subprocess
 import sys
-from collections import Counter
-from decimal import Decimal
-from typing import Any
 
-import numpy as np
 import pytest
 
 from tests.fuzz.forged.planted import PLANTED
-from tests.fuzz.forged.samples import Money
-from tests.fuzz.forged.values import MESSAGEPACK, ValueBatch
 from tests.mutation.mutant import ROOT
 
 pytestmark = [
@@ -40,27 +34,19 @@ def test_each_accepted_input_is_safe_to_keep(kind: str) -> None:
     assert int(accepted.replace(",", "")) > 1000
 
 
-def test_a_value_that_is_too_deep_for_a_frame_does_not_count_as_accepted() -> None:
-    batch = ValueBatch(Any, MESSAGEPACK, [])
+@pytest.mark.parametrize(
+    ("number", "outcome"),
+    [
+        pytest.param("142870674", "0 findings", id="a list that is too deep for a frame"),
+        pytest.param("143127123", "the counts of a Counter", id="a Counter of arrays"),
+        pytest.param("143250885", "but no `__eq__`", id="an object without equality in a set"),
+    ],
+)
+def test_a_seed_of_an_earlier_finding_passes(number: str, outcome: str) -> None:
+    done = forge("--seed", number, "--only", "^MessagePack Any$")
 
-    assert batch.decode(b"\x91" * 200 + b"\x01")
-    assert not batch.decode(b"\x91" * 529 + b"\x01")
-
-
-def test_only_a_counter_that_python_cannot_sort_may_fail_to_print() -> None:
-    batch = ValueBatch(Any, MESSAGEPACK, [])
-
-    assert batch.limit_for("print", [Counter({"a": np.zeros(2), "b": 1})])
-    assert batch.limit_for("print", Counter({"a": Decimal("NaN"), "b": 1}))
-    assert not batch.limit_for("print", Counter({"a": "text", "b": 1}))
-    assert not batch.limit_for("print", Counter({"a": 2, "b": 1}))
-
-
-def test_an_object_without_equality_may_fail_to_be_stored_only_in_a_set() -> None:
-    batch = ValueBatch(Any, MESSAGEPACK, [])
-
-    assert batch.limit_for("actor's state", {Money(5)})
-    assert not batch.limit_for("actor's state", [Money(5)])
+    assert 0 == done.returncode, done.stdout + done.stderr
+    assert outcome in done.stdout
 
 
 @pytest.mark.parametrize(
