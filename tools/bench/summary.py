@@ -115,9 +115,10 @@ TOPICS: Final = (
         **etcd does more work.** liferaft's store is in memory, with a log on disk, while etcd also
         keeps a database file. This holds for all comparisons with etcd on this page.
 
-        liferaft's clients are async Python code. etcd is measured with two different clients:
+        liferaft's clients are async Python code on uvloop. etcd is measured with two clients:
 
-        - The **Python client** uses `grpc.aio`. It shows the speed that a Python program gets.
+        - The **Python client** uses `grpc.aio`, which does not support uvloop. It shows the speed
+          that a Python program gets.
         - The **C++ client** is the load generator h2load, which leaves nearly all of the CPU time
           to etcd. It repeats one request for one key, while the Python clients use 10,000 keys.
           It has no figures with TLS, because it cannot show the certificate that the nodes require.
