@@ -262,6 +262,21 @@ def test_a_cause_cannot_supply_a_trusted_name_through_getattr() -> None:
     assert not hasattr(error, "print_file_and_line")
 
 
+def test_a_class_with_getattr_keeps_its_own_text() -> None:
+    error = received_declared({})
+    error.args = ("while paying",)
+
+    assert "while paying" == str(error)
+
+
+@pytest.mark.parametrize("cls", [ApiError, ValueError])
+def test_a_new_exception_of_the_received_class_has_its_own_text(cls: type[Exception]) -> None:
+    error = received(cls)
+    wrapped = type(error)(f"while paying: {error}")
+
+    assert "while paying: text" == str(wrapped) == str(copy.copy(wrapped))
+
+
 def test_a_class_with_getattr_may_require_arguments_of_its_subclasses() -> None:
     class Coded(ApiError):
         def __init_subclass__(cls, code: int) -> None: ...
