@@ -34,19 +34,11 @@ def test_each_accepted_input_is_safe_to_keep(kind: str) -> None:
     assert int(accepted.replace(",", "")) > 1000
 
 
-@pytest.mark.parametrize(
-    ("number", "outcome"),
-    [
-        pytest.param("142870674", "0 findings", id="a list that is too deep for a frame"),
-        pytest.param("143127123", "the counts of a Counter", id="a Counter of arrays"),
-        pytest.param("143250885", "but no `__eq__`", id="an object without equality in a set"),
-    ],
-)
-def test_a_seed_of_an_earlier_finding_passes(number: str, outcome: str) -> None:
-    done = forge("--seed", number, "--only", "^MessagePack Any$")
+def test_the_limits_excuse_only_the_values_that_they_name() -> None:
+    command = [sys.executable, "-m", "pytest", "-q", "tests/fuzz/forged/check_limits.py"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
     assert 0 == done.returncode, done.stdout + done.stderr
-    assert outcome in done.stdout
 
 
 @pytest.mark.parametrize(

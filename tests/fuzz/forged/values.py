@@ -246,7 +246,8 @@ class ValueBatch:
     def decode(self, data: bytes) -> Sequence[Any]:
         if self._format is MESSAGEPACK:
             arguments = b"\x91" + data
-            # A receiver refuses such a frame before it looks at the arguments.
+            # A server refuses such a frame. The arguments of an actor's call can be deeper, but
+            # our own walk over a value is recursive, so this test does not cover them.
             if is_nested_too_deep(b"\x91" + arguments):
                 return ()
             with contextlib.suppress(InvalidArgument):

@@ -1,0 +1,37 @@
+"""The limits excuse the values of earlier findings, but not similar values that must pass.
+
+`test_forged.py` runs these tests in a child process. The samples register a codec named `Money`,
+which would clash with that of other tests.
+"""
+
+from collections import Counter
+from decimal import Decimal
+from typing import Any
+
+import numpy as np
+
+from tests.fuzz.forged.samples import Money
+from tests.fuzz.forged.values import MESSAGEPACK, ValueBatch
+
+
+def test_a_value_that_is_too_deep_for_a_frame_does_not_count_as_accepted() -> None:
+    batch = ValueBatch(Any, MESSAGEPACK, [])
+
+    assert batch.decode(b"\x91" * 200 + b"\x01")
+    assert not batch.decode(b"\x91" * 529 + b"\x01")
+
+
+def test_only_a_counter_that_python_cannot_sort_may_fail_to_print() -> None:
+    batch = ValueBatch(Any, MESSAGEPACK, [])
+
+    assert batch.limit_for("print", [Counter({"a": np.zeros(2), "b": 1})])
+    assert batch.limit_for("print", Counter({"a": Decimal("NaN"), "b": 1}))
+    assert not batch.limit_for("print", Counter({"a": "text", "b": 1}))
+    assert not batch.limit_for("print", Counter({"a": 2, "b": 1}))
+
+
+def test_an_object_without_equality_may_fail_to_be_stored_only_with_a_set() -> None:
+    batch = ValueBatch(Any, MESSAGEPACK, [])
+
+    assert batch.limit_for("actor's state", {Money(5)})
+    assert not batch.limit_for("actor's state", [Money(5)])
