@@ -262,19 +262,33 @@ def test_a_cause_cannot_supply_a_trusted_name_through_getattr() -> None:
     assert not hasattr(error, "print_file_and_line")
 
 
-def test_a_class_with_getattr_keeps_its_own_text() -> None:
-    error = received_declared({})
-    error.args = ("while paying",)
+def test_a_cause_cannot_put_control_characters_into_the_text() -> None:
+    class Wrapper(Exception):
+        def __str__(self) -> str:
+            return getattr(self.__cause__, "strerror", "failed")
 
-    assert "while paying" == str(error)
+    sent = Wrapper()
+    sent.__cause__ = OSError(5, "\x1b[2J")
+    declared = [ExceptionCodec(Wrapper, {})]
+    honest = exceptions.failure_of(1, sent, declared, has_traceback=False)
+
+    error = decode_failure(msgspec.structs.replace(honest, message="failed"), declared)
+
+    assert "failed" == str(error)
+    assert isinstance(error.__cause__, OSError)
 
 
-@pytest.mark.parametrize("cls", [ApiError, ValueError])
+@pytest.mark.parametrize("cls", [ApiError, ValueError, KeyError])
 def test_a_new_exception_of_the_received_class_has_its_own_text(cls: type[Exception]) -> None:
-    error = received(cls)
-    wrapped = type(error)(f"while paying: {error}")
+    wrapped = type(received(cls))("while paying")
 
-    assert "while paying: text" == str(wrapped) == str(copy.copy(wrapped))
+    assert str(cls("while paying")) == str(wrapped) == str(copy.copy(wrapped))
+
+
+def test_a_new_unicode_error_does_not_read_memory_at_a_position_from_args() -> None:
+    forged = ("utf-8", b"x", -5, -4, "reason")
+
+    assert str(forged) == str(type(received(UnicodeDecodeError))(*forged))
 
 
 def test_a_class_with_getattr_may_require_arguments_of_its_subclasses() -> None:
