@@ -9,7 +9,9 @@ from decimal import Decimal
 from typing import Any
 
 import numpy as np
+import pytest
 
+from tests.fuzz.forged.limits import LIMITS
 from tests.fuzz.forged.samples import Money
 from tests.fuzz.forged.values import MESSAGEPACK, ValueBatch
 
@@ -35,3 +37,9 @@ def test_an_object_without_equality_may_fail_to_be_stored_only_with_a_set() -> N
 
     assert batch.limit_for("actor's state", {Money(5)})
     assert not batch.limit_for("actor's state", [Money(5)])
+    assert not batch.limit_for("actor's state", {5})
+
+
+@pytest.mark.parametrize("step", sorted({step for limit in LIMITS for step in limit.steps}))
+def test_no_limit_excuses_a_plain_value(step: str) -> None:
+    assert not ValueBatch(list[int], MESSAGEPACK, []).limit_for(step, [5])

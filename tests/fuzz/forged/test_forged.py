@@ -34,7 +34,7 @@ def test_each_accepted_input_is_safe_to_keep(kind: str) -> None:
     assert int(accepted.replace(",", "")) > 1000
 
 
-def test_the_limits_excuse_only_the_values_that_they_name() -> None:
+def test_the_limits_do_not_excuse_harmless_values() -> None:
     command = [sys.executable, "-m", "pytest", "-q", "tests/fuzz/forged/check_limits.py"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
