@@ -117,7 +117,7 @@ TOPICS: Final = (
 
         liferaft's clients are async Python code on uvloop. etcd is measured with two clients:
 
-        - The **Python client** uses `grpc.aio`, which does not support uvloop. It shows the speed
+        - The **Python client** uses `grpc.aio` on asyncio's own event loop. It shows the speed
           that a Python program gets.
         - The **C++ client** is the load generator h2load, which leaves nearly all of the CPU time
           to etcd. It repeats one request for one key, while the Python clients use 10,000 keys.
