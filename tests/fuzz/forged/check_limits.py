@@ -42,4 +42,4 @@ def test_an_object_without_equality_may_fail_to_be_stored_only_with_a_set() -> N
 
 @pytest.mark.parametrize("step", sorted({step for limit in LIMITS for step in limit.steps}))
 def test_no_limit_excuses_a_plain_value(step: str) -> None:
-    assert not ValueBatch(list[int], MESSAGEPACK, []).limit_for(step, [5])
+    assert not ValueBatch(int, MESSAGEPACK, []).limit_for(step, 5)
