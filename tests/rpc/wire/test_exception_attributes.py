@@ -262,20 +262,44 @@ def test_a_cause_cannot_supply_a_trusted_name_through_getattr() -> None:
     assert not hasattr(error, "print_file_and_line")
 
 
-def test_a_cause_cannot_put_control_characters_into_the_text() -> None:
-    class Wrapper(Exception):
-        def __str__(self) -> str:
-            return getattr(self.__cause__, "strerror", "failed")
+def forwarded(sent: BaseException, message: str) -> Any:
+    """Return a declared exception as it arrives from a peer that claims this text for it."""
+    declared = [ExceptionCodec(type(sent), {})]
+    honest = exceptions.failure_of(1, sent, declared, has_traceback=True)
+    return decode_failure(msgspec.structs.replace(honest, message=message), declared)
 
-    sent = Wrapper()
-    sent.__cause__ = OSError(5, "\x1b[2J")
-    declared = [ExceptionCodec(Wrapper, {})]
-    honest = exceptions.failure_of(1, sent, declared, has_traceback=False)
 
-    error = decode_failure(msgspec.structs.replace(honest, message="failed"), declared)
+class ShowsCause(Exception):
+    def __str__(self) -> str:
+        return str(getattr(self.__cause__, "strerror", vars(self)["fallback"]))
 
-    assert "failed" == str(error)
+
+@pytest.mark.parametrize(("cause", "fallback"), [("\x1b[2J", "failed"), ("failed", "\x1b[2J")])
+def test_the_text_is_safe_with_its_cause_and_without_it(cause: str, fallback: str) -> None:
+    sent = ShowsCause()
+    vars(sent)["fallback"] = fallback
+    sent.__cause__ = OSError(5, cause)
+
+    error = forwarded(sent, "failed")
+
+    assert "failed" == str(error) == str(copy.copy(error))
     assert isinstance(error.__cause__, OSError)
+    assert 1 == len(error.__notes__)
+
+
+def test_a_copy_does_not_take_control_characters_from_args() -> None:
+    sent = OSError(5, "\x1b[2J")
+    sent.strerror = "failed"
+
+    assert "[Errno 5] failed" == str(copy.copy(forwarded(sent, "[Errno 5] failed")))
+
+
+def test_a_part_of_a_group_has_no_control_characters() -> None:
+    sent = ExceptionGroup("\x1b[2J", [ValueError(), KeyError()])
+
+    _, rest = forwarded(sent, str(sent)).split(ValueError)  # as `except*` does
+
+    assert "\\x1b[2J (1 sub-exception)" == str(rest)
 
 
 @pytest.mark.parametrize("cls", [ApiError, ValueError, KeyError])
@@ -285,10 +309,21 @@ def test_a_new_exception_of_the_received_class_has_its_own_text(cls: type[Except
     assert str(cls("while paying")) == str(wrapped) == str(copy.copy(wrapped))
 
 
-def test_a_new_unicode_error_does_not_read_memory_at_a_position_from_args() -> None:
-    forged = ("utf-8", b"x", -5, -4, "reason")
+def test_a_new_exception_of_the_received_class_escapes_its_text() -> None:
+    assert "\\x1b[2J" == str(type(received(ValueError))("\x1b[2J"))
 
-    assert str(forged) == str(type(received(UnicodeDecodeError))(*forged))
+
+@pytest.mark.parametrize(
+    ("cls", "forged"),
+    [
+        (UnicodeDecodeError, ("utf-8", b"x", -5, -4, "reason")),
+        (UnicodeEncodeError, ("utf-8", "x", -5, -4, "reason")),
+    ],
+)
+def test_a_new_unicode_error_does_not_read_memory_at_a_position_from_args(
+    cls: type[Exception], forged: tuple[Any, ...]
+) -> None:
+    assert str(forged) == str(type(received(cls))(*forged))
 
 
 def test_a_class_with_getattr_may_require_arguments_of_its_subclasses() -> None:
