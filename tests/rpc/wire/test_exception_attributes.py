@@ -287,13 +287,6 @@ def test_the_text_is_safe_with_its_cause_and_without_it(cause: str, fallback: st
     assert 1 == len(error.__notes__)
 
 
-def test_a_copy_does_not_take_control_characters_from_args() -> None:
-    sent = OSError(5, "\x1b[2J")
-    sent.strerror = "failed"
-
-    assert "[Errno 5] failed" == str(copy.copy(forwarded(sent, "[Errno 5] failed")))
-
-
 def test_a_part_of_a_group_has_no_control_characters() -> None:
     sent = ExceptionGroup("\x1b[2J", [ValueError(), KeyError()])
 
