@@ -287,11 +287,13 @@ def test_the_text_is_safe_with_its_cause_and_without_it(cause: str, fallback: st
     assert 1 == len(error.__notes__)
 
 
-def test_a_part_of_a_group_has_no_control_characters() -> None:
+def test_a_part_or_a_copy_of_a_group_has_no_control_characters() -> None:
     sent = ExceptionGroup("\x1b[2J", [ValueError(), KeyError()])
 
-    _, rest = forwarded(sent, str(sent)).split(ValueError)  # as `except*` does
+    group = forwarded(sent, str(sent))
+    _, rest = group.split(ValueError)  # as `except*` does
 
+    assert "\\x1b[2J (2 sub-exceptions)" == str(copy.copy(group))
     assert "\\x1b[2J (1 sub-exception)" == str(rest)
 
 
