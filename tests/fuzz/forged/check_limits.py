@@ -32,6 +32,15 @@ def test_only_a_counter_that_python_cannot_sort_may_fail_to_print() -> None:
     assert not batch.limit_for("print", Counter({"a": 2, "b": 1}))
 
 
+@pytest.mark.parametrize(("levels", "is_compared"), [(10, True), (11, False)])
+def test_only_deeply_nested_counters_are_not_compared(levels: int, is_compared: bool) -> None:
+    value: Any = 1
+    for _ in range(levels):
+        value = [Counter({"a": value})]
+
+    assert is_compared == ("compare" in dict(ValueBatch(Any, MESSAGEPACK, []).steps(value, b"")))
+
+
 def test_an_object_without_equality_may_fail_to_be_stored_only_with_a_set() -> None:
     batch = ValueBatch(Any, MESSAGEPACK, [])
 

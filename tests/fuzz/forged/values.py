@@ -2,7 +2,7 @@
 
 import contextlib
 import functools
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import chain
 from random import Random
@@ -34,6 +34,9 @@ from tests.fuzz.forged.trees import Node
 from tests.fuzz.target import Broken
 
 CHANGES_PER_SAMPLE = 100
+
+COUNTER_LEVELS_MAX = 10
+"""A value with more levels of Counters is not compared."""
 
 
 class Format(NamedTuple):
@@ -70,6 +73,12 @@ def parts_of(value: object) -> Iterator[object]:
 
 def depth_of(value: object) -> int:
     return 1 + max(map(depth_of, items_of(value) or ()), default=0)
+
+
+def levels_of_counters(value: object) -> int:
+    """Return the largest number of Counters that lie one inside the other."""
+    inside = max(map(levels_of_counters, items_of(value) or ()), default=0)
+    return inside + isinstance(value, Counter)
 
 
 def fingerprint(value: Any) -> object:
@@ -260,7 +269,9 @@ class ValueBatch:
 
     def steps(self, value: Any, data: bytes) -> Iterator[Step]:
         yield "print", lambda: check_size(repr(value) + str(value), data)
-        yield "compare", lambda: self._compare(value, data)
+        # Python's time to compare a Counter doubles with each level. SECURITY.md warns of that.
+        if levels_of_counters(value) <= COUNTER_LEVELS_MAX:
+            yield "compare", lambda: self._compare(value, data)
         yield "hash", lambda: _hash_if_possible(value)
         for each in self._destinations:
             yield from each.steps(value)
