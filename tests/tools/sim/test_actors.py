@@ -76,3 +76,8 @@ def test_a_checksum_in_a_snapshot_is_not_taken_for_a_blob() -> None:
 def test_the_actors_get_time_for_their_mail_after_slow_fetches_of_snapshots() -> None:
     """With this seed, two needed voters each fetch a snapshot for 11 s after the last fault."""
     assert simulate(1084019, OwnOptions(recipe="actors")).outcomes["actor calls: append"]
+
+
+def test_a_message_may_run_again_after_a_full_disk_has_refused_its_result() -> None:
+    """With this seed, no worker is paused or loses its mail, so the disk is the only cause."""
+    assert simulate(1373000, OwnOptions(recipe="all")).outcomes["methods that ran again"]
