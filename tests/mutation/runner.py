@@ -29,7 +29,7 @@ TESTS = ROOT / "tests"
 PLUGINS = ("asyncio", "timeout", "looptime_plugin", "liferaft")
 PRELOADED = (
     "cyclopts",
-    "hypothesis.stateful",
+    "hypothesis",
     "liferaft.api",
     "liferaft.testing.simulated",
     "pdb",

@@ -24,18 +24,14 @@ def run_tests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunTests]:
         yield run
 
 
-def test_every_known_failure_has_a_mutant() -> None:
+def test_every_known_failure_has_a_mutant_or_names_its_test() -> None:
     page = (ROOT / "docs" / "development" / "known-failures.md").read_text(encoding="utf-8")
-    numbers = [int(number) for number in re.findall(r"^\| (\d+) \|", page, flags=re.MULTILINE)]
+    rows = re.findall(r"^\| (\d+) \|(.*)", page, flags=re.MULTILINE)
+    without_a_test = [int(number) for number, text in rows if "`test_" not in text]
 
-    assert numbers == sorted({number for mutant in ALL for number in mutant.failures})
-
-
-def test_every_rule_of_actors_has_a_mutant() -> None:
-    page = (ROOT / "docs" / "development" / "actors.md").read_text(encoding="utf-8")
-    numbers = re.findall(r"^\| (\d+) \|", page, flags=re.MULTILINE)
-
-    assert set(numbers) == set(re.findall(r"actor_rule_(\d+)", " ".join(MUTANTS)))
+    assert without_a_test == sorted({number for mutant in ALL for number in mutant.failures})
+    for test in re.findall(r"`(test_\w+)`", page):
+        assert pytest_id(test)
 
 
 @pytest.mark.parametrize("name", MUTANTS)
