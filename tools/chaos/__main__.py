@@ -77,7 +77,7 @@ def chaos(
     strace, root or loop devices are skipped where these are missing, and the report lists them.
 
     Exit status: 0 when no violation was found, 1 for a violation, 3 when the check of a history
-    ran out of time or memory.
+    reached its limit of steps.
 
     Parameters
     ----------

@@ -1,117 +1,83 @@
-"""`explain`: describes why a history is not linearizable."""
+"""Describes a violation: the operation that fits no order, among the operations of its key."""
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-import msgspec
+from tools.check.history import Operation
 
-from tools.check.expansion import Node
-from tools.check.history import Operation, describe, describe_value, location_of
-from tools.check.model import Model
-from tools.check.models import UNSEEN
-from tools.check.search import BreadthFirst, Search, order_to
+LISTED_MAX: Final = 50
+"""A key with more operations than this is listed only around the violation."""
 
-UNPLACEABLE_MAX: Final = 20
-"""Limit for the number of operations in `Violation.unplaceable`."""
+NEIGHBORS: Final = 8
+"""The number of operations of each kind that such a listing has: see `_relevant`."""
 
-STEPS_MAX: Final = 5_000
-"""Maximum number of search steps spent on finding more unplaceable operations after the first."""
-
-STATES_MAX: Final = 5
-"""Maximum number of states in `Violation.states`."""
+CHARACTERS_MAX: Final = 60
+"""Longer values are shortened in the listing, but not in the sentence above it."""
 
 
-class Violation(msgspec.Struct, frozen=True, kw_only=True):
-    """Why a history is not linearizable. Operations are given by their index."""
+def explain(operations: Sequence[Operation], stuck: int, ordered: Sequence[int]) -> str:
+    """Return a sentence and a table of the operations, which are sorted by their invocation.
 
-    key: Hashable
-    """The object with the violation, or None if the history has only one object."""
-    prefix: tuple[int, ...]
-    """The longest linearizable prefix, in a legal order. The prefix contains every operation that
-    returned before `unplaceable[0]` did, and may contain operations that were still pending then.
-    Its order is consistent with the results that those pending operations returned later. If a
-    queue has a dequeue that never returned, the order is also consistent with the values that were
-    dequeued later.
+    `ordered` has the ascending indexes of the operations in the longest legal order that the search
+    has found. `stuck` is the index of the operation that prevents a longer one.
     """
-    unplaceable: tuple[int, ...]
-    """Operations that do not fit into any legal order. The list starts with the one that returned
-    earliest. Each later operation in the list still does not fit when all earlier ones are removed
-    from the history. The list may be incomplete, because the search for it has a step limit."""
-    states: tuple[str, ...]
-    """The states that the object could have when `unplaceable[0]` returned, at most
-    `STATES_MAX` of them."""
-    sentence: str
-
-
-def explain(
-    name: Hashable,
-    operations: Sequence[Operation],
-    indexes: Sequence[int],
-    search: Search,
-    *,
-    model: Model,
-    accepted: Sequence[Operation],
-) -> Violation:
-    """Describe the violation of the object `name`, whose search found no linearization.
-
-    `model` and `accepted` are the model and the operations before `Model.specialize`.
-    """
-    problem, dead_ends = search.problem, search.dead_ends
-    first = _returning(search, dead_ends[0])
-    numbers = [first, *_more(search, dead_ends)]
-    unplaceable = tuple(indexes[problem.indexes[number]] for number in numbers)
-    prefix = tuple(indexes[problem.indexes[number]] for number in order_to(problem, dead_ends[0]))
-    found = [
-        problem.automaton.state(number)
-        for number in dict.fromkeys(node.state for node in dead_ends)
+    fault = operations[stuck]
+    lines = [
+        f"on key {fault.key!r}, no order allows process {fault.process}: {_call(fault)}",
+        f"The key has {len(operations)} operations. The longest legal order has those with a +.",
+        f"  {'invoked':>16} {'returned':>16}  process: operation",
     ]
-    if found[0] is UNSEEN:
-        found[0] = _state_after(model, [accepted[index] for index in prefix])
-    states = tuple(map(model.describe_state, found[:STATES_MAX]))
-    more = ", or another one" if len(found) > STATES_MAX else ""
-    operation = operations[unplaceable[0]]
-    location = location_of(operation)
-    where = "" if name is None else f"on {describe_value(name)}: "
-    sentence = (
-        f"{where}no order allows {describe(operation)}{f' ({location})' if location else ''}; "
-        f"the possible state is {' or '.join(states)}{more}"
-    )
-    return Violation(
-        key=name, prefix=prefix, unplaceable=unplaceable, states=states, sentence=sentence
-    )
+    marks = dict.fromkeys(ordered, "+") | {stuck: ">"}
+    shown = set(range(len(operations)))
+    if len(operations) > LISTED_MAX:
+        shown &= _relevant(operations, stuck, ordered)
+    previous = -1
+    for index in [*sorted(shown), len(operations)]:
+        if index > previous + 1:
+            lines.append(f"  ... {index - previous - 1} more")
+        if index < len(operations):
+            lines.append(f"{marks.get(index, ' ')} {_row(operations[index])}")
+        previous = index
+    return "\n".join(lines)
 
 
-def _state_after(model: Model, order: Sequence[Operation]) -> Hashable:
-    """Return the exact state after the operations in `order`.
+def _relevant(operations: Sequence[Operation], stuck: int, ordered: Sequence[int]) -> set[int]:
+    """Return the indexes of the operations that a reader needs to see the violation."""
+    fault = operations[stuck]
+    writes = [index for index in ordered if not operations[index].is_read]
+    # A stale read has found a value that may have been written much earlier.
+    wanted = fault.argument[0] if isinstance(fault.argument, tuple) else fault.result
+    sources = [
+        index
+        for index, each in enumerate(operations)
+        if not each.is_read and each.written == wanted
+    ]
+    return {
+        *range(stuck - NEIGHBORS, stuck + NEIGHBORS + 1),
+        *ordered[-NEIGHBORS:],
+        *writes[-NEIGHBORS:],
+        *sorted(sources, key=lambda index: abs(index - stuck))[:NEIGHBORS],
+    }
 
-    The search may not know this state, because `Model.specialize` merges states.
-    """
-    state = model.initial()
-    for operation in order:
-        _, state = model.step(state, operation)
-    return state
+
+def _row(operation: Operation) -> str:
+    returned = "never" if operation.returned_at is None else f"{operation.returned_at:.6f}"
+    call = _call(operation, is_short=True)
+    return f"{operation.invoked_at:16.6f} {returned:>16}  {operation.process}: {call}"
 
 
-def _returning(search: Search, node: Node) -> int:
-    level = search.problem.levels[node.position]
-    assert level is not None
-    return level.operation
+def _call(operation: Operation, *, is_short: bool = False) -> str:
+    def text(value: object) -> str:
+        whole = repr(value)
+        if not is_short or len(whole) <= CHARACTERS_MAX:
+            return whole
+        # Appends change the end of a value, so most of the space goes to the end.
+        head = CHARACTERS_MAX // 4
+        return f"{whole[:head]}...{whole[head - CHARACTERS_MAX :]}"
 
-
-def _more(search: Search, dead_ends: list[Node]) -> list[int]:
-    """Find more unplaceable operations: skip each one that is found, and continue the search."""
-    found: list[int] = []
-    steps = STEPS_MAX
-    while len(found) < UNPLACEABLE_MAX - 1:
-        seeds = [
-            node for dead_end in dead_ends for node in search.expansion.after_leaving_out(dead_end)
-        ]
-        if search.expansion.is_solved:
-            break
-        strategy = BreadthFirst(search.expansion, seeds)
-        if strategy.run(steps) is not False:
-            break
-        steps -= strategy.admitted_count
-        dead_ends = strategy.dead_ends()
-        found.append(_returning(search, dead_ends[0]))
-    return found
+    call = operation.function
+    if operation.function not in ("get", "delete"):
+        call += f" {text(operation.argument)}"
+    if operation.function not in ("put", "append") and operation.returned_at is not None:
+        call += f" -> {text(operation.result)}"
+    return call

@@ -16,18 +16,18 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// An event is one line of a history. A missing key has the empty string as its value.
+// An event is one line of a history. A missing key has the value nil.
 type event struct {
 	Process  int    `json:"process"`
 	Type     string `json:"type"`
 	Function string `json:"f"`
 	Key      string `json:"key"`
-	Value    string `json:"value"`
+	Value    any    `json:"value"`
 }
 
 // register is the model of one key. The input of an operation is the event that invoked it.
 var register = porcupine.Model{
-	Init: func() any { return "" },
+	Init: func() any { return nil },
 	Step: func(stored, input, result any) (bool, any) {
 		if call := input.(event); call.Function == "put" {
 			return true, call.Value
@@ -78,7 +78,7 @@ func read(file io.Reader) (map[string][]porcupine.Operation, error) {
 // began after the time `written`, and was acknowledged before the get began. It returns nil if there
 // is no such get.
 func withOverwrittenValue(
-	operations []porcupine.Operation, value string, written int64,
+	operations []porcupine.Operation, value any, written int64,
 ) []porcupine.Operation {
 	overwritten := int64(math.MaxInt64)
 	for index, operation := range operations {
@@ -98,7 +98,7 @@ func withOverwrittenValue(
 // falsify returns up to two copies with one wrong get each. The first get finds nothing, as if a
 // write were lost. The second is stale: it finds the value of the first put, which no other put has.
 func falsify(operations []porcupine.Operation) [][]porcupine.Operation {
-	copies := [][]porcupine.Operation{withOverwrittenValue(operations, "", 0)}
+	copies := [][]porcupine.Operation{withOverwrittenValue(operations, nil, 0)}
 	for _, operation := range operations {
 		if call := operation.Input.(event); call.Function == "put" {
 			copies = append(copies, withOverwrittenValue(operations, call.Value, operation.Return))
