@@ -19,9 +19,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.rpc.runtime.stub import wait_log
 from liferaft.system.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
-from tools.bench.concurrency import IN_FLIGHT, compare_cpu_times
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
-from tools.bench.leader_change import Change, measure
 from tools.bench.page import (
     MEASUREMENTS,
     SUMMARY,
@@ -57,7 +55,6 @@ Other = Literal[
     "grpc",
     "restate",
     "postgresql",
-    "zookeeper",
 ]
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 Seconds = Annotated[float, Parameter(validator=Number(gt=0))]
@@ -72,47 +69,37 @@ def compare(
     size_bytes: Positive = _DEFAULTS.size_bytes,
     writes: Positive = _DEFAULTS.writes,
     profile: Literal["default", "lan", "wan"] = "default",
-    state_mb: Positive = _DEFAULTS.state_bytes // 10**6,
-    nodes: Literal[1, 3] = 3,
     baseline: str = "",
     without: tuple[Other, ...] = (),
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    With `--rounds 3`, all sections together take about 55 minutes. The clusters store their data
+    With `--rounds 3`, all sections together take less than an hour. The clusters store their data
     below TMPDIR, which must be on a real disk. A round in which the host of a virtual machine takes
     over 10% of the CPU time is repeated up to twice, so a run on a busy host takes up to three
-    times as long. Sections without rounds, such as long-run, are not repeated, and get the mean.
+    times as long. Sections without rounds, such as actor-size, are not repeated, and get the mean.
 
     Parameters
     ----------
     sections
-        Any of first-call, large-results, key-value, long-run, store-size, locks, etcd-api,
-        failover, idle, stability, upgrade, rpc, actors, actor-queries, actor-workers,
-        actor-ceiling, actor-size and large-state, or a pattern such as `'actor*'`. The default is
-        all of them.
+        Any of first-call, large-results, key-value, etcd-api, failover, idle, upgrade, rpc, actors,
+        actor-queries, actor-workers, actor-ceiling and actor-size, or a pattern such as `'actor*'`.
+        The default is all of them.
     rounds
         Number of times that each system is measured. The sections first-call, large-results and
         key-value are run three times with new servers, and each run has this number of rounds.
     seconds
         Duration of one measurement. The section rpc uses a quarter of it, large-results half,
-        key-value twice as much, actor-ceiling 4 times, stability 8 times, idle 60 times, and
-        long-run 600 times.
+        key-value twice as much, actor-ceiling 4 times, and idle 60 times.
     in_flight
         Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
         the section's own; can be repeated. In key-value, it applies only to one client's writes.
     size_bytes
         Size of the values in the key-value stores.
     writes
-        Number of keys in the section store-size, and of actors in actor-size. It also limits the
-        actors in actor-queries.
+        Number of actors in the section actor-size. It also limits the actors in actor-queries.
     profile
         Timeouts of liferaft in the section failover, as for liferaft node.
-    state_mb
-        Size of all actors in the section large-state. Each node needs 60 % of it on the disk, and
-        so does the backup.
-    nodes
-        Number of nodes in the section large-state. With 1, the figure of the follower is left out.
     baseline
         Also measure the liferaft of this git commit in the sections key-value, idle, upgrade and
         rpc. The other sections ignore this option.
@@ -132,8 +119,6 @@ def compare(
             size_bytes,
             writes,
             profile,
-            state_mb * 10**6,
-            nodes,
             Recorder(PROC_STAT),
         )
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
@@ -163,24 +148,8 @@ async def _measure_sections(names: Sequence[str], options: Options) -> None:
 
 
 @APP.command
-def concurrency(*, rounds: Positive = 5, calls: Positive = 6_400) -> int:
-    """Compare the CPU time per call of a serial object with that of a concurrent one.
-
-    Parameters
-    ----------
-    rounds
-        Number of times that each case is measured.
-    calls
-        Number of calls in one measurement; at least one for each of the 64 callers.
-    """
-    for line in compare_cpu_times(rounds, max(calls, IN_FLIGHT)):
-        print(line, flush=True)
-    return ExitStatus.OK
-
-
-@APP.command
 def page(directory: Path, /, *sections: str) -> int:
-    """Write both pages and their plots, from the latest run of each section of `compare`.
+    """Write both pages and their plot, from the latest run of each section of `compare`.
 
     Parameters
     ----------
@@ -211,45 +180,6 @@ def counts(*, write: bool = False) -> int:
     print(msgspec.json.format(msgspec.json.encode(found)).decode())
     if write:
         write_budgets(found)
-    return ExitStatus.OK
-
-
-@APP.command
-def leader_change(
-    *changes: Change,
-    watches: Annotated[int, Parameter(validator=Number(gte=0))] = 15_000,
-    connections: Positive = 1,
-    busy: Annotated[int, Parameter(validator=Number(gte=0))] = 0,
-    rounds: Positive = 3,
-) -> int:
-    """Measure the elections and the delays that one change of leader causes.
-
-    Parameters
-    ----------
-    changes
-        How the leader is replaced. The default is kill and transfer.
-    watches
-        Number of watches that wait meanwhile. With 0, the figures are those of a plain failover.
-    connections
-        Number of stubs that share the watches.
-    busy
-        Number of other processes that compute meanwhile.
-    rounds
-        Number of times that each change is measured, each time with a new cluster.
-    """
-    print("change    terms  longest command  longest query  watches back")
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        for change in changes or ("kill", "transfer"):
-            for _ in range(rounds):
-                cost = runner.run(
-                    measure(change, watches=watches, connections=connections, busy=busy)
-                )
-                back = f"{cost.watches_back:.2f} s" if watches else "-"
-                print(
-                    f"{change:8} {cost.terms:6} {cost.longest_command:14.2f} s"
-                    f" {cost.longest_query:12.2f} s {back:>13}",
-                    flush=True,
-                )
     return ExitStatus.OK
 
 

@@ -20,9 +20,8 @@ from liferaft.errors import ConfigurationError
 from tools.bench.actors import restate
 from tools.bench.actors.systems import postgres_programs
 from tools.bench.builds import WORKING_TREE
-from tools.bench.locks import ZOOKEEPER_JAR
 from tools.bench.plots import write_plot
-from tools.bench.samples import COUNT, Results, Sample
+from tools.bench.samples import Results, Sample
 from tools.bench.sections import SECTIONS, Section, Table
 from tools.bench.steal import STEAL_MAX, exceeds_limit
 from tools.bench.summary import TOPICS, Row, Topic
@@ -40,7 +39,6 @@ PACKAGES: Final = {
     "httptools": "httptools",
     "httpx": "httpx",
     "pydantic": "pydantic",
-    "kazoo": "kazoo",
     "psycopg": "psycopg",
 }
 """The Python distributions, by their names on the pages."""
@@ -79,8 +77,8 @@ The systems take turns for several *rounds*, and most figures are the median of 
 column "Against the best" compares liferaft with the best other system in that row. Where liferaft
 is behind, the comparison says "slower" or "worse".
 [Measurements](../../{MEASUREMENTS}) shows how much the figures vary, and has the exact
-setup and the versions. It also covers locks, large states, long runs, slow networks and our add-on
-for etcd's API."""
+setup and the versions. It also covers the pause of an upgrade, the memory that actors need, and our
+add-on for etcd's API."""
 
 _MEASUREMENTS_INTRODUCTION: Final = f"""\
 # Measurements
@@ -88,7 +86,6 @@ _MEASUREMENTS_INTRODUCTION: Final = f"""\
 `make bench` repeats these measurements on Linux, and writes this page and
 [its summary](../../{SUMMARY}). It leaves out the systems that are not installed.
 The comparison with etcd needs Debian's packages etcd-server and nghttp2-client.
-The section `locks` needs the package zookeeper.
 The section `actors` needs PostgreSQL, and npm to download Restate. To renew only some
 sections, run for example `python -m tools.bench compare 'actor*'` and then
 `python -m tools.bench page . 'actor*'`.
@@ -99,7 +96,7 @@ median of its rounds, and a cell shows the median, the lowest and the highest of
 A bold number is the ratio of two medians.
 
 Figures are comparable only within one table, and only for this setup: one machine, without network
-delay unless a row names one. The sections are from [different days](#commands-and-versions).
+delay. The sections are from [different days](#commands-and-versions).
 [Cost of a write](../../docs/development/decisions.md#cost-of-a-write) explains what limits the
 throughput."""
 
@@ -116,8 +113,6 @@ def installed_versions() -> dict[str, str]:
     versions["PostgreSQL"] = _version_of(
         (programs := postgres_programs()) and programs / "postgres"
     )
-    jar = max(ZOOKEEPER_JAR.parent.glob("zookeeper-[0-9]*.jar"), default=None)
-    versions["ZooKeeper"] = jar.stem.partition("-")[2] if jar else NOT_INSTALLED
     return versions
 
 
@@ -284,8 +279,8 @@ def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list
     ours = _best_median(row, measured, [WORKING_TREE.name])
     others = [_best_median(row, measured, systems) for systems in topic.others.values()]
     label = _marked(row.label, (each for each in measured.samples if each.case == row.case))
-    cells = [label, "not measured" if ours is None else f"{ours:{_style(row.figure, ours)}}"]
-    cells += ["" if each is None else f"{each:{_style(row.figure, each)}}" for each in others]
+    cells = [label, "not measured" if ours is None else f"{ours:{_style(ours)}}"]
+    cells += ["" if each is None else f"{each:{_style(each)}}" for each in others]
     if _has_several_runs(topic):
         cells += [_ratio_with_range(row, measured, topic.others[each]) for each in topic.compared]
     elif topic.compared:
@@ -373,7 +368,7 @@ def _format_table(table: Table, results: Results) -> str:
     rows = [["", *cases]]
     for system, own in systems.items():
         compared = {} if own is reference else reference
-        cells = (_cell(table.figure, own.get(case), compared.get(case)) for case in cases)
+        cells = (_cell(own.get(case), compared.get(case)) for case in cases)
         rows.append([system, *cells])
     if not table.has_system_rows:
         rows = [list(column) for column in zip(*rows, strict=True)]
@@ -390,17 +385,15 @@ def _markdown(rows: list[list[str]]) -> str:
     return "\n".join(f"| {' | '.join(row)} |" for row in (rows[0], rule, *rows[1:]))
 
 
-def _style(figure: str, value: float) -> str:
-    if figure == COUNT:
-        return ",.0f"
+def _style(value: float) -> str:
     return ",.0f" if value >= 100 else ".1f" if value >= 10 else ".2f"
 
 
-def _cell(figure: str, values: list[float] | None, reference: list[float] | None) -> str:
+def _cell(values: list[float] | None, reference: list[float] | None) -> str:
     if not values:
         return ""
     middle = median(values)
-    style = _style(figure, middle)
+    style = _style(middle)
     text = f"{middle:{style}}"
     if len(values) > 1:
         text += f" ({min(values):{style}}-{max(values):{style}})"

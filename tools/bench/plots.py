@@ -26,22 +26,6 @@ def failover_gaps(axes: "Axes", results: Results) -> None:
     axes.set_title("Time without writes after the leader fails")
 
 
-def latency_and_memory(axes: "Axes", results: Results) -> None:
-    """Draw the latencies and the memory in each interval of a long run."""
-    intervals = [each.figures for each in results.samples if "minute" in each.figures]
-    minutes = [each["minute"] for each in intervals]
-    for figure, label in (("longest now", "longest wait"), ("p999 now", "99.9th percentile")):
-        axes.plot(minutes, [each[figure] for each in intervals], label=label)
-    axes.set(xlabel="minutes", ylabel="latency, ms")
-    axes.set_ylim(0, 1.3 * max(each["longest now"] for each in intervals))
-    axes.set_title("Latency and memory at half of the highest rate")
-    axes.legend(loc="upper left", ncols=2)
-    right, memory = axes.twinx(), [each["memory now"] for each in intervals]
-    right.plot(minutes, memory, "--", color="dimgray", label="memory")
-    right.set(ylabel="memory of the three nodes, MiB", ylim=(0, 1.3 * max(memory)))
-    right.legend(loc="upper right")
-
-
 def write_plot(path: Path, plot: Plot, results: Results) -> None:
     """Write a plot as an SVG file."""
     # matplotlib takes a second to import, and only the page needs it.

@@ -14,9 +14,6 @@ from tools.bench.steal import exceeds_limit, watch_steal
 
 Item = TypeVar("Item")
 
-COUNT: Final = "count"
-"""The name of a figure that is shown as a whole number."""
-
 REPEATS_MAX: Final = 2
 """How often a round is repeated because of steal. A host can stay busy for hours."""
 
@@ -140,8 +137,6 @@ class Options(msgspec.Struct, frozen=True):
     size_bytes: int = 256
     writes: int = 1_000_000
     profile: str = "default"
-    state_bytes: int = 2 * 10**9
-    nodes: int = 3
     recorder: Recorder = msgspec.field(default_factory=Recorder)
 
     def interleaved(self, items: Sequence[Item]) -> Iterator[Item]:

@@ -1,4 +1,4 @@
-"""Gigabytes of actors on real nodes, for `tools.bench` and `tools.chaos`.
+"""Gigabytes of actors on real nodes, for `tools.chaos`.
 
 - `actor`: the class `Document`, whose right state can be computed
 - `load`: writes and reads the documents, and checks each answer

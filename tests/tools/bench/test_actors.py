@@ -2,7 +2,7 @@
 
 import pytest
 
-from tools.bench.actors import calls, large_state
+from tools.bench.actors import calls
 from tools.bench.actors.systems import Liferaft, Load
 from tools.bench.samples import Options
 from tools.bench.sections import SECTIONS
@@ -35,16 +35,3 @@ async def test_the_leader_logs_a_command_for_each_call_of_a_separate_client() ->
 
     assert figures["cpu"] > 0
     assert figures["commands"] > 1
-
-
-@pytest.mark.slow
-@pytest.mark.processes
-async def test_the_section_about_large_actors_has_its_main_figures() -> None:
-    options = Options(rounds=1, seconds=0.1, state_bytes=3_000_000)
-    found = {sample.case: sample.figures["value"] async for sample in large_state.measure(options)}
-
-    cases = {large_state.SIZE, large_state.SNAPSHOT, large_state.RESTART, large_state.BACKUP}
-    assert cases <= found.keys()
-    assert 1.3 < found["Size of a backup, MB"] < 2
-    assert found[large_state.FOLLOWER] > 1.3
-    assert found[large_state.MEMORY] > 20

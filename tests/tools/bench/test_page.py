@@ -140,16 +140,6 @@ def test_a_section_without_samples_does_not_replace_its_old_figures(tmp_path: Pa
     assert "| 9 records | 2.00 |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
 
 
-def test_counts_are_whole_numbers_without_a_ratio(tmp_path: Path) -> None:
-    case = "The leader pauses five times for 0.6 s: elections"
-    samples = [Sample(case, "liferaft", {"count": 5.0}), Sample(case, "etcd", {"count": 0.0})]
-    write_pages(tmp_path, {})
-
-    write_pages(tmp_path, {"stability": Results("A.", samples)}, only=["stability"])
-
-    assert f"| {case} | 5 | 0 |\n" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
-
-
 def introduction(page: Path) -> str:
     return " ".join(page.read_text(encoding="utf-8").partition("\n## ")[0].split())
 
@@ -197,7 +187,7 @@ def test_the_pages_say_that_steal_was_not_measured(tmp_path: Path) -> None:
 
 
 def test_renewing_one_section_keeps_the_steal_of_the_others(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"etcd-api": reads_with(0.25), "locks": reads_with(None)})
+    write_pages(tmp_path, {"etcd-api": reads_with(0.25), "idle": reads_with(None)})
 
     write_pages(tmp_path, {"upgrade": reads_with(0.01)}, only=["upgrade"])
 

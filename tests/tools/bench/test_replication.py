@@ -1,15 +1,12 @@
 """The benchmarks of the key-value stores run without errors and count the right calls."""
 
 import asyncio
-from pathlib import Path
 
 import pytest
 
-from tests.tools.bench.rounds import measure_with_calls
-from tools.bench import locks, long_run, replication
+from tools.bench import replication
 from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
-from tools.bench.page import write_pages
-from tools.bench.samples import Options, Results, interleave
+from tools.bench.samples import Options, interleave
 from tools.bench.stores.base import until_success
 from tools.bench.stores.etcd import parse_log
 from tools.bench.stores.grpc_client import grpc_message
@@ -27,26 +24,6 @@ async def test_the_stores_are_measured_without_and_with_tls() -> None:
     assert any(each.figures["rate"] > 0 for each in samples)
     assert any(each.figures["cpu"] > 0 for each in samples)
     assert not any(each.errors for each in samples)
-
-
-@pytest.mark.slow
-@pytest.mark.processes
-async def test_the_handovers_of_a_lock_are_measured() -> None:
-    samples = await measure_with_calls(locks.handovers, Options(without=("zookeeper",), rounds=1))
-
-    assert all(each.figures["rate"] > 0 and each.errors == 0 for each in samples)
-
-
-@pytest.mark.slow
-@pytest.mark.processes
-async def test_a_long_run_has_a_point_for_each_interval(tmp_path: Path) -> None:
-    samples = [each async for each in long_run.long_run(Options(rounds=1, seconds=0.004))]
-    write_pages(tmp_path, {"long-run": Results("A.", samples)})
-
-    *intervals, whole = samples
-    assert (long_run.INTERVALS, 0) == (len(intervals), whole.errors)
-    assert max(each.figures["longest now"] for each in intervals) == whole.figures["longest"] > 0
-    assert "longest wait" in (tmp_path / "docs/explanation/benchmarks-long-run.svg").read_text()
 
 
 def test_the_systems_take_turns_in_changing_order() -> None:

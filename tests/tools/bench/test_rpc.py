@@ -8,20 +8,11 @@ import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
 from tools.bench import blocking, first_call, large_results, rpc, rpc_clients
-from tools.bench.concurrency import CASES, compare_cpu_times
 from tools.bench.rpc import LIBRARIES, remote_calls
 from tools.bench.samples import Options
 from tools.bench.shapes import Catalog
 
 pytestmark = pytest.mark.processes
-
-
-@pytest.mark.slow
-def test_a_serial_object_is_compared_with_a_concurrent_one() -> None:
-    rows = [line.strip("| ").split(" | ") for line in compare_cpu_times(1, 64)][2:]
-
-    assert list(CASES) == [row[0] for row in rows]
-    assert all(float(figure) > 0 for row in rows for figure in row[1:])
 
 
 @pytest.mark.slow

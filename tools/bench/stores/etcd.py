@@ -21,7 +21,7 @@ from liferaft.errors import LiferaftError
 from liferaft.rpc.transport.tls import Credentials
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores import etcd_client
-from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Put, Store, until_success
+from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Store, until_success
 from tools.bench.stores.grpc_client import connect_grpc, grpc_message, protobuf
 from tools.bench.worker import running
 
@@ -41,22 +41,15 @@ def is_installed(*, needs_h2load: bool = True) -> bool:
 class Etcd(Store):
     """Three etcd processes with default settings, and a quota that is enough for large values."""
 
-    def __init__(
-        self, name: str = "etcd", *, is_secure: bool = False, round_trip: float = 0.0
-    ) -> None:
-        super().__init__(name, is_secure=is_secure, round_trip=round_trip)
+    def __init__(self, name: str = "etcd", *, is_secure: bool = False) -> None:
+        super().__init__(name, is_secure=is_secure)
         self._nodes_by_id: dict[str, int] = {}
-
-    @override
-    def _raft_addresses(self) -> list[str]:
-        return self._peer_addresses
 
     @override
     def _command(self, node: int) -> list[str]:
         scheme = "https" if self.is_secure else "http"
         client = f"{scheme}://{self._addresses[node]}"
-        peers = [f"{scheme}://{each}" for each in self._advertised]
-        peer = f"{scheme}://{self._peer_addresses[node]}"
+        peers = [f"{scheme}://{each}" for each in self._peer_addresses]
         members = ",".join(f"n{each}={peers[each]}" for each in NODES)
         secure: list[str] = []
         if tls := self.tls_of(f"n{node}"):
@@ -67,7 +60,7 @@ class Etcd(Store):
             *("setpriv", "--pdeathsig", "KILL"),  # etcd must end even if the benchmark is killed
             *("etcd", "--name", f"n{node}", "--data-dir", f"{self._directory}/etcd{node}"),
             *("--listen-client-urls", client, "--advertise-client-urls", client),
-            *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peers[node]),
+            *("--listen-peer-urls", peers[node], "--initial-advertise-peer-urls", peers[node]),
             *("--initial-cluster", members, "--quota-backend-bytes", str(8 * 2**30)),
             *("--logger", "zap", "--log-level", "error", *secure),
         ]
@@ -105,16 +98,6 @@ class Etcd(Store):
     async def write_once(self, node: int) -> None:
         with closing(await connect_grpc(self._addresses[node], PUT)) as client:
             await until_success(lambda: client.call(grpc_message(KEYS[0])))
-
-    async def connect_to_leader(self) -> Put:
-        """Open a connection that ends with the cluster."""
-        client = await connect_grpc(self._addresses[await self.leader()], PUT)
-        self._stack.callback(client.close)
-        return lambda key, value: client.call(grpc_message(key, value))
-
-    async def term(self) -> int:
-        """Wait for a leader, and return its term."""
-        return int((await self._post(await self.leader(), "maintenance/status"))["raftTerm"])
 
     async def _h2load(self, load: Load, url: str, log: Path) -> str:
         command = [

@@ -19,7 +19,7 @@ Method = Callable[[Any], Awaitable[Any]]
 
 async def run_load(address: str, load: Load, tls: Tls | None) -> Calls:
     """Run a load of puts, or of linearizable reads."""
-    return await on_plain_loop(_run_load(address, load, tls))
+    return await _on_plain_loop(_run_load(address, load, tls))
 
 
 async def _run_load(address: str, load: Load, tls: Tls | None) -> Calls:
@@ -30,12 +30,12 @@ async def _run_load(address: str, load: Load, tls: Tls | None) -> Calls:
         return method(request)
 
     async with AsyncExitStack() as stack:
-        channels = [await open_channel(stack, address, tls) for _ in range(load.connections)]
-        methods = [method_of(each, f"/etcdserverpb.KV/{name}", result) for each in channels]
+        channels = [await _open_channel(stack, address, tls) for _ in range(load.connections)]
+        methods = [_method_of(each, f"/etcdserverpb.KV/{name}", result) for each in channels]
         return await run_on_connections(load, methods, send)
 
 
-async def on_plain_loop(work: Coroutine[Any, Any, Calls]) -> Calls:
+async def _on_plain_loop(work: Coroutine[Any, Any, Calls]) -> Calls:
     """Run a coroutine on asyncio's own event loop, because `grpc.aio` does not support uvloop."""
 
     def run() -> Calls:
@@ -45,7 +45,7 @@ async def on_plain_loop(work: Coroutine[Any, Any, Calls]) -> Calls:
     return await asyncio.to_thread(run)
 
 
-async def open_channel(stack: AsyncExitStack, address: str, tls: Tls | None = None) -> Any:
+async def _open_channel(stack: AsyncExitStack, address: str, tls: Tls | None) -> Any:
     """Return a connected channel that `stack` closes."""
     import grpc  # type: ignore[import-untyped] # noqa: PLC0415 - installed for benchmarks only
 
@@ -60,7 +60,7 @@ async def open_channel(stack: AsyncExitStack, address: str, tls: Tls | None = No
     return channel
 
 
-def method_of(channel: Any, path: str, result: Any) -> Method:
+def _method_of(channel: Any, path: str, result: Any) -> Method:
     """Return a function that sends a request, and returns a message of the type `result`."""
     method: Method = channel.unary_unary(path, lambda r: r.SerializeToString(), result.FromString)
     return method
