@@ -2,6 +2,7 @@
 
 from collections import Counter
 from random import Random
+from typing import Any
 
 import msgspec
 import pytest
@@ -14,7 +15,7 @@ HISTORIES = 1500 * (SOAK_FACTOR if PROFILE == "soak" else 1)
 VALUES = ("", "a", "b", "ab", "c", "d")
 
 
-def execute(value, function, argument):
+def execute(value: Any, function: str, argument: Any) -> tuple[Any, Any]:
     """Return the next value and the result, as a correct store would."""
     if function == "get":
         return value, value
@@ -27,7 +28,7 @@ def execute(value, function, argument):
     return (argument[1], True) if value == argument[0] else (value, False)
 
 
-def has_legal_order(operations, value=None):
+def has_legal_order(operations: list[Operation], value: Any = None) -> bool:
     returns = [each.returned_at for each in operations if each.returned_at is not None]
     if not returns:
         return True
@@ -40,7 +41,7 @@ def has_legal_order(operations, value=None):
     return False
 
 
-def random_history(random, functions):
+def random_history(random: Random, functions: list[str]) -> list[Operation]:
     """Return the history of a correct store, in which some results are replaced at random."""
     history = []
     value = None
@@ -78,7 +79,7 @@ def random_history(random, functions):
         "get put append delete cas",
     ],
 )
-def test_the_search_agrees_with_trying_all_orders(functions):
+def test_the_search_agrees_with_trying_all_orders(functions: str) -> None:
     random = Random(None if PROFILE == "soak" else functions)
     outcomes = Counter()
     for _ in range(HISTORIES):

@@ -4,7 +4,7 @@ from tools.check.history import Operation
 from tools.check.linearizability import check
 
 
-def test_a_violation_lists_the_operations_of_its_key_and_no_others():
+def test_a_violation_lists_the_operations_of_its_key_and_no_others() -> None:
     history = [
         Operation(1, "put", "a", None, 1, 2, "k"),
         Operation(1, "put", "b", None, 3, 4, "k"),
@@ -24,7 +24,7 @@ def test_a_violation_lists_the_operations_of_its_key_and_no_others():
     ] == check(history).reason.splitlines()
 
 
-def test_a_long_history_shows_the_stale_read_with_its_write_and_the_latest_write():
+def test_a_long_history_shows_the_stale_read_with_its_write_and_the_latest_write() -> None:
     history = [Operation(1, "put", f"v{at}", None, at, at + 0.5) for at in range(500)]
     history += [Operation(2, "get", None, "v499", at, at + 0.5) for at in range(500, 1000)]
     history[800] = Operation(3, "get", None, "v100", 800, 800.5)
@@ -38,7 +38,7 @@ def test_a_long_history_shows_the_stale_read_with_its_write_and_the_latest_write
     assert "  ... 191 more" == lines[-1]
 
 
-def test_a_long_value_is_whole_in_the_sentence_and_keeps_its_end_in_the_listing():
+def test_a_long_value_is_whole_in_the_sentence_and_keeps_its_end_in_the_listing() -> None:
     value = "x" * 1000 + "end"
     sentence, *_, row = check([Operation(1, "get", None, value, 1, 2)]).reason.splitlines()
 
