@@ -10,7 +10,7 @@ from liferaft.cli.exits import ExitStatus, message_of, status_of
 from liferaft.errors import LiferaftError
 
 UNDECIDED: Final = 3
-"""The exit status of a check that has reached its time limit or its memory limit."""
+"""The exit status of a check that has reached its limit of steps."""
 
 
 def run_app(app: App, arguments: Sequence[str]) -> int:

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import re
 from pathlib import Path
 
 
@@ -15,35 +14,9 @@ def resident_bytes(pid: int) -> int:
     return pages * os.sysconf("SC_PAGE_SIZE")
 
 
-def highest_memory_bytes(pid: int) -> int:
-    """Return the resident memory of a process with its children, or its own peak if that is more.
-
-    The pages that a forked child shares with the process count once.
-    """
-    now = _counter(pid, "status", "VmRSS")
-    now += sum(_counter(child, "smaps_rollup", "Private_Dirty") for child in children_of(pid))
-    return 1024 * max(now, _counter(pid, "status", "VmHWM"))
-
-
-def written_bytes(pid: int) -> int:
-    """Return the bytes that a process and its ended children have written to files and sockets."""
-    # `write_bytes` counts a whole folio of the page cache, up to 2 MiB, for each small write.
-    return _counter(pid, "io", "wchar")
-
-
 def loopback_bytes() -> int:
     """Return the bytes that all processes have sent on the loopback interface, with headers."""
     return int(Path("/proc/net/dev").read_text().partition(" lo:")[2].split()[0])
-
-
-def _counter(pid: int, file: str, name: str) -> int:
-    """Return a number in a file of a process; 0 if the process has ended."""
-    try:
-        text = Path(f"/proc/{pid}/{file}").read_text()
-    except OSError:
-        return 0
-    found = re.search(rf"^{name}:\s+(\d+)", text, re.MULTILINE)
-    return int(found[1]) if found else 0
 
 
 def cpu_seconds(pid: int) -> float:

@@ -161,7 +161,7 @@ async def test_the_spans_of_client_and_server_belong_to_one_trace() -> None:
         )
 
 
-def context_of(span: ReadableSpan):  # type: ignore[no-untyped-def] # noqa: ANN201 - the type is private
+def context_of(span: ReadableSpan):  # type: ignore[no-untyped-def]
     return span.get_span_context()
 
 

@@ -364,7 +364,7 @@ class Methods:
         del number, flag
         return names
 
-    def untyped(self, name) -> None: ...  # type: ignore[no-untyped-def] # noqa: ANN001 - on purpose
+    def untyped(self, name) -> None: ...  # type: ignore[no-untyped-def]
 
     async def awaited(self) -> None: ...
 
