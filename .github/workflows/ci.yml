@@ -29,6 +29,8 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # tests/releases takes the code of 0.1.0 from git.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -75,6 +77,8 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
       - uses: actions/setup-python@v6
         with:
           python-version: "3.15"

@@ -1,0 +1,127 @@
+"""Three nodes go from the real code of 0.1.0 to the present code, while both versions write."""
+
+import importlib.metadata
+from contextlib import ExitStack, closing
+
+import pytest
+
+import liferaft
+from liferaft.node.local_cluster import free_addresses
+from liferaft.recipes import Store
+from tests.docs.pages import wait_until
+from tests.releases.installations import FIRST_VERSION, PRESENT, RUN_TIMEOUT, kill, stop
+from tests.support.running import output_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+PRESENT_VERSION = importlib.metadata.version("liferaft")
+NODE_OPTIONS = (
+    *("--recipes", "--object=journal:Journal", "--log-level=warning"),
+    "--compare-interval=0.5",
+    # A node that was down then needs a snapshot from a leader of the other version.
+    *("--snapshot-entries=100", "--keep-entries=1"),
+)
+
+
+class Deployment:
+    """Three nodes, a client of each version that writes all the time, and a worker."""
+
+    def __init__(self, stack, first, directory):
+        self._stack = stack
+        self._directory = directory
+        self._installations = {FIRST_VERSION: first, PRESENT_VERSION: PRESENT}
+        self._peers = dict(zip(("n1", "n2", "n3"), free_addresses(3), strict=True))
+        self.address = ",".join(self._peers.values())
+        self._nodes = {name: self._start_node(name, first) for name in self._peers}
+        self._worker = self._start_worker(FIRST_VERSION)
+        self._worker_version = FIRST_VERSION
+        self._clients = [
+            stack.enter_context(installation.start("traffic.py", version, self.address))
+            for version, installation in self._installations.items()
+        ]
+
+    def upgrade(self, name, end):
+        """End a node, and start the present code when the leader no longer has its next entry."""
+        end(self._nodes[name])
+        last_index = max(each.last_index for each in self._statuses())
+        while not all(each.snapshot_index > last_index for each in self._statuses()):
+            self._write()
+        self._nodes[name] = self._start_node(name, PRESENT)
+        self._wait_until_compared()
+
+    def work_under(self, leader):
+        """Let each client use a worker of each version, and let the nodes compare their states."""
+        liferaft.Admin(self.address).transfer(leader)
+        self._write()
+        self._replace_worker()
+        self._write()
+        self._wait_until_compared()
+
+    def finish(self):
+        """Let the clients check their writes, and return the number of their rounds."""
+        outputs = [each.communicate(timeout=RUN_TIMEOUT)[0] for each in self._clients]
+        assert [0, 0] == [each.returncode for each in self._clients]
+        return sum(map(int, outputs))
+
+    def releases(self):
+        return [each.release for each in self._statuses()]
+
+    def _statuses(self):
+        return [status for _, status in sorted(liferaft.status(self.address).nodes.items())]
+
+    def _write(self):
+        for client in self._clients:
+            print(file=client.stdin, flush=True)
+        for client in self._clients:
+            assert f"{self._worker_version}\n" == output_of(client).readline()
+
+    def _wait_until_compared(self):
+        commit_index = max(each.commit_index for each in self._statuses())
+
+        def is_compared():
+            status = liferaft.status(self.address)
+            indexes = [each.compared_index for each in status.nodes.values()]
+            return status.health == "healthy" and min(indexes) > commit_index
+
+        # If the states differed, the status would not be healthy for ten minutes.
+        assert wait_until(is_compared), liferaft.status(self.address).problems
+
+    def _replace_worker(self):
+        previous = self._worker
+        (self._worker_version,) = self._installations.keys() - {self._worker_version}
+        self._worker = self._start_worker(self._worker_version)
+        previous.communicate(timeout=RUN_TIMEOUT)
+        assert 0 == previous.returncode
+
+    def _start_worker(self, version):
+        program = f"import journal; journal.work({self.address!r})"
+        worker = self._stack.enter_context(self._installations[version].start("-c", program))
+        assert "ready\n" == output_of(worker).readline()
+        return worker
+
+    def _start_node(self, name, installation):
+        peers = ",".join(map("=".join, self._peers.items()))
+        options = [f"--id={name}", f"--peers={peers}", f"--data={self._directory / name}"]
+        return self._stack.enter_context(installation.node(*options, *NODE_OPTIONS))
+
+
+def test_nodes_are_upgraded_one_at_a_time_and_no_acknowledged_write_is_lost(first, tmp_path):
+    with ExitStack() as stack:
+        deployment = Deployment(stack, first, tmp_path)
+        deployment.work_under("n2")
+
+        deployment.upgrade("n1", stop)
+        assert [PRESENT_VERSION, FIRST_VERSION, FIRST_VERSION] == deployment.releases()
+        deployment.work_under("n2")
+        deployment.work_under("n1")
+
+        deployment.upgrade("n2", kill)
+        deployment.work_under("n3")
+
+        deployment.upgrade("n3", stop)
+        assert 3 * [PRESENT_VERSION] == deployment.releases()
+        deployment.work_under("n3")
+
+        rounds = deployment.finish()
+        with closing(Store(deployment.address)) as store:
+            assert str(rounds) == store.get("total"), "two clients held the lock together"
