@@ -58,7 +58,7 @@ lint-quick: $(VENV)/.test
 	@$(BIN)/ruff format --check --quiet .
 	@$(BIN)/lint-imports --no-logo
 
-lint: lint-quick setup ## All static checks: also JavaScript, add-ons, and the types of tests, tools and examples
+lint: lint-quick setup ## All static checks: also JavaScript, and the types of add-ons, tools and examples
 	@$(BIN)/deno lint --quiet --rules-exclude=require-await,no-window $(JS)
 	@$(BIN)/deno fmt --quiet --line-width 100 --check $(JS)
 	@$(BIN)/lint-imports --no-logo --config addons/etcd/pyproject.toml
@@ -81,7 +81,8 @@ soak: SECONDS ?= 600
 soak: $(VENV)/.test $(VENV)/.fuzz $(VENV)/.bench ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
 	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART)) $(ARGS)
 
-release-check: $(VENV)/.release ## Build dist/; with each Python, try each extra and liferaft-etcd, and run `make test`
+# Only the examples need the tools of the tests.
+release-check: $(VENV)/.release $(if $(findstring --part,$(ARGS)),$(if $(findstring examples,$(ARGS)),setup),setup) ## Build dist/; try each extra, liferaft-etcd and the examples of 0.1.0, and run `make test`
 	@$(BIN)/python -m tools.release $(ARGS)
 
 setup: $(GROUPS:%=$(VENV)/.%) $(VENV)/.etcd ## Install liferaft with all extras, liferaft-etcd and the development tools

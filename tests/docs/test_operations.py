@@ -43,11 +43,15 @@ assert ("boats", [str(number) for number in range(5, 2500)]) == new.contents()
 @pytest.mark.slow
 @pytest.mark.processes
 def test_a_deleted_actor_is_copied_back_from_a_backup(tmp_path: Path) -> None:
-    chat, reader, scratch, copy = blocks_of(PAGES["docs/guides/operations/disk-space.md"])
-    (tmp_path / "chat.py").write_text(chat.text + QUERY_OF_THE_ROOM)
-    (tmp_path / "reader.py").write_text(reader.text)
+    copy_back_a_deleted_actor(PAGES["docs/guides/operations/disk-space.md"], tmp_path)
 
-    with open_shell(tmp_path) as shell:
+
+def copy_back_a_deleted_actor(page: str, directory: Path) -> None:
+    chat, reader, scratch, copy = blocks_of(page)
+    (directory / "chat.py").write_text(chat.text + QUERY_OF_THE_ROOM)
+    (directory / "reader.py").write_text(reader.text)
+
+    with open_shell(directory) as shell:
         shell.follow(LOSE_THE_ROOM)
         shell.follow(f"```console\n{scratch.text}```\n```python\n{copy.text}{CHECK_THE_ROOM}```")
 

@@ -22,6 +22,7 @@ from tools.release.environments import (
     Environment,
     Versions,
     find_python,
+    run_old_examples,
     run_tests,
     try_out,
 )
@@ -42,7 +43,7 @@ EXTRAS: Final = (NO_EXTRA, *_PROJECT["optional-dependencies"], WITH_ADDON)
 @APP.default
 def check(
     *,
-    part: tuple[Literal["wheel", "tests"], ...] = ("wheel", "tests"),
+    part: tuple[Literal["wheel", "examples", "tests"], ...] = ("wheel", "examples", "tests"),
     python: tuple[str, ...] = PYTHONS,
     extra: tuple[str, ...] = EXTRAS,
     versions: tuple[Versions, ...] = ("newest", "lowest"),
@@ -54,7 +55,8 @@ def check(
     Parameters
     ----------
     part
-        Use the wheel with each extra, or run `make test` in the source distribution.
+        Use the wheel with each extra, run the examples of the pages of 0.1.0 with the present
+        library, or run `make test` in the source distribution.
     python
         Name or path of an interpreter.
     extra
@@ -84,6 +86,8 @@ def check(
             version = interpreters[each.python]
             title = f"Python {version}, extra {each.extra}, {each.versions} versions"
             trials.append((title, partial(try_out, wheel, addon_wheel, each)))
+    if "examples" in part:
+        trials.append(("The examples of 0.1.0", run_old_examples))
     if "tests" in part:
         for executable, version in interpreters.items():
             trials.append((f"Python {version}, make test", partial(run_tests, source, executable)))
