@@ -66,7 +66,7 @@ def check(
     """
     if unknown := sorted(set(extra) - set(EXTRAS)):
         raise ConfigurationError(f"there is no extra {unknown[0]}: use {', '.join(EXTRAS)}")
-    interpreters = dict(map(find_python, python))
+    interpreters = {} if part == ("examples",) else dict(map(find_python, python))
     try:
         source, wheel = build(ROOT, ROOT / "dist")
         addon_source, addon_wheel = build(ADDON, ROOT / "dist" / ADDON.name)
