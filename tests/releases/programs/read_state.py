@@ -74,6 +74,6 @@ def own_classes():
 
 
 parts = (own_classes, keys, jobs, claims, schedules, counters, actors)
-with liferaft.deadline(200):
+with liferaft.deadline(120):
     state = {f"{part.__name__}: {name}": summary(value) for part in parts for name, value in part()}
 json.dump(state, sys.stdout)
