@@ -38,6 +38,8 @@ class Operation(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if self.function not in FUNCTIONS:
             raise ValueError(f"{self} must have one of the functions {FUNCTIONS}")
+        if math.isnan(self.invoked_at) or math.isnan(self.end):
+            raise ValueError(f"{self} has a time that is not a number")
         if self.end < self.invoked_at:
             raise ValueError(f"{self} has returned before it was invoked")
         if (self.function == "cas") != isinstance(self.argument, tuple):
