@@ -42,8 +42,6 @@ if sys.platform != "win32":
 IS_WINDOWS: Final = sys.platform == "win32"
 CAN_FORK: Final = hasattr(os, "fork")
 HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
-CAN_LEND_SOCKETS: Final = sys.platform != "win32"
-"""On Windows, the event loop keeps a read pending on each socket, even while reading is paused."""
 TCP_NOTSENT_LOWAT: Final[int | None] = getattr(
     socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None
 )

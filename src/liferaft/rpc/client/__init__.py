@@ -4,7 +4,10 @@
 - `router`: `Router` decides which connection takes a call: failover and load balancing
 - `avoidance`: keeps balanced calls away from servers at which calls time out
 - `connection`: `ClientConnection` connects to one of several addresses and reconnects
-- `thread_calls`: starts the calls of blocking stubs, which a thread may also send itself
+- `lines`: opens and closes the additional connections for plain calls, and keeps calls in order
+- `line_calls`: the frames of a line, and the hand-over of a call to the main connection
+- `thread_calls`: the calls of blocking stubs, on a line or through the event loop
+- `task_calls`: the awaited calls on a line
 - `addresses`: which address to try next, and when
 - `attempts`: attempts to connect, which continue while further ones begin
 - `download`: reads a remote file with several calls in flight

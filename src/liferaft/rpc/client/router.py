@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import contextvars
 import logging
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Literal
 
@@ -26,8 +27,7 @@ from liferaft.errors import (
 )
 from liferaft.rpc.client.avoidance import Avoidance
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.client.thread_calls import READ_FIRST, ThreadCall
-from liferaft.rpc.context import call_chain
+from liferaft.rpc.client.thread_calls import ThreadCall
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.effects import Outcome
 from liferaft.rpc.protocol.outgoing import Reassignable, unsent_error
@@ -91,6 +91,10 @@ class Router(Connection):
         usable = [each for each in self.connections if each.is_bound] or self.connections
         if self._avoidance.suspects:
             usable = self._avoidance.preferred(usable, usable[0].clock())
+        return self._next_of(usable)
+
+    def _next_of(self, usable: list[ClientConnection]) -> ClientConnection:
+        """Return the connection whose turn it is. Any thread may call this."""
         self._rotation += 1
         index = self._rotation % len(usable)
         if self._balance == "least-pending":
@@ -119,18 +123,11 @@ class Router(Connection):
         # the coroutine sends the call, it passes the call back to this method.
         if self._is_balanced:
             return self._call_balanced(request)
-        if self.connections[0].lender.caught_up.is_set():
-            return self.connections[0].call(request)
-        return self._call_after_loan(request)
+        return self.connections[0].call(request)
 
-    async def _call_after_loan(self, request: CallRequest) -> Any:
-        lender = self._pick().lender
-        if not lender.take_back():
-            await lender.caught_up.wait()
-        # Pick again: the loop may have read that the server stops.
-        return await self._pick().call(request)
-
-    async def _call_balanced(self, request: CallRequest) -> Any:
+    async def _call_balanced(
+        self, request: CallRequest, given_back: Reassignable | None = None
+    ) -> Any:
         if request.method.has_streams:  # Such a call never moves to another server.
             return await self._call_at(await self._pick_bound(request), request)
         clock = asyncio.get_running_loop().time
@@ -138,7 +135,6 @@ class Router(Connection):
         if left is None and (left := ambient.time_left()) is None:
             left = self.timeout
         until = None if left is None else clock() + left
-        given_back: Reassignable | None = None
         try:
             while True:
                 request.time_left = None if until is None else until - clock()
@@ -185,29 +181,55 @@ class Router(Connection):
     @override
     def call_blocking(self, request: CallRequest, runner: LoopRunner) -> Any:
         """Make the call without a task if possible: see `thread_calls`."""
-        if self._is_balanced or request.method.has_references or request.method.has_streams:
+        if not request.method.fits_line:
             return super().call_blocking(request, runner)
         runner.check()
         if request.time_left is None:
             request.time_left = self.timeout
-        call = ThreadCall(request)
-        connection = self._pick()
-        # Only the loop adds the call chain, and reports a deadline that has passed.
-        is_plain = not call_chain.current.get() and (
-            request.time_left is None or request.time_left > 0
-        )
-        direct = connection.lender.direct if is_plain else None
+        if not self._is_balanced:
+            return self._call_from_thread(self.connections[0], request, runner)
+        usable = [each for each in self.connections if each.is_bound]
+        left = request.time_left
+        if not usable or self._avoidance.suspects or (left is not None and left <= 0):
+            return super().call_blocking(request, runner)
+        connection = self._next_of(usable)
+        began = time.monotonic()
+        given_back = None
         try:
-            if direct is None or not direct.try_call(call):
-                runner.call_soon(self._begin, call)
+            return self._call_from_thread(connection, request, runner)
+        except DeadlineExceeded:
+            runner.call_soon(self._timed_out, connection, request)
+            raise
+        except (Reassignable, Unreachable) as error:
+            request.time_left = None if left is None else left - (time.monotonic() - began)
+            if isinstance(error, Reassignable):
+                given_back = error
+            elif request.time_left is not None and request.time_left <= 0:
+                raise
+        return runner.run(self._call_balanced(request, given_back))
+
+    def _call_from_thread(
+        self, connection: ClientConnection, request: CallRequest, runner: LoopRunner
+    ) -> Any:
+        call = ThreadCall(request)
+        lines = connection.lines
+        try:
+            outcome = None if lines is None else lines.try_call(call)
+            if outcome is None:
+                runner.call_soon(self._begin, call, connection)
                 call.wait()
+            if lines is not None and call.line is not None:
+                lines.give_back(call, call.line)
         except BaseException:  # The thread was interrupted, so the result is not needed.
             with contextlib.suppress(StubClosed):  # The signal handler may have closed the stub.
-                runner.call_soon(call.give_up)
+                if lines is None:
+                    runner.call_soon(call.cancel)
+                else:
+                    lines.interrupted.add(call)
+                    runner.call_soon(lines.give_up, call)
             raise
-        if call.outcome is READ_FIRST:
-            # A task can wait for the loop, and is cancelled if this thread gives up meanwhile.
-            return super().call_blocking(request, runner)
+        if outcome is not None:
+            return connection.read(request, None, outcome)
         try:
             return connection.read(request, call.pending, call.outcome)
         finally:
@@ -216,22 +238,20 @@ class Router(Connection):
             call.pending = None
             del call
 
-    def _begin(self, call: ThreadCall) -> None:
-        call.end_loan()
-        if call.lender is not None:
-            return  # The thread has sent the call, and the loop has taken it over.
-        lender = self._pick().lender
-        if lender.take_back():
-            lender.begin(call)
-        else:
-            call.set_result(READ_FIRST)
+    def _begin(self, call: ThreadCall, chosen: ClientConnection) -> None:
+        # A call that was sent stays with its server. Otherwise that server may have left meanwhile.
+        is_current = chosen in self.connections and (chosen.is_bound or not self._is_balanced)
+        if call.copy is not None or is_current:
+            call.begin(chosen)
+        elif not self._is_balanced:
+            call.begin(self._pick())
+        elif call.driver is None:
+            call.set_result(Unreachable(f"the server at {chosen.address_text} is gone"))
 
     @override
     def start_streaming(self, request: CallRequest) -> StartedStream:
         """Start a call with streams as soon as a server is available. It stays on that server."""
         connection = self._pick()
-        if not connection.lender.take_back():
-            return self._stream_after(connection.lender.caught_up, request)
         if not self._is_balanced or self.is_closed:
             return connection.start_streaming(request)
         if connection.is_bound:
@@ -240,13 +260,6 @@ class Router(Connection):
         async def begin(follow: Follow) -> None:
             connection = await self._pick_bound(request)
             await follow(lambda: self._stream_at(connection, request))
-
-        return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
-
-    def _stream_after(self, caught_up: asyncio.Event, request: CallRequest) -> StartedStream:
-        async def begin(follow: Follow) -> None:
-            await caught_up.wait()
-            await follow(lambda: self._pick().start_streaming(request))
 
         return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
 

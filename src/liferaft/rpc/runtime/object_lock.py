@@ -239,6 +239,16 @@ class Ticket:
                 start()
             return True
 
+    def try_hold(self, key: Hashable) -> bool:
+        """Add a first hold if the object is free, and return whether it was."""
+        lock = self.lock
+        with lock.mutex:
+            if lock.holder is not None:
+                return False
+            lock.holder = self
+            self._keys.add(key)
+            return True
+
     def release(self, key: Hashable) -> None:
         """Remove a hold if it exists, even if it still waits."""
         lock = self.lock

@@ -67,6 +67,11 @@ class ConnectionTable(Generic[ConnectionT]):
         """Whether no further connection is allowed, not even from the reserve."""
         return len(self.open) >= self._clients_max + self._reserved_max
 
+    @property
+    def spare_count(self) -> int:
+        """The number of further clients that are allowed."""
+        return self._clients_max - len(self.open)
+
     def established(self) -> list[ConnectionT]:
         """Return the connections that have finished their handshake."""
         return [each for each in self.open if each not in self._in_handshake]

@@ -16,7 +16,7 @@ does not know which transport is in use: a `Network` makes the connections, from
     tls_session  TlsSession: the encryption of one connection, without I/O
     tls_stream   TlsStream: runs the handshake and a TlsSession below a StreamTransport
     stream       StreamTransport: one connected socket. Batches writes, limits memory and time
-    loan         SocketLoan: the event loop lends an idle socket to a thread
+    line_socket  LineSocket: a connection that a thread uses without the event loop
     frames       the length prefix of a frame, and FrameSplitter
     fairness     FairScheduler and Budget: no client may take all time or memory of a server
     leaky        LeakySocket, LeakyNetwork: drop, delay, duplicate and reorder frames on purpose

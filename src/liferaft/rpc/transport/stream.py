@@ -54,11 +54,10 @@ from liferaft.rpc.transport.fairness import (
     FairScheduler,
 )
 from liferaft.rpc.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
-from liferaft.rpc.transport.loan import SocketLoan
+from liferaft.rpc.transport.line_socket import LineSocket
 from liferaft.rpc.transport.tls import Certificate, certificate_of
 from liferaft.rpc.transport.tls_session import RECORD_BYTES_MAX
 from liferaft.rpc.transport.tls_stream import Handshakes, TlsStream
-from liferaft.system.operating_system import CAN_LEND_SOCKETS
 
 FRAME_TIMEOUT = 10.0
 """Seconds by which a frame may fall behind `KEPT_BYTES_PER_SECOND`. The same timeout applies to a
@@ -176,7 +175,6 @@ class StreamTransport(asyncio.Protocol):
         """The address of the other end, for log lines and errors."""
         self.certificate: Certificate | None = None
         """The verified certificate of the other end, None if it has shown none."""
-        self._loan: SocketLoan | None = None
         self._receiver: Receiver | None = None
         self._is_started = False
         self._is_restricted = False
@@ -248,8 +246,6 @@ class StreamTransport(asyncio.Protocol):
         length = len(frame)
         if not 0 < length <= self._frame_bytes_max:
             check_frame(frame, self._frame_bytes_max)
-        if self._loan is not None:
-            self._loan.end()
         if self._is_closed:
             return
         header = pack_header(length)
@@ -271,39 +267,22 @@ class StreamTransport(asyncio.Protocol):
         if is_urgent or len(outgoing) >= self._buffers_max:
             self.flush()
 
-    def lend(self, on_end: Callable[[], None], *, lock_timeout: float = -1) -> SocketLoan | None:
-        """Lend the socket to a thread; return None unless it is idle.
+    def replace_receiver(self, receiver: Receiver) -> None:
+        """Deliver all further events of a connection that has begun to another receiver."""
+        self._receiver = receiver
 
-        The loan ends when this side sends or closes on the event loop; `on_end` is called then.
-        """
-        socket = self._stream.get_extra_info("socket")
-        if not CAN_LEND_SOCKETS or socket is None or self._is_closed or self._loan is not None:
+    def detach(self, frame_bytes_max: int) -> LineSocket | None:
+        """Give an idle connection to a thread, and end this transport; None if that fails."""
+        self.flush()
+        if self._is_closed or self.unsent_bytes or self._backlog or self._splitter.is_inside_frame:
             return None
-        if self._outgoing or self.unsent_bytes or self._backlog or self._splitter.is_inside_frame:
-            return None
-        tls = self._stream if isinstance(self._stream, TlsStream) else None
-        session = None if tls is None else tls.session
-        if session is not None and not session.is_idle:
-            return None  # The thread would wait at the socket for data that has already left it.
-
-        def ended(unsent: bytes | None) -> None:
-            self._loan = None
-            if unsent is None:
-                self._end(ConnectionLost(f"a call to {self.peer} was interrupted"))
-                self.abort()
-            elif tls is not None:
-                tls.write_records(unsent)
-            elif unsent:
-                self._write_one(unsent)
-            self._resume_reading()
-            on_end()
-
+        tls = self._stream.session if isinstance(self._stream, TlsStream) else None
         try:
-            self._loan = SocketLoan(socket.fileno(), ended, lock_timeout, session)
+            line = LineSocket(self._stream.get_extra_info("socket").fileno(), tls, frame_bytes_max)
         except OSError:
             return None  # The process has no free descriptor.
-        self._pause_reading()
-        return self._loan
+        self.abort()
+        return line
 
     def limit_frames(self, bytes_max: int) -> None:
         """See `Transport`."""
@@ -342,8 +321,6 @@ class StreamTransport(asyncio.Protocol):
 
         If the peer accepts no data for `frame_timeout` seconds, the unsent frames are dropped.
         """
-        if self._loan is not None:
-            self._loan.end()
         if self._is_closed:
             return
         self._is_closed = True
@@ -354,8 +331,6 @@ class StreamTransport(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close the connection at once and drop unsent frames."""
-        if self._loan is not None:
-            self._loan.end()
         self._is_closed = True
         self._outgoing.clear()
         # asyncio's transport raises if it is aborted after it has closed by itself.
@@ -449,8 +424,6 @@ class StreamTransport(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release everything and report the end of the connection."""
-        if self._loan is not None:
-            self._loan.end()
         if self._socket_closed is not None:
             self._socket_closed()
         self._stop_timers()
@@ -547,8 +520,6 @@ class StreamTransport(asyncio.Protocol):
 
     def _resume_reading(self) -> None:
         """Read from the socket again, unless too many received frames or unsent replies wait."""
-        if self._loan is not None:
-            return  # The thread reads. The end of the loan resumes reading.
         if self._receiver is not None and not self._is_held() and not self._stream.is_closing():
             self._stream.resume_reading()
 

@@ -9,6 +9,7 @@ from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.base import Listener, Network, Transport
 from liferaft.rpc.transport.checked import CheckedNetwork
 from liferaft.rpc.transport.exposure import Exposure, check_exposure
+from liferaft.rpc.transport.line_socket import can_detach_sockets
 from liferaft.rpc.transport.names import NameConnector
 from liferaft.rpc.transport.stream import FRAME_TIMEOUT
 from liferaft.rpc.transport.tcp import connect_tcp, listen_tcp
@@ -95,6 +96,13 @@ class SystemNetwork:
             frame_timeout=self._frame_timeout,
             credentials=self.server_credentials,
         )
+
+
+def has_lines(network: Network) -> bool:
+    """Return whether calls may use lines. A custom network must see every frame, so it has none."""
+    if isinstance(network, CheckedNetwork):
+        network = network.inner
+    return type(network) is SystemNetwork and can_detach_sockets()
 
 
 def loaded_credentials(network: SystemNetwork) -> list[Credentials]:

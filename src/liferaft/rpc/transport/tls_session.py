@@ -1,7 +1,7 @@
 """`TlsSession`: the encryption of one connection, without I/O.
 
-The session has one user at a time: the event loop (`tls_stream`), or during a loan the thread that
-holds the loan's lock (`loan`). OpenSSL runs without the GIL, so two users would corrupt its memory.
+The session has one user at a time: the event loop (`tls_stream`), or later the thread that uses a
+`line_socket`. OpenSSL runs without the GIL, so two users would corrupt its memory.
 
 TLS numbers its records. So the user must send all records that it gets, in order, and must pass all
 received bytes to `decrypt`. If it cannot, it must abort the connection.

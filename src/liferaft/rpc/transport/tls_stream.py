@@ -1,10 +1,9 @@
 """`TlsStream`: TLS between a plain socket of the event loop and a `StreamTransport`.
 
-The event loop could run TLS itself, but it could not lend that state to a thread (`loan`).
+The event loop could run TLS itself, but it could not pass that state to a thread (`line_socket`).
 
 After the handshake, the stream behaves like a plain socket. It has no write buffer of its own, so
-the socket's limits apply. While reading is paused, it delivers nothing, and only `write` and
-`close` use the session. A loan relies on this: it pauses reading, and ends before these two.
+the socket's limits apply. After `abort` it no longer uses the session, so a thread can take it.
 """
 
 import asyncio
@@ -72,7 +71,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         await self._handshake_ended.wait()
         return self._handshake_error
 
-    def write_records(self, records: bytes) -> None:
+    def _write_records(self, records: bytes) -> None:
         """Send bytes that the session has already encrypted."""
         if records and not self._socket.is_closing():
             self._socket.write(records)
@@ -82,7 +81,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send."""
         # Write all records at once. A write may call `pause_writing`, in which `inner` may write.
-        self.write_records(self.session.encrypt(data))
+        self._write_records(self.session.encrypt(data))
         if self.session.error is not None:
             self.abort()
 
@@ -92,7 +91,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         This does not wait for the peer's answer, because a frozen peer never answers.
         """
         if not self._socket.is_closing():
-            self.write_records(self.session.close())
+            self._write_records(self.session.close())
             self._socket.close()
 
     def abort(self) -> None:
@@ -107,7 +106,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._socket.pause_reading()
 
     def resume_reading(self) -> None:
-        """Deliver again, beginning with the data that a thread has decrypted but not handled."""
+        """Deliver again, beginning with the data that was decrypted but not delivered."""
         self._is_reading_paused = False
         self._socket.resume_reading()
         if not self.session.is_idle:
@@ -214,7 +213,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     def _continue_handshake(self, records: bytes) -> None:
         self.handshake_bytes += len(records)
         has_succeeded = self.session.continue_handshake(records)
-        self.write_records(self.session.take_records())
+        self._write_records(self.session.take_records())
         if self.session.error is not None:
             # `abort` could drop the alert that tells the peer the reason. The timer still runs.
             self._socket.close()
@@ -251,9 +250,9 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             data = session.received
             session.received = b""
             self._inner.data_received(data)
-        # Ask again: `inner` may have closed the stream, or lent the session to a thread.
+        # Ask again: `inner` may have closed the stream, or passed the session to a thread.
         if session.has_ended and self._may_deliver():
-            self.write_records(session.close())
+            self._write_records(session.close())
             if session.error is None:
                 self._inner.eof_received()
             self.abort()
