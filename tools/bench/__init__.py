@@ -4,9 +4,9 @@
 
 - `replication` has the sections for replicated key-value stores. The package `stores` runs the
   clusters of liferaft, etcd and PySyncObj for them.
-- `first_call` compares the calls of the README's first example with other libraries, and
-  `large_results` compares calls that return the values of `shapes`. `blocking` starts the servers
-  and connects the clients for both.
+- `first_call` compares the calls of the README's first example and their usual variations with
+  other libraries, and `large_results` compares calls that return the values of `shapes`. `blocking`
+  starts the servers and connects the clients for both.
 - `rpc` compares many calls in flight with gRPC and RPyC. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - The package `actors` measures actors, beside Restate and PostgreSQL.

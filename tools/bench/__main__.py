@@ -89,8 +89,9 @@ def compare(
         Number of times that each system is measured. The sections first-call, large-results and
         key-value are run three times with new servers, and each run has this number of rounds.
     seconds
-        Duration of one measurement. The section rpc uses a quarter of it, large-results half,
-        key-value twice as much, actor-ceiling 4 times, and idle 60 times.
+        Duration of one measurement. The section rpc uses a quarter of it, as does first-call
+        without pauses. large-results uses half, key-value twice as much, actor-ceiling 4 times, and
+        idle 60 times.
     in_flight
         Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
         the section's own; can be repeated. In key-value, it applies only to one client's writes.

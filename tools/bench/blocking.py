@@ -5,6 +5,7 @@ Each server is a separate process, which for liferaft is `liferaft serve`. In th
 """
 
 import json
+import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -41,8 +42,13 @@ def available(systems: Iterable[str], options: Options) -> list[str]:
 
 
 @asynccontextmanager
-async def server(system: str, served: type, certificates: str = "") -> AsyncIterator[int]:
-    """Serve an instance of the class `served`, and yield the port."""
+async def server(
+    system: str, served: type, certificates: str = "", *, is_quiet: bool = False
+) -> AsyncIterator[int]:
+    """Serve an instance of the class `served`, and yield the port.
+
+    With `is_quiet`, liferaft writes its log to the null device.
+    """
     if system != "liferaft":
         # These servers have all classes that are measured with them.
         with server_process(system.lower(), certificates=certificates) as port:
@@ -54,7 +60,10 @@ async def server(system: str, served: type, certificates: str = "") -> AsyncIter
     if tls := tls_in(certificates):
         command += ["--tls-certificate", tls.certificate, "--tls-key", tls.key]
         command += ["--tls-authority", tls.authority]
-    process = await ChildProcess.start(command, cwd=ROOT, env=environment_without_settings())
+    log = subprocess.DEVNULL if is_quiet else None
+    process = await ChildProcess.start(
+        command, log=log, cwd=ROOT, env=environment_without_settings()
+    )
     try:
         yield int(json.loads(await process.read_line())["address"].rpartition(":")[2])
     finally:

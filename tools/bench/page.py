@@ -93,7 +93,7 @@ sections, run for example `python -m tools.bench compare 'actor*'` and then
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
 and the highest value in parentheses. If a section is run three times, the result of a run is the
 median of its rounds, and a cell shows the median, the lowest and the highest of the three results.
-A bold number is the ratio of two medians.
+A bold number is the ratio of two medians, unless its section says otherwise.
 
 Figures are comparable only within one table, and only for this setup: one machine, without network
 delay. The sections are from [different days](#commands-and-versions).
@@ -302,6 +302,9 @@ def _best_median(row: Row, results: Results, systems: Collection[str]) -> float 
 
 def _speed_ratio(row: Row, results: Results, systems: Collection[str]) -> float | None:
     """Return a ratio that is above 1 if liferaft is faster, or None if a figure is missing."""
+    if SECTIONS[row.section].pairs_rounds:
+        (system,) = systems
+        return results.paired_ratio(row.figure, row.case, WORKING_TREE.name, system)
     ours = _best_median(row, results, [WORKING_TREE.name])
     rival = _best_median(row, results, systems)
     if ours is None or not rival:
@@ -347,7 +350,7 @@ def format_tables(section: Section, results: Results) -> str:
     """Return the tables of a section, the numbers of failed calls, and the highest steal."""
     if not results.samples:
         return "This section was not measured."
-    tables = [_format_table(table, results) for table in section.tables]
+    tables = [_format_table(section, table, results) for table in section.tables]
     notes = _failed_calls(results.samples)
     if (steal := _highest_steal(results)) is not None:
         notes.append(f"{_STEAL_LABEL}{steal:.1%}.")
@@ -361,14 +364,22 @@ def _failed_calls(samples: Iterable[Sample]) -> list[str]:
     return [f"Failed calls of {name}: {count:,}." for name, count in errors.items() if count]
 
 
-def _format_table(table: Table, results: Results) -> str:
+def _format_table(section: Section, table: Table, results: Results) -> str:
     systems = results.values(table.figure)
     reference = systems.get(table.reference, {})
     cases = list(dict.fromkeys(case for own in systems.values() for case in own))
+
+    def ratio_of(system: str, case: str) -> float | None:
+        if system == table.reference or case not in reference or case not in systems[system]:
+            return None
+        if section.pairs_rounds:
+            return results.paired_ratio(table.figure, case, system, table.reference)
+        divisor = median(reference[case])
+        return median(systems[system][case]) / divisor if divisor else None
+
     rows = [["", *cases]]
     for system, own in systems.items():
-        compared = {} if own is reference else reference
-        cells = (_cell(own.get(case), compared.get(case)) for case in cases)
+        cells = (_cell(own.get(case), ratio_of(system, case)) for case in cases)
         rows.append([system, *cells])
     if not table.has_system_rows:
         rows = [list(column) for column in zip(*rows, strict=True)]
@@ -389,7 +400,7 @@ def _style(value: float) -> str:
     return ",.0f" if value >= 100 else ".1f" if value >= 10 else ".2f"
 
 
-def _cell(values: list[float] | None, reference: list[float] | None) -> str:
+def _cell(values: list[float] | None, ratio: float | None) -> str:
     if not values:
         return ""
     middle = median(values)
@@ -397,6 +408,6 @@ def _cell(values: list[float] | None, reference: list[float] | None) -> str:
     text = f"{middle:{style}}"
     if len(values) > 1:
         text += f" ({min(values):{style}}-{max(values):{style}})"
-    if reference and median(reference):
-        text += f" **{middle / median(reference):.2f}**"
+    if ratio is not None:
+        text += f" **{ratio:.2f}**"
     return text

@@ -49,6 +49,8 @@ def serve_rpyc(print_port: Callable[[int], None]) -> None:
         """The RPyC service."""
 
         exposed_add = staticmethod(Counter().add)
+        exposed_report = staticmethod(Counter().report)
+        exposed_fail = staticmethod(Counter().fail)
 
         def exposed_place(
             self, number: int, customer: str, note: str, amounts: tuple[int, ...]

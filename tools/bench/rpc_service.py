@@ -47,6 +47,26 @@ class Counter:
         self.value += amount
         return self.value
 
+    def report(self, pages: int) -> str:
+        """Return 50 kB for each page."""
+        return "x" * (50_000 * pages)
+
+    def fail(self, amount: int) -> None:
+        """Raise an exception that the method does not declare."""
+        raise ValueError(amount)
+
+
+class AsyncCounter:
+    """A counter whose method runs on the server's event loop."""
+
+    def __init__(self) -> None:
+        self.value = 0
+
+    async def add(self, amount: int) -> int:
+        """Add to the value, and return it."""
+        self.value += amount
+        return self.value
+
 
 class OrderBook:
     """The implementation."""

@@ -79,6 +79,19 @@ class Results(msgspec.Struct, frozen=True):
                     found.setdefault(system, {}).setdefault(case, []).append(median(rounds))
         return found
 
+    def paired_ratio(self, figure: str, case: str, system: str, reference: str) -> float | None:
+        """Return the median over the runs of the median of the rounds' own ratios, or None.
+
+        A change of the machine's speed affects both systems of a round, so it cancels out.
+        """
+        of_runs = []
+        for run in self.runs():
+            rounds = run.rounds(figure)
+            own, other = (rounds.get(each, {}).get(case, []) for each in (system, reference))
+            if ratios := [a / b for a, b in zip(own, other, strict=False) if b]:
+                of_runs.append(median(ratios))
+        return median(of_runs) if of_runs else None
+
 
 class Recorder:
     """Collects the samples of a section with their steal, and repeats rounds with too much of it.

@@ -46,9 +46,10 @@ TOPICS: Final = (
         """
         The first table shows the calls per second of a small `def` method, as in the README. One
         process runs `liferaft serve`, and another calls the method and waits for each result.
-        Most programs do other work between their calls, so in one row the client sleeps before
+        Most programs do other work between their calls, so in some rows the client sleeps before
         each call. The time of these pauses does not count for the rate. Each thread has its own
-        connection, except for liferaft's threads in the rows with a shared stub.
+        connection, except for liferaft's threads in the rows with a shared stub. RPyC always makes
+        blocking calls of a `def` method, also in the rows about asyncio and `async def`.
 
         The column "managers" is `multiprocessing.managers` from the standard library. It uses
         pickle, which checks nothing and trusts its peer. FastAPI runs on uvicorn, and its client is
@@ -56,21 +57,29 @@ TOPICS: Final = (
 
         The measurement was run three times, each time with new servers. A speed ratio above 1 means
         that liferaft is faster. The parentheses give the lowest and the highest ratio of the runs.
+        The ratios are taken within each round, so they can differ from those of the first table.
         """,
-        (
-            Row("One thread", "first-call", "1 thread"),
-            Row("One thread with pauses of 30 ms", "first-call", "1 thread with pauses of 30 ms"),
-            Row("Two threads", "first-call", "2 threads"),
-            Row("Two threads that share a stub", "first-call", "2 threads that share a stub"),
-            Row("8 threads", "first-call", "8 threads"),
-            Row("One thread, TLS", "first-call", "1 thread, TLS"),
-            Row("Two threads, TLS", "first-call", "2 threads, TLS"),
-            Row(
-                "Two threads that share a stub, TLS",
-                "first-call",
-                "2 threads that share a stub, TLS",
-            ),
-            Row("8 threads, TLS", "first-call", "8 threads, TLS"),
+        tuple(
+            Row(label, "first-call", case)
+            for label, case in (
+                ("One thread", "1 thread"),
+                ("One thread with pauses of 30 ms", "1 thread with pauses of 30 ms"),
+                ("Two threads", "2 threads"),
+                ("Two threads that share a stub", "2 threads that share a stub"),
+                ("8 threads", "8 threads"),
+                ("8 threads that share a stub", "8 threads that share a stub"),
+                ("Four clients with pauses of 30 ms", "4 clients with pauses of 30 ms"),
+                ("One task of asyncio", "1 task of asyncio"),
+                ("An `async def` method", "An async def method"),
+                ("Replies of 50 kB", "Replies of 50 kB"),
+                ("An undeclared exception", "An undeclared exception"),
+                ("One thread, TLS", "1 thread, TLS"),
+                ("One thread with pauses of 30 ms, TLS", "1 thread with pauses of 30 ms, TLS"),
+                ("Two threads, TLS", "2 threads, TLS"),
+                ("Two threads that share a stub, TLS", "2 threads that share a stub, TLS"),
+                ("8 threads, TLS", "8 threads, TLS"),
+                ("8 threads that share a stub, TLS", "8 threads that share a stub, TLS"),
+            )
         ),
         {each: (each,) for each in ("RPyC", "Pyro5", "managers", "FastAPI")},
     ),

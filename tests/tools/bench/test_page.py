@@ -107,6 +107,20 @@ def test_each_client_of_etcd_gets_a_ratio_with_its_range_over_the_runs(tmp_path:
     assert "| 300 (200-400) **0.50** |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
 
 
+def test_a_ratio_of_small_calls_is_the_median_of_the_rounds(tmp_path: Path) -> None:
+    rounds = {"liferaft": (200, 400, 300), "RPyC": (100, 200, 300)}
+    samples = [
+        Sample("1 thread", system, {"rate": rate})
+        for system, rates in rounds.items()
+        for rate in rates
+    ]
+
+    write_pages(tmp_path, {"first-call": Results("A.", samples)})
+
+    assert "| One thread | 2.00 (2.00 to 2.00) |" in (tmp_path / SUMMARY).read_text("utf-8")
+    assert "| 300 (200-400) **2.00** |" in (tmp_path / MEASUREMENTS).read_text("utf-8")
+
+
 def test_more_than_two_speed_ratios_get_their_own_table(tmp_path: Path) -> None:
     times = {"liferaft": 20, "managers": 10, "Pyro5": 80, "FastAPI": 30}
     samples = [Sample("10 MB of bytes", name, {"time": time}) for name, time in times.items()]

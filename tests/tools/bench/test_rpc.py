@@ -11,6 +11,7 @@ from tools.bench import blocking, first_call, large_results, rpc, rpc_clients
 from tools.bench.rpc import LIBRARIES, remote_calls
 from tools.bench.samples import Options
 from tools.bench.shapes import Catalog
+from tools.bench.summary import TOPICS
 
 pytestmark = pytest.mark.processes
 
@@ -38,7 +39,7 @@ async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_the_first_example_is_also_measured_with_tls_and_with_pauses() -> None:
+async def test_the_first_example_is_measured_in_each_form_that_the_summary_shows() -> None:
     systems = ["liferaft", "RPyC", "Pyro5", "managers", "FastAPI"]
 
     samples = await measure_with_calls(first_call.first_call, Options(rounds=1, seconds=0.05))
@@ -46,7 +47,11 @@ async def test_the_first_example_is_also_measured_with_tls_and_with_pauses() -> 
     assert ["liferaft", "RPyC"] == [s.system for s in samples if s.case == "1 thread, TLS"]
     assert ["liferaft", "RPyC", "Pyro5"] == [s.system for s in samples if s.case == "2 threads"]
     assert systems == [s.system for s in samples if s.case == "1 thread"]
-    assert systems == [s.system for s in samples if "pauses" in s.case]
+    assert systems == [s.system for s in samples if s.case == "1 thread with pauses of 30 ms"]
+    for system in ("liferaft", "RPyC"):
+        assert {row.case for row in TOPICS[0].rows} == {
+            s.case for s in samples if s.system == system
+        }
     assert all(sample.figures["rate"] > 0 for sample in samples)
 
 
@@ -56,17 +61,23 @@ async def test_the_first_example_is_also_measured_with_tls_and_with_pauses() -> 
         ("liferaft", "2 threads", 2),
         ("liferaft", "2 threads that share a stub", 1),
         ("RPyC", "2 threads that share a stub", 2),
+        ("liferaft", "4 clients with pauses of 30 ms", 4),
     ],
 )
 def test_only_the_threads_of_liferaft_share_a_connection(
     system: str, case: str, connections: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connect = MagicMock()
-    monkeypatch.setattr(first_call, "_add_of", connect)
+    monkeypatch.setattr(first_call, "_call_of", connect)
 
     first_call._rate(system, 7401, "", first_call.LOADS[case], seconds=0.01)
 
     assert connections == connect.call_count
+
+
+def test_a_method_that_should_raise_and_returns_is_not_measured() -> None:
+    with pytest.raises(TypeError, match="instead of raising"):
+        first_call._expect_error(lambda amount: amount)
 
 
 def test_a_pause_does_not_count_as_time_of_the_calls(monkeypatch: pytest.MonkeyPatch) -> None:
