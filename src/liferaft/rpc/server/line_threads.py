@@ -179,8 +179,10 @@ class SharedReader:
     def close_if_unused(self) -> None:
         """Free the descriptors of a reader without lines, once its thread has left it."""
         if not self._lines:
-            self._pool.start(self._close)
+            # The thread may close the reader at once, and must not find it in the pool afterwards.
             self._pool.reader = None
+            self._pool.start(self._close)
+            self.wake()
 
     def queue_arrived(self) -> None:
         """See `Reader`."""
