@@ -170,6 +170,9 @@ class ServedLine:
                 assert self.execution is not None
                 self.dispatcher.join(self.execution, request, session)
                 self._forget_execution()
+                # A claim that arrives at the limit is not counted yet. It takes the line's place.
+                assert isinstance(request, ReceivedCall)
+                request.protocol.in_flight[request.call.number] = None
         if action is Action.REPLY:
             self.dispatcher.store_and_send(request, session, renumbered(reply, request.call.number))
         elif action is Action.NONE:
