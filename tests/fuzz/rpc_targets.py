@@ -213,6 +213,9 @@ EXAMPLE_FRAMES: tuple[wire.Frame, ...] = (
     wire.Ping(2),
     wire.Pong(),
     wire.Goodbye("enough", is_final=False),
+    wire.Bound("", "Everything", is_durable=False, thread_methods=("raw",)),
+    wire.Attach("Everything", has_thread=True),
+    wire.Attached("line"),
 )
 
 
