@@ -17,7 +17,7 @@ import stat
 import sys
 import time
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 LINUX_NAMES = {
     fcntl: r"F_.ETPIPE_SZ|F_.*SEAL.*|FICLONE.*",
@@ -36,6 +36,8 @@ LINUX_C_FUNCTIONS = ("malloc_trim", "prctl", "unshare")
 SOCKET_PATH_BYTES_MAX = 103
 UNIX_BUFFER_BYTES = 8192
 F_FULLFSYNC = 51
+KQUEUE_CONSTANTS = {"KQ_FILTER_READ": -1, "KQ_EV_ADD": 1, "KQ_EV_DELETE": 2, "KQ_EV_CLEAR": 32}
+EPOLL: Any = getattr(select, "epoll", None)
 REAL_PLATFORM = sys.platform
 SEE_DARWIN = ("liferaft", "tests", "conftest", "tools", "__main__", "multiprocessing.context")
 """Other modules would load the extensions of macOS."""
@@ -57,6 +59,37 @@ class System(ModuleType):
         super().__setattr__(name, value)
         if value is REAL_PLATFORM:  # `monkeypatch` restores the value that it has read.
             delattr(self, name)
+
+
+class Event(NamedTuple):
+    """`select.kevent`."""
+
+    ident: int
+    filter: int = KQUEUE_CONSTANTS["KQ_FILTER_READ"]
+    flags: int = KQUEUE_CONSTANTS["KQ_EV_ADD"]
+
+
+class Queue:
+    """`select.kqueue` on top of epoll, only for reading."""
+
+    def __init__(self) -> None:
+        self._epoll = EPOLL()
+        self.fileno = self._epoll.fileno
+        self.close = self._epoll.close
+
+    def control(
+        self, changes: list[Event] | None, events_max: int, timeout: float | None = None, /
+    ) -> list[Event]:
+        for change in changes or ():
+            if change.filter != KQUEUE_CONSTANTS["KQ_FILTER_READ"]:
+                raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+            if change.flags & KQUEUE_CONSTANTS["KQ_EV_DELETE"]:
+                self._epoll.unregister(change.ident)
+            elif change.flags & KQUEUE_CONSTANTS["KQ_EV_ADD"]:
+                trigger = select.EPOLLET if change.flags & KQUEUE_CONSTANTS["KQ_EV_CLEAR"] else 0
+                self._epoll.register(change.ident, select.EPOLLIN | trigger)
+        ready = self._epoll.poll(timeout, events_max) if events_max else []
+        return [Event(descriptor) for descriptor, _ in ready]
 
 
 def remove_names() -> None:
@@ -141,6 +174,7 @@ if sys.platform == "linux":
     for function in ("stat", "lstat", "readlink"):
         check_paths_of(function)
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=control)
+    vars(select).update(KQUEUE_CONSTANTS, kqueue=Queue, kevent=Event)
     vars(os).update(fstat=status_of)
     sys.__class__ = System
     del sys.platform
