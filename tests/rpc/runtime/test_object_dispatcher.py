@@ -141,7 +141,7 @@ async def test_an_unexpected_exception_in_the_decoder_ends_the_call(
     dispatcher = await dispatcher_of(CounterObject())
     monkeypatch.setattr(ArgumentsCodec, "decode", Mock(side_effect=IndexError))
 
-    assert dispatcher.bind_arguments(FakeRequest(1, "increment", 1).call) is None
+    assert dispatcher.reserve(FakeRequest(1, "increment", 1)) is None
     assert isinstance(await ask(dispatcher, 1, "increment", 1), RemoteError)
     assert [] == list(dispatcher._sessions.get(SESSION).running)  # type: ignore[union-attr] # it exists
     assert "the arguments of increment could not be decoded" in caplog.text

@@ -1,7 +1,6 @@
 """A job whose deadline passes in the queue is not started and does not delay later jobs."""
 
 import asyncio
-import contextvars
 import functools
 import threading
 from typing import Any
@@ -102,23 +101,15 @@ async def test_a_method_that_returns_an_awaitable_too_late_counts_as_executed() 
     await workers.stop()
 
 
-async def test_a_worker_stops_serving_one_client_when_another_server_wants_the_object() -> None:
+async def test_a_line_gets_no_object_that_another_server_wants() -> None:
     lock = ObjectLock(object())
     workers, other = Workers(threads=1, lock=lock), Ticket(lock, METHOD)
-    replies: list[bytes] = []
+    first, second = (RecordingJob(int, ticket=Ticket(lock, METHOD)) for _ in range(2))
+    assert workers.reserve(first)
+    other.hold("key")
+    workers.release(first)
 
-    def exchange(job: Job, reply: bytes) -> contextvars.Context | None:
-        replies.append(reply)
-        other.hold("key")
-        return workers.renew(job) if len(replies) < 5 else None
-
-    workers.exchange = exchange
-    job = RecordingJob(int, ticket=Ticket(lock, METHOD))
-    workers.start(job, is_async=False)
-    await job.outcome
-    await workers.stop()
-
-    assert 1 == len(replies)
+    assert not workers.reserve(second)
     assert other is lock.holder
 
 

@@ -119,26 +119,20 @@ async def test_the_loop_answers_key_updates(pair: Pair) -> None:
         await program.expect("answer")
 
 
-@pytest.mark.parametrize("writer", ["thread", "loop"])
-async def test_a_key_update_during_a_loan_is_answered(
-    pair: Pair, writer: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("liferaft.rpc.transport.loan.IDLE_MAX", 1000.0)
+async def test_a_line_answers_a_key_update(pair: Pair) -> None:
     program, recorder = pair
     assert isinstance(recorder.transport, StreamTransport)
-    loan = recorder.transport.lend(lambda: None)
-    assert loan is not None
-    await update_keys(program)
-    while (frame := loan.peek()) is None:
-        assert loan.is_usable
-        assert loan.wait(TIMEOUT)
-    loan.consume(frame)
-    write = loan.write if writer == "thread" else recorder.transport.send
-    write(b"answer\n")
+    line = recorder.transport.detach(100)
+    assert line is not None
+    with contextlib.closing(line):
+        await update_keys(program)
+        while (frames := line.receive()) == []:
+            assert line.wait(1000 * TIMEOUT)
+        line.send(b"answer\n")
 
-    assert b"question" == frame
-    await program.expect("<<<", "KeyUpdate")
-    await program.expect("answer")
+        assert [b"question"] == frames
+        await program.expect("<<<", "KeyUpdate")
+        await program.expect("answer")
 
 
 async def test_closing_announces_the_end_of_tls(pair: Pair) -> None:
