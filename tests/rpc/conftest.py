@@ -1,11 +1,15 @@
-"""Event loops and random numbers of the tests in this directory."""
+"""Random numbers and the harness for lines, for the tests in this directory."""
 
 import gc
 import itertools
 import random
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
+
+from tests.rpc.lines import Scene
+from tests.support.certificates import Files
 
 
 @pytest.fixture
@@ -25,3 +29,26 @@ def one_chance(seed: int, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     gc.disable()
     yield
     gc.enable()
+
+
+@pytest.fixture
+def kind() -> str:
+    """The kind of line, unless the test has the mark `KINDS`."""
+    return "thread"
+
+
+@pytest.fixture
+def is_secure() -> bool:
+    """Whether a scene has TLS, unless the test has the mark `SECURITY`."""
+    return False
+
+
+@pytest.fixture
+def scene(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, kind: str, is_secure: bool
+) -> Iterator[Scene]:
+    with ExitStack() as stack:
+        made = Scene(stack, monkeypatch, kind)
+        if is_secure:
+            made.files = Files(request.getfixturevalue("tmp_path"))
+        yield made
