@@ -314,11 +314,34 @@ def test_a_line_is_closed_if_its_claim_gets_no_answer(scene: Scene) -> None:
     scene.start()
     scene.lose_patience()
     scene.patch.setattr("liferaft.rpc.client.lines.TIME_LEFT_MIN", 0.0)
+    line = scene.client_line
+    scene.patch.setattr(line.socket, "send", lambda _: True)
     delay_main_connection(scene)
     with pytest.raises(DeadlineExceeded), timeout_of(scene, 0.01):
         scene.stub.hold(5)
 
+    assert {0: None} == line.user
     scene.until(lambda: not scene.server.lines.open)
+
+
+@pytest.mark.slow
+def test_a_repeated_claim_of_a_refused_call_ends(scene: Scene) -> None:
+    """A client sends a call again if it has sent it twice and gets a refusal."""
+    scene.start()
+    (served,) = scene.served
+    (main,) = scene.server.connections.clients
+    overload = mock.patch.object(served.dispatcher, "_is_too_full_for", return_value=True)
+    replies: list[bytes] = []
+    held: list[bytes] = []
+    scene.patch.setattr(served.end, "send", replies.append)
+    scene.lose_patience()
+    with overload, mock.patch.object(main, "frames_received", held.extend):
+        future = scene.submit(scene.call, "add", 5)
+        until(lambda: replies and sum(b"add" in frame for frame in held) > 1)
+
+    with pytest.raises(OutcomeUnknown, match="no longer has the reply"):
+        future.result(TIMEOUT / 2)
+    assert [] == scene.tally.numbers
 
 
 @KINDS
@@ -538,7 +561,7 @@ async def test_cancelling_a_task_cancels_its_call_on_a_line(scene: Scene) -> Non
     tally = await asyncio.to_thread(scene.start)
     task = asyncio.create_task(liferaft.acall(scene.stub.until_cancelled))
     assert await asyncio.to_thread(tally.begun.acquire, timeout=TIMEOUT)
-    assert scene.client_line.running is not None
+    until(lambda: scene.client_line.running)
     task.cancel()
     await asyncio.wait([task])
 

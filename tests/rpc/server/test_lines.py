@@ -96,6 +96,8 @@ def test_a_refusal_on_a_line_also_answers_the_claim(scene: Scene) -> None:
     main.result()
 
     assert "Overloaded" == main.call(2, "add", 5, claim=f"{line.name} 1")
+    assert UNKNOWN == main.call(2, "add", 5, claim=f"{line.name} 1")
+    assert [1] == scene.tally.numbers
 
 
 @pytest.mark.parametrize(

@@ -78,6 +78,7 @@ class LineRequest(ReceivedCall, eq=False, kw_only=True):
     @override
     def refuse(self, error: Refused) -> None:
         # A refusal is stored like a reply. The client may have read it, so no claim may execute.
+        self.line.refused_number = self.call.number
         self.answer(encode_failure(self.call.number, error))
 
     @override
@@ -102,6 +103,7 @@ class ServedLine:
         self.last: Final = LastCall()
         self.execution: Execution | None = None
         """The call that is `RUNNING`."""
+        self.refused_number: int | None = None
         self._session_id = main.session
         self._table = table
 
@@ -173,7 +175,12 @@ class ServedLine:
                 # A claim that arrives at the limit is not counted yet. It takes the line's place.
                 assert isinstance(request, ReceivedCall)
                 request.protocol.in_flight[request.call.number] = None
-        if action is Action.REPLY:
+        if action is Action.REPLY and number == self.refused_number:
+            # A client that has repeated its claim repeats it after each refusal. So the session
+            # must not store this one, or the call would wait until its deadline.
+            session.withdraw(request.call.number)
+            request.answer(renumbered(reply, request.call.number))
+        elif action is Action.REPLY:
             self.dispatcher.store_and_send(request, session, renumbered(reply, request.call.number))
         elif action is Action.NONE:
             _answer_unknown(self.dispatcher, request, session)
