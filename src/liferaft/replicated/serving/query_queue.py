@@ -17,8 +17,9 @@ from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.retransmission import ESTIMATE_MIN
 from liferaft.rpc.transport.frames import joined
-from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.buffers import CallFrame, renumbered
 from liferaft.rpc.wire.codec import encode_failure
+from liferaft.rpc.wire.frames import LINE_KEY
 
 SLOW_AFTER: Final = ESTIMATE_MIN
 """A query that takes this many seconds is slow: its client may have sent it again meanwhile."""
@@ -37,6 +38,14 @@ Answer = Callable[[Request], CallFrame | None]
 _NODE: Final = b""
 """Stands for the session of work that belongs to no single client."""
 
+_Key = tuple[bytes, str]
+
+
+def _key_of(request: Request) -> _Key:
+    """Return what all copies of a query have in common. The name of a line is its session."""
+    line, _, number = (request.call.metadata or {}).get(LINE_KEY, "").partition(" ")
+    return (line.encode(), number) if line else (request.session, str(request.call.number))
+
 
 class QueryQueue:
     """The confirmed queries of one node. `work_clock` measures the slices; see `Driver`.
@@ -53,7 +62,7 @@ class QueryQueue:
         self._spent = 0.0
         self._is_scheduled = False
         # The copies of a slow query that arrived while it ran must not block the node again.
-        self._replies: dict[tuple[bytes, int], bytes] = {}
+        self._replies: dict[_Key, bytes] = {}
         self._reply_bytes = 0
 
     def run(self, request: Request, answer: Answer) -> None:
@@ -65,6 +74,12 @@ class QueryQueue:
         self._spent += self._execute(request, answer)
         if self._spent >= SLICE:
             self._schedule()
+
+    def answer_again(self, request: Request) -> bool:
+        """Answer the copy of a slow query with the kept reply; return whether there is one."""
+        if kept := self._replies.get(_key_of(request)):
+            request.answer(renumbered(kept, request.call.number))
+        return kept is not None
 
     def run_work(self, work: Callable[[], None]) -> None:
         """Do the same as `run_later`, but begin a slice at once unless one is scheduled."""
@@ -118,21 +133,20 @@ class QueryQueue:
 
     def _execute(self, request: Request, answer: Answer) -> float:
         """Answer a query, and return how many seconds that took."""
-        if self._replies and (kept := self._replies.get((request.session, request.call.number))):
-            request.answer(kept)
+        if self._replies and self.answer_again(request):
             return 0.0
         began = self._clock()
         reply = answer(request)
         seconds = self._clock() - began
         if seconds >= SLOW_AFTER and reply is not None:
-            self._keep((request.session, request.call.number), reply)
+            self._keep(_key_of(request), reply)
         return seconds
 
-    def _keep(self, key: tuple[bytes, int], reply: CallFrame) -> None:
+    def _keep(self, key: _Key, reply: CallFrame) -> None:
         if self._reply_bytes + len(reply) <= REPLY_BYTES_MAX:
             self._replies[key] = joined(reply)
             self._reply_bytes += len(reply)
             self._loop.call_soon(self._loop.call_later, REPLIES_KEPT, self._forget, key)
 
-    def _forget(self, key: tuple[bytes, int]) -> None:
+    def _forget(self, key: _Key) -> None:
         self._reply_bytes -= len(self._replies.pop(key))

@@ -48,7 +48,9 @@ class LineCopy(msgspec.Struct, frozen=True):
 class Line:
     """Numbers the calls of one line, and recognizes their answers. Subclasses wait for them."""
 
-    def __init__(self, socket: LineSocket, name: str, bytes_max: int) -> None:
+    def __init__(
+        self, socket: LineSocket, name: str, bytes_max: int, object_name: str = ""
+    ) -> None:
         self.socket: Final = socket
         self.name: Final = name
         self.number = 0
@@ -56,6 +58,7 @@ class Line:
         self.is_closing = False
         self.is_broken = False
         self._bytes_max = bytes_max
+        self._object_name = object_name
         self._answered_number = 0
 
     @property
@@ -69,8 +72,8 @@ class Line:
         if type(arguments) is not msgspec.Raw or len(arguments) > self._bytes_max:
             return None
         number = self.number + 1
-        name = request.method.name
-        frame = encode(wire.Call(number, 0, "", name, request.time_left, arguments, metadata))
+        head = number, 0, self._object_name, request.method.name
+        frame = encode(wire.Call(*head, request.time_left, arguments, metadata))
         size_bytes = len(frame)
         if size_bytes > self._bytes_max or (
             size_bytes > UNCHECKED_BYTES_MAX and is_nested_too_deep(frame)

@@ -5,7 +5,7 @@ end. So a stub that makes quick calls opens lines beside its *main connection*, 
 
     pool          the client's end            the server's end
     `_threads`    the calling thread          the object's thread
-    `_loop`       the calling thread          the event loop, for `async def` methods
+    `_loop`       the calling thread          the event loop, for `async def` methods and nodes
     `_tasks`      the event loop, for tasks   the object's thread
 
 `Lines` opens and closes them, and keeps a call on a line from overtaking an earlier frame on the
@@ -102,6 +102,10 @@ class Lines:
             for name, method in driver.interface.methods.items()
             if method.fits_line and method.key not in handshake.adapters.calls
         }
+        if handshake.is_durable:
+            # Only the session of the main connection lets a command survive a change of leader.
+            queries = (name for name, pool in self._pool_of.items() if pool is self._threads)
+            self._pool_of = dict.fromkeys(queries, self._loop)
         # Once the server has answered a call from this number on, it has all earlier frames.
         self._barrier = calls.session.next_number
         self._is_clear = False
@@ -289,7 +293,9 @@ class Lines:
         bytes_max = min(wire.LINE_CALL_BYTES_MAX, frame_bytes_max - _CLAIM_BYTES_MAX)
         if pool is self._tasks:
             return TaskLine(socket, name, bytes_max, self._driver, self._forget)
-        return ThreadLine(socket, name, bytes_max)
+        handshake = self._calls.handshake
+        object_name = handshake.object_name if handshake.is_durable else ""
+        return ThreadLine(socket, name, bytes_max, object_name)
 
 
 class _Handshake:

@@ -6,6 +6,9 @@ and ends with it. `ServedLine` passes the calls of one line to the object's disp
 lines, and remembers those that have ended, because their clients may still claim a call.
 
 The event loop reads a line if its methods run there. Otherwise a thread does: see `line_threads`.
+
+The lines of a cluster's node need none of this. They carry only queries, which may run twice, and
+remain ordinary connections: see `ServedConnection`.
 """
 
 import asyncio
@@ -52,6 +55,11 @@ IN_TRANSIT_FOR: Final = 5.0
 """Seconds for which a reply counts as on its way, because a claim may have crossed it."""
 
 
+def new_line_name() -> str:
+    """Return a name that no other client can guess. It has the length of a session's id."""
+    return secrets.token_urlsafe(12)
+
+
 class LineEnd(Protocol):
     """The socket of a line."""
 
@@ -94,7 +102,7 @@ class ServedLine:
 
     def __init__(self, main: RpcProtocol, dispatcher: ObjectDispatcher, table: "LineTable") -> None:
         assert main.session is not None
-        self.name: Final = secrets.token_urlsafe(12)
+        self.name: Final = new_line_name()
         self.main: Final = main
         self.dispatcher: Final = dispatcher
         self.loop: Final = asyncio.get_running_loop()

@@ -27,10 +27,6 @@ class SessionTable:
         self._cancel_timer(session)
         self._connections[session] = connection
 
-    def connection_of(self, session: bytes | None) -> object:
-        """Return the open connection that has bound a session last, or None."""
-        return self._connections.get(session or b"")
-
     def note_closed(self, session: bytes, connection: object) -> None:
         """End a session soon, unless a later connection has bound it."""
         if self._connections.get(session) is connection:
