@@ -99,7 +99,7 @@ def test_a_query_that_begins_to_wait_on_a_line_continues_on_the_main_connection(
     wait_for_queries(cluster, 0)
 
 
-def test_a_line_needs_its_main_connection_and_executes_no_command(local_cluster):
+def test_a_line_needs_its_main_connection_and_ends_with_it(local_cluster):
     cluster = local_cluster(Tally, size=1)
     session = os.urandom(16)
     peers = [Peer(cluster.address, session, "", None) for _ in range(CLIENT_LINES_MAX + 4)]
@@ -109,13 +109,15 @@ def test_a_line_needs_its_main_connection_and_executes_no_command(local_cluster)
         cluster.wait_leader()
         main.send(wire.Bind("Tally", {}, is_resumed=False))
         assert "count" in main.receive().thread_methods
+        assert isinstance(main.receive(), wire.Members)
         assert not unbound.attach("Tally@stale")
         assert all(line.attach() for line in lines)
         assert not surplus.attach()
         line = lines[0]
-        line.name = ""  # Its calls name their object.
-        assert "SessionExpired" == line.call(1, "put", "a", "x")
-        assert 0 == line.call(2, "count", 0)
+        name, line.name = line.name, ""  # Its calls name their object.
+        assert 0 == line.call(1, "report", 0.1)
+        assert 0 == main.call(1, "report", 100.0, claim=f"{name} 1"), "the reply was kept"
+        assert "InvalidArgument" == main.call(2, "text", 5, claim=f"{name} 1"), "not for this one"
         main.socket.close()
         assert line.receive() is None
     finally:

@@ -394,6 +394,20 @@ def test_a_reply_above_the_memory_limit_is_kept_only_while_it_is_on_its_way(
     assert expected == main.call(1, "zeros", 200_000, claim=f"{line.name} 1")
 
 
+@pytest.mark.parametrize("sizes", [(10, 200_000), (40_000, 70_000)])
+def test_the_client_with_the_most_replies_loses_them(scene: Scene, sizes: tuple[int, int]) -> None:
+    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", 0)
+    main, line = start(scene, memory=liferaft.MemoryLimits(reply_bytes_max=100_000))
+    line.call(1, "zeros", sizes[0])
+    scene.served[0].active_at -= 1  # The clock of uvloop has milliseconds.
+    other_line = scene.line(other := scene.main())
+    other_line.call(1, "zeros", sizes[1])
+    sweep_after(scene, 0)
+
+    assert bytes(sizes[0]) == main.call(1, "zeros", 0, claim=f"{line.name} 1")
+    assert UNKNOWN == other.call(1, "zeros", 0, claim=f"{other_line.name} 1")
+
+
 def test_a_large_reply_within_the_memory_limit_can_be_claimed_late(scene: Scene) -> None:
     scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", 0)
     main, line = start(scene)

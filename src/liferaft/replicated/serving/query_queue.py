@@ -38,13 +38,19 @@ Answer = Callable[[Request], CallFrame | None]
 _NODE: Final = b""
 """Stands for the session of work that belongs to no single client."""
 
-_Key = tuple[bytes, str]
+_Key = tuple[bytes, str, str, str]
 
 
 def _key_of(request: Request) -> _Key:
-    """Return what all copies of a query have in common. The name of a line is its session."""
-    line, _, number = (request.call.metadata or {}).get(LINE_KEY, "").partition(" ")
-    return (line.encode(), number) if line else (request.session, str(request.call.number))
+    """Return what all copies of a query have in common. The name of a line is its session.
+
+    With the method in the key, a client gets no kept reply for which it lacks the role.
+    """
+    call = request.call
+    line, _, number = (call.metadata or {}).get(LINE_KEY, "").partition(" ")
+    if line:
+        return line.encode(), number, call.object, call.method
+    return request.session, str(call.number), call.object, call.method
 
 
 class QueryQueue:

@@ -115,6 +115,11 @@ class ServedLine:
         self._session_id = main.session
         self._table = table
 
+    @property
+    def reply_bytes(self) -> int:
+        """The memory of the last reply. The stored one and the unsent one are the same object."""
+        return max(len(self.last.reply), self.end.unsent_bytes)
+
     # Methods for the event loop, and for the thread that reads the line.
 
     def request_in(self, frames: list[bytes]) -> LineRequest:
@@ -283,34 +288,39 @@ class LineTable:
         return True
 
     def limit_replies(self) -> None:
-        """Drop the oldest replies that exceed a limit.
+        """Drop the replies that exceed a limit: first the oldest of the client that has the most.
 
         A client does not acknowledge a reply on a line, so a reply on its way is also the stored
         one. Like the write buffers of connections, such replies may take a few large frames.
         """
         now = asyncio.get_running_loop().time()
         lines = [*self.open.values(), *self._ended.values()]
+        held_bytes = Counter[bytes | None]()
+        for line in lines:
+            held_bytes[line.main.session] += line.reply_bytes
         lines.sort(key=lambda line: (line.end.unsent_bytes > 0, line.active_at), reverse=True)
-        transit_bytes = 0
-        stored_bytes = Counter[object]()
+        lines.sort(key=lambda line: held_bytes[line.main.session])
+        kept_bytes = Counter[object]()
         for line in lines:
             dispatcher = line.dispatcher
-            client = dispatcher, line.main.session
+            memory = dispatcher.memory
+            limits: dict[object, int]
             with line.mutex:
-                size_bytes = max(len(line.last.reply), line.end.unsent_bytes)
                 if line.end.unsent_bytes or now - line.active_at < IN_TRANSIT_FOR:
-                    transit_bytes += size_bytes
                     frame_bytes_max = max(line.main.frame_bytes_max, FRAME_BYTES_MAX)
-                    fits = transit_bytes <= LARGE_FRAMES_MAX * frame_bytes_max
+                    limits = {"in transit": LARGE_FRAMES_MAX * frame_bytes_max}
                 else:
-                    stored_bytes.update({dispatcher: size_bytes, client: size_bytes})
-                    free_bytes = dispatcher.memory.reply_bytes_max - dispatcher.stored_reply_bytes
-                    fits = stored_bytes[dispatcher] <= free_bytes
-                    fits &= stored_bytes[client] <= dispatcher.memory.session_reply_bytes_max
-                if not fits:
-                    line.last.drop_reply()
-                    if line.end.unsent_bytes:
-                        line.close()
+                    limits = {
+                        dispatcher: memory.reply_bytes_max - dispatcher.stored_reply_bytes,
+                        (dispatcher, line.main.session): memory.session_reply_bytes_max,
+                    }
+                size_bytes = line.reply_bytes
+                if all(kept_bytes[key] + size_bytes <= limit for key, limit in limits.items()):
+                    kept_bytes.update(dict.fromkeys(limits, size_bytes))
+                    continue
+                line.last.drop_reply()
+                if line.end.unsent_bytes:
+                    line.close()
 
     def note_ended(self, line: ServedLine) -> bool:
         """Record that a line has ended, and return whether it was open."""
