@@ -48,6 +48,12 @@ LAST_CALL = (
     transition("execute_the_claim_of_an_answered_call", "ANSWERED", "CLAIM", EXECUTE),
     transition("execute_the_claim_of_a_dropped_reply", "GONE", "CLAIM", EXECUTE),
     transition("bar_the_call_of_a_dropped_reply", "ANSWERED", "DROP", "State.BARRED, Action.NONE"),
+    transition("lose_a_call_that_was_refused", "GONE", "REFUSE", "State.GONE, Action.NONE"),
+    Mutant(
+        "free_a_later_call_at_a_refusal",
+        Edit("LastCall.refuse_joined", "number == self.number", "True"),
+        test="test_a_late_refusal_does_not_free_a_later_call",
+    ),
     transition(
         "replace_the_running_call_of_a_line",
         "RUNNING",
@@ -156,15 +162,15 @@ ACCESS = (
     ),
     Mutant(
         "attach_a_line_with_another_token",
-        Edit("ServedConnection.new_line", "token_digest != self._token_digest", "False"),
+        Edit("ServedConnection.has_credentials", "token_digest == self._token_digest", "True"),
         test="test_a_line_needs_the_token_of_its_main_connection",
     ),
     Mutant(
         "attach_a_line_with_another_certificate",
         Edit(
-            "ServedConnection.new_line",
-            "transport.certificate != self.transport.certificate",
-            "False",
+            "ServedConnection.has_credentials",
+            "transport.certificate == self.transport.certificate",
+            "True",
         ),
         test="test_a_line_needs_the_certificate_of_its_main_connection",
     ),
@@ -175,7 +181,7 @@ ACCESS = (
             "self._with_lines.get(name)",
             "server.objects.dispatchers.get(name)",
         ),
-        test="test_a_line_needs_a_session_that_has_bound_its_object",
+        test="test_a_line_needs_a_session_that_has_credentials_its_object",
     ),
     Mutant(
         "keep_the_lines_of_a_revoked_client",

@@ -69,7 +69,13 @@ class Model:
         number, self.running = self.running, None
         if number is None:
             return
-        if number in self.joined or (
+        if number in self.joined and self.random.random() < 0.3:
+            # An interceptor refuses the call, and the client sends its claim again.
+            self.executions[number] -= 1
+            del self.joined[number]
+            self.last.refuse_joined(number)
+            self.claims.append(number)
+        elif number in self.joined or (
             self.last.finish(b"%d" % number) and self.random.random() < 0.7
         ):
             self.answers.append((number, b"%d" % number))
@@ -124,8 +130,18 @@ def test_each_call_runs_at_most_once_and_gets_its_own_answer(seed: int) -> None:
             for step in PROGRESS:
                 step(model)
 
-        assert set(model.executions.values()) <= {1}
+        assert set(model.executions.values()) <= {0, 1}
         assert not model.is_waiting
+
+
+def test_a_late_refusal_does_not_free_a_later_call() -> None:
+    last = LastCall()
+    for number in (1, 2):
+        last.begin(number)
+        last.claim(number)
+    last.refuse_joined(1)
+
+    assert Action.NONE is last.claim(2)[0]
 
 
 def test_a_running_call_is_replaced_by_no_other() -> None:

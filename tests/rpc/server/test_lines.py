@@ -74,6 +74,27 @@ def test_a_claim_joins_the_running_call(scene: Scene) -> None:
     assert 2 == scene.callee.calls_served
 
 
+def test_a_claim_that_an_interceptor_has_refused_can_be_sent_again(scene: Scene) -> None:
+    has_begun, has_slot = threading.Event(), asyncio.Event()
+
+    async def refuse_once(invocation: Any, proceed: Any) -> Any:
+        if not has_begun.is_set():
+            has_begun.set()
+            await has_slot.wait()
+            raise liferaft.Overloaded("no slot")
+        return await proceed(invocation)
+
+    main, line = start(scene, interceptors=[refuse_once])
+    line.begin(1, "add", 5)
+    assert has_begun.wait(TIMEOUT)
+    main.begin(1, "add", 5, claim=f"{line.name} 1")
+    main.ping()
+    scene.on_loop(has_slot.set)
+    assert "Overloaded" == main.result()
+
+    assert 1 == main.call(2, "add", 5, claim=f"{line.name} 1")
+
+
 @READERS
 def test_a_line_ignores_a_call_whose_claim_came_first(scene: Scene) -> None:
     main, line = start(scene)
@@ -448,6 +469,17 @@ def test_stopping_waits_for_a_call_on_a_line_and_cancels_it(scene: Scene) -> Non
     scene.submit(scene.callee.stop).result(TIMEOUT)
 
     assert scene.tally.was_cancelled.is_set()
+
+
+def test_a_thread_closes_its_line_while_a_stopping_server_waits_for_it(scene: Scene) -> None:
+    _, line = start(scene, ConcurrentTally())
+    line.call(1, "add", 5)
+    (served,) = scene.served
+    is_closed = threading.Event()
+    close = served.end.socket.close
+    scene.patch.setattr(served.end.socket, "close", lambda: (close(), is_closed.set()))
+
+    assert scene.on_loop(lambda: served.close() or is_closed.wait(TIMEOUT / 4))
 
 
 def test_no_line_answers_after_the_event_loop_was_closed(scene: Scene) -> None:

@@ -23,7 +23,7 @@ class State(enum.IntEnum):
     ANSWERED = enum.auto()
     """It has ended, and its reply is stored."""
     BARRED = enum.auto()
-    """A claim came before the line had begun it, so it belongs to the main connection."""
+    """The line has not executed it and never will, so it belongs to the main connection."""
     GONE = enum.auto()
     """It may have been executed, but a claim has taken it, or its reply was dropped."""
 
@@ -36,6 +36,7 @@ class Event(enum.IntEnum):
     CLAIM = enum.auto()
     FINISH = enum.auto()
     DROP = enum.auto()
+    REFUSE = enum.auto()
 
 
 class Action(enum.Enum):
@@ -63,6 +64,7 @@ _TRANSITIONS: Final = {
     (State.BARRED, Event.CLAIM): (State.BARRED, Action.EXECUTE),
     (State.RUNNING, Event.FINISH): (State.ANSWERED, Action.REPLY),
     (State.ANSWERED, Event.DROP): (State.GONE, Action.NONE),
+    (State.GONE, Event.REFUSE): (State.BARRED, Action.NONE),
 }
 
 # Each call needs these, and in Python 3.11 looking up an enum member is as slow as a function call.
@@ -104,6 +106,11 @@ class LastCall:
             return Action.NONE, b""
         reply = self.reply
         return self._step(Event.NEW_CLAIM if number > self.number else Event.CLAIM, number), reply
+
+    def refuse_joined(self, number: int) -> None:
+        """Record that a call was refused after a claim had joined it, and so was not executed."""
+        if number == self.number:
+            self._step(Event.REFUSE, number)
 
     def drop_reply(self) -> None:
         """Free the memory of the stored reply."""

@@ -117,7 +117,11 @@ class ThreadLine:
         while not self._is_aborted:
             self.socket.wait()
             self.serve()
-        call_on_loop(self.line.loop, self.socket.close)
+        with self.line.mutex:
+            if self.line.end is self:  # The loop uses the descriptor until it has closed the line.
+                call_on_loop(self.line.loop, self.socket.close)
+            else:
+                self.socket.close()
 
     def send(self, frame: CallFrame) -> None:
         """See `LineEnd`. The loop sends what the socket does not take, so no thread waits."""

@@ -16,6 +16,7 @@ import secrets
 import threading
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from typing_extensions import override
@@ -183,6 +184,7 @@ class ServedLine:
             action, reply = self.last.claim(number)
             if action is Action.JOIN:
                 assert self.execution is not None
+                self.execution.on_refused = partial(self._refuse_joined, number)
                 self.dispatcher.join(self.execution, request, session)
                 self._forget_execution()
                 # A claim that arrives at the limit is not counted yet. It takes the line's place.
@@ -198,6 +200,10 @@ class ServedLine:
         elif action is Action.NONE:
             _answer_unknown(self.dispatcher, request, session)
         return action is not Action.EXECUTE
+
+    def _refuse_joined(self, number: int) -> None:
+        with self.mutex:
+            self.last.refuse_joined(number)
 
     def close(self) -> None:
         """Begin no further call, and close the socket. May be called again."""
