@@ -812,6 +812,18 @@ def test_an_idle_line_is_closed_and_opened_again(scene: Scene) -> None:
     scene.warm()
 
 
+def test_a_loop_that_has_rested_sends_nothing_on_its_old_line(scene: Scene) -> None:
+    scene.serve()
+    with asyncio.Runner() as runner:
+        stub = runner.run(liferaft.aconnect(Tally, scene.callee.address, token=USER))
+        until(lambda: scene.answer_count, lambda: runner.run(liferaft.acall(stub.zeros, 0)))
+        connection_of(stub).lines._tasks.lines[0].answered_at -= 1000
+        scene.on_loop(scene.server.lines.forget)
+
+        assert 1 == runner.run(liferaft.acall(stub.add, 5))
+        runner.run(liferaft.aclose(stub))
+
+
 @KINDS
 def test_a_line_with_a_running_call_is_not_idle(scene: Scene) -> None:
     tally = scene.start()
@@ -976,6 +988,6 @@ WITHOUT_LINES = {
 def test_lines_are_off_where_a_thread_cannot_take_a_socket(system: str) -> None:
     program = """
         lines.Lines.__init__ = None
-        print([stub.add() for _ in range(50)][-1], server._server.has_lines)
+        print([stub.add() for _ in range(50)][-1], server._server._has_lines)
     """
     assert "50 False" == output_of(WITHOUT_LINES[system], PROGRAM, program)

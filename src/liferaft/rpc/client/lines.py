@@ -181,6 +181,10 @@ class Lines:
             return None
         if line is None:
             self._tasks.misses += 1
+        elif monotonic() - line.answered_at > IDLE_MAX:
+            # If the loop has not run meanwhile, the server may have forgotten the line.
+            line.close()
+            return None
         elif isinstance(values := request.arguments, tuple) and not (
             method.has_buffers and may_have_large(values)
         ):
