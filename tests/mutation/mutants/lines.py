@@ -181,7 +181,7 @@ ACCESS = (
             "self._with_lines.get(name)",
             "server.objects.dispatchers.get(name)",
         ),
-        test="test_a_line_needs_a_session_that_has_credentials_its_object",
+        test="test_a_line_needs_a_session_that_has_bound_its_object",
     ),
     Mutant(
         "keep_the_lines_of_a_revoked_client",

@@ -74,6 +74,21 @@ def test_a_claim_joins_the_running_call(scene: Scene) -> None:
     assert 2 == scene.callee.calls_served
 
 
+def test_no_copy_of_a_call_runs_after_an_interceptor_has_denied_it(scene: Scene) -> None:
+    denials = [liferaft.PermissionDenied("not now")]
+
+    async def deny_once(invocation: Any, proceed: Any) -> Any:
+        if denials:
+            raise denials.pop()
+        return await proceed(invocation)
+
+    main, _ = start(scene, interceptors=[deny_once])
+
+    assert "PermissionDenied" == main.call(1, "add", 5)
+    assert "PermissionDenied" == main.call(1, "add", 5, b"another frame")
+    assert 1 == main.call(2, "add", 6)
+
+
 def test_a_claim_that_an_interceptor_has_refused_can_be_sent_again(scene: Scene) -> None:
     has_begun, has_slot = threading.Event(), asyncio.Event()
 
@@ -406,7 +421,7 @@ def test_the_oldest_unread_reply_is_dropped_at_the_limit(scene: Scene) -> None:
 def test_a_reply_above_the_memory_limit_is_kept_only_while_it_is_on_its_way(
     scene: Scene, limit: str, is_late: bool
 ) -> None:
-    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", 0 if is_late else 1000)
+    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", -1000 if is_late else 1000)
     main, line = start(scene, memory=liferaft.MemoryLimits(**{limit: 100_000}))
     line.call(1, "zeros", 200_000)
     sweep_after(scene, 0)
@@ -417,7 +432,7 @@ def test_a_reply_above_the_memory_limit_is_kept_only_while_it_is_on_its_way(
 
 @pytest.mark.parametrize("sizes", [(10, 200_000), (40_000, 70_000)])
 def test_the_client_with_the_most_replies_loses_them(scene: Scene, sizes: tuple[int, int]) -> None:
-    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", 0)
+    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", -1000)
     main, line = start(scene, memory=liferaft.MemoryLimits(reply_bytes_max=100_000))
     line.call(1, "zeros", sizes[0])
     scene.served[0].active_at -= 1  # The clock of uvloop has milliseconds.
@@ -430,7 +445,7 @@ def test_the_client_with_the_most_replies_loses_them(scene: Scene, sizes: tuple[
 
 
 def test_a_large_reply_within_the_memory_limit_can_be_claimed_late(scene: Scene) -> None:
-    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", 0)
+    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", -1000)
     main, line = start(scene)
     line.call(1, "zeros", 500_000)
     sweep_after(scene, IDLE_MAX + 1)
