@@ -16,7 +16,8 @@ async def executed(queue: QueryQueue, *numbers: int) -> list[int]:
     """Send queries with replies of 100 bytes, and return the numbers of those that are executed."""
     answer = Mock(return_value=bytes(100))
     for number in numbers:
-        queue.run(Mock(session=b"client", call=Mock(number=number), deadline=None), answer)
+        call = Mock(number=number, object="Shop", method="report", metadata=None)
+        queue.run(Mock(session=b"client", call=call, deadline=None), answer)
     await asyncio.sleep(1.0)
     return [each.args[0].call.number for each in answer.call_args_list]
 

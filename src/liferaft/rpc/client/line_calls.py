@@ -1,4 +1,4 @@
-"""What the lines of threads and of tasks have in common: their frames, and the hand-over.
+"""The common parts of the lines of threads and of tasks: their frames, and the hand-over.
 
 If a reply is late or the line breaks, the client makes an ordinary call on its main connection,
 which names the copy on the line. The server executes only one of the two (`protocol.last_call`).

@@ -1,7 +1,7 @@
 """The lines of a stub: additional connections to its server, each for one plain call at a time.
 
 Passing a call to an event loop and its reply back costs more than the rest of a small call, at each
-end. So a stub that makes quick calls opens lines beside its *main connection*, in three pools:
+end. So a stub that makes quick calls adds lines to its *main connection*, in three pools:
 
     pool          the client's end            the server's end
     `_threads`    the calling thread          the object's thread
@@ -63,7 +63,7 @@ PAUSE_AFTER_REFUSAL: Final = 600.0
 """Seconds without a new line after one has broken, or could not be opened."""
 
 _CLAIM_BYTES_MAX: Final = 4 * wire.NAME_CHARACTERS_MAX + 128
-"""What a hand-over adds to a frame: the names of the object and of the line."""
+"""A hand-over adds the names of the object and of the line to a frame."""
 
 
 class _Pool(msgspec.Struct, Generic[LineT], eq=False):
@@ -75,7 +75,7 @@ class _Pool(msgspec.Struct, Generic[LineT], eq=False):
 
 
 class Lines:
-    """The lines beside one main connection; implements `driver.LinePool`.
+    """The lines of one main connection; implements `driver.LinePool`.
 
     `connect` makes a further connection to the same server.
     """

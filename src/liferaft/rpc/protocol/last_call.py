@@ -16,7 +16,7 @@ from liferaft.rpc.wire.buffers import CallFrame
 
 
 class State(enum.IntEnum):
-    """What has become of the line's call with the highest number."""
+    """The state of the line's call with the highest number."""
 
     RUNNING = enum.auto()
     """The line has begun it."""
@@ -29,7 +29,7 @@ class State(enum.IntEnum):
 
 
 class Event(enum.IntEnum):
-    """What can happen. A *new* call or claim has a higher number than all before it."""
+    """The events of a line. A call or claim is *new* if its number is the highest so far."""
 
     NEW_CALL = enum.auto()
     NEW_CLAIM = enum.auto()
@@ -40,7 +40,7 @@ class Event(enum.IntEnum):
 
 
 class Action(enum.Enum):
-    """What the server does with a call or a claim."""
+    """The server's response to a call or a claim."""
 
     EXECUTE = enum.auto()
     JOIN = enum.auto()

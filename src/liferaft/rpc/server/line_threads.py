@@ -2,10 +2,10 @@
 
 An object with one thread may work only on that thread, like a SQLite connection. So that thread
 reads all of the object's lines whenever it has no other work (`SharedReader`). With several
-threads, a line gets a thread of its own, until a call from the event loop needs that thread.
+threads, a line gets a dedicated thread, until a call from the event loop needs that thread.
 
 A thread executes only a plain call of a free object. It passes any other call to the loop, and so
-needs no rules of its own for refusals, queues and deadlines.
+needs no separate rules for refusals, queues and deadlines.
 """
 
 import contextlib
