@@ -39,6 +39,18 @@ SHOWN_AFTER_LOSS: Final = 0.04
 
 HEARTBEATS: Final = ("Heartbeat", "HeartbeatReply")
 
+_HIDDEN: Final = (
+    "source",
+    "target",
+    "signatures",
+    "description",
+    "thread_methods",
+    "traceback",
+    "fields",
+    "details",
+)
+"""The fields of messages that the picture does not show."""
+
 _CLIENT_FRAMES: Final[dict[type, str]] = {
     frames.Bind: "connect",
     frames.Bound: "connected",
@@ -84,9 +96,8 @@ class Flight:
         message = self.content.message
         if isinstance(message, frames.Call) and self.kind == "Call":
             return {"number": str(message.number), "call": label_of_call(message).text}
-        hidden = ("source", "target", "signatures", "description", "traceback", "fields", "details")
         values = msgspec.structs.asdict(message)
-        return {name: _text(value) for name, value in values.items() if name not in hidden}
+        return {name: _text(value) for name, value in values.items() if name not in _HIDDEN}
 
 
 def _text(value: Any) -> str:
