@@ -587,18 +587,24 @@ def interrupt_at(step: int) -> Callable[..., Any]:
 def test_ctrl_c_at_each_line_of_a_call_leaves_the_stub_usable(scene: Scene, is_cut: bool) -> None:
     scene.patch.setattr("liferaft.rpc.client.thread_calls.OPEN_FOR", TIMEOUT)
     tally = scene.start()
-    tracer = sys.gettrace()
-    for step in itertools.count():
-        if is_cut:
-            scene.cut_lines()
+
+    def is_interrupted(step: int) -> bool:
+        tracer = sys.gettrace()
         sys.settrace(interrupt_at(step))
         try:
             scene.stub.add(2 * step)
-            break
         except KeyboardInterrupt:
-            pass
+            return True
         finally:
             sys.settrace(tracer)
+        return False
+
+    for step in itertools.count():
+        if is_cut:
+            scene.cut_lines()
+        # A trace function that raises inside a handler leaves `sys.exc_info` set on its thread.
+        if not scene.submit(is_interrupted, step).result(TIMEOUT):
+            break
         scene.stub.add(2 * step + 1)
         scene.warm()
         assert 0 == connection_of(scene.stub).pending_count
