@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import msgspec
 
+from liferaft.cluster.levels import LEVEL, STRICT_LEVEL
 from liferaft.errors import UsageError
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
@@ -86,6 +87,8 @@ class QueryContext:
         self.wall_clock = wall_clock
         self.blobs: BlobMemory | None = None
         self.generation = 0
+        self.rules = LEVEL
+        """See `CommandContext.rules`."""
         self.leader_part: object = None
         """That of the running object; see `serving.leader_part`."""
 
@@ -106,6 +109,8 @@ class CommandContext:
         self.headroom_bytes: int | None = None
         self.is_headroom_used = False
         self.generation = 0
+        self.rules = LEVEL
+        """The value of `ActiveCode.rules`. Unit tests have no log, and keep the newest rules."""
         self._generator = random_module.Random(seed)
         self.new_seed: int | None = None
         """The seed with which `generator` starts again at its next use."""
@@ -221,6 +226,12 @@ def generation() -> int:
             " stays unique after a restore"
         )
     return 0
+
+
+def has_strict_rules() -> bool:
+    """Return False while the running method has the rules of 0.1.0; see `cluster.levels`."""
+    context = running.context
+    return context is None or context.rules >= STRICT_LEVEL
 
 
 def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> None:

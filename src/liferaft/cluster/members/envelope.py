@@ -20,14 +20,6 @@ from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import EntryId, NodeId
 from liferaft.rpc.wire.buffers import LARGE_BYTES
 
-LEVEL: Final = 1
-"""The feature level of this program.
-
-If older programs would misunderstand a new feature, raise the level, and use the feature only when
-the configuration has this level: see `member_table`.
-"""
-
-
 NOTHING: Final = EntryId(0, 0)
 """The value of `acknowledged` or `stored` if no entry is known to be on the node's disk."""
 

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.members.envelope import LEVEL
+from liferaft.cluster.levels import LEVEL
 from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Configuration
 from liferaft.testing.sim.checks.coverage import MARKS

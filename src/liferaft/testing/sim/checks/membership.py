@@ -1,6 +1,6 @@
 """Tracks the committed members of a cluster and their program versions, and checks upgrades.
 
-The versions differ only in the protocol level that the nodes announce (`envelope.LEVEL`). The
+The versions differ only in the protocol level that the nodes announce (`levels.LEVEL`). The
 cluster may use a protocol level only when every member supports it. Machines are never downgraded,
 and new machines have the newest version.
 """
@@ -8,7 +8,7 @@ and new machines have the newest version.
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from liferaft.cluster.members.envelope import LEVEL
+from liferaft.cluster.levels import LEVEL
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import ConfigurationChanged, Effect, TransferEnded

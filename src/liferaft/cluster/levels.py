@@ -1,0 +1,20 @@
+"""Feature levels: how nodes of different releases agree on what they may do.
+
+Each program has a level. When all members have a higher one, the leader writes it into the
+configuration (`members.member_table`), and older programs can no longer take part.
+
+A level may also change what a command does. Every node must then switch at the same entry, and a
+replay must keep the old results. So the leader follows with an entry that raises `ActiveCode.rules`
+(`upgrades.coordinator`), and the state machine reads only that field.
+"""
+
+from typing import Final
+
+FIRST_LEVEL: Final = 1
+"""The level of liferaft 0.1.0."""
+
+STRICT_LEVEL: Final = 2
+"""From these rules on, `object_api.has_strict_rules` is true."""
+
+LEVEL: Final = STRICT_LEVEL
+"""The level of this program. Raise it if older programs would misunderstand a new feature."""
