@@ -11,6 +11,7 @@ from typing import Final
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.bootstrap import replacement_advice
 from liferaft.cluster.startup import RecoveredNode
+from liferaft.cluster.upgrades.own_state import OwnStates
 from liferaft.errors import DataDirectoryError, DiskFailed
 from liferaft.raft.configuration import members
 from liferaft.storage.directory import is_in_place, rejoin_advice
@@ -26,6 +27,7 @@ async def watch_disk(
     driver: Driver,
     store_state: Callable[[], Awaitable[None]],
     note_free: Callable[[int], None],
+    own_states: OwnStates,
 ) -> None:
     """Check the node's files until the driver stops.
 
@@ -35,6 +37,8 @@ async def watch_disk(
         await asyncio.sleep(WATCH_INTERVAL)
         try:
             note_free(await _check_files(disk, node, driver, store_state))
+            if own_states.paths:
+                await own_states.refresh()
         except DataDirectoryError as error:
             driver.fail(error)
         except OSError as error:

@@ -25,7 +25,7 @@ from itertools import accumulate, groupby, pairwise
 import msgspec
 
 from liferaft.errors import InvariantViolated
-from liferaft.raft.types import CONFIGURATION, Entry, EntryId, Snapshot, TermRun
+from liferaft.raft.types import CONFIGURATION, Entry, EntryId, Snapshot, TermRun, run_from
 
 ENTRY_OVERHEAD_BYTES = 32
 """A fixed overhead per entry, so that byte limits also bound the number of empty entries."""
@@ -45,6 +45,7 @@ class LogSummary(msgspec.Struct, frozen=True):
     - `tail`: the last entries, ending at `last`; may be empty.
     - `prior_term`: the term of the entry before `first`.
     - `configurations`: all configuration entries of the log, in order.
+    - `committed`: an entry that the node knew as committed before, if the driver stores one.
     """
 
     first: int = 1
@@ -53,6 +54,7 @@ class LogSummary(msgspec.Struct, frozen=True):
     tail: tuple[Entry, ...] = ()
     prior_term: int = 0
     configurations: tuple[Entry, ...] = ()
+    committed: EntryId | None = None
 
     @classmethod
     def of(cls, entries: Sequence[Entry], snapshot: Snapshot | None = None) -> "LogSummary":
@@ -71,7 +73,7 @@ class LogSummary(msgspec.Struct, frozen=True):
         return cls(
             first=base.index + 1,
             last=base.index + len(tail),
-            runs=tuple(TermRun(term, next(run).index) for term, run in by_term),
+            runs=tuple(run_from(next(run)) for _, run in by_term),
             tail=tail,
             prior_term=base.term,
             configurations=tuple(entry for entry in tail if entry.kind == CONFIGURATION),
@@ -98,8 +100,9 @@ class RaftLog:
         self.last_index = self.handed_index = self.stable_index = summary.last
         self._run_firsts = [self.base_index]
         self._run_terms = [summary.prior_term]
+        self._run_marks = [0]
         for run in summary.runs:
-            self._begin_run(run.term, run.first)
+            self._begin_run(run)
         self._tail_first = summary.last - len(summary.tail) + 1
         self._tail: list[Entry] = list(summary.tail)
         self._trimmed_bytes = 0
@@ -126,7 +129,7 @@ class RaftLog:
     @property
     def runs(self) -> tuple[TermRun, ...]:
         """The ranges of consecutive entries with the same term, starting at `base_index`."""
-        return tuple(map(TermRun, self._run_terms, self._run_firsts))
+        return tuple(map(TermRun, self._run_terms, self._run_firsts, self._run_marks))
 
     def bytes_after(self, index: int) -> int:
         """Return the size of the entries after `index` that are in memory."""
@@ -182,8 +185,8 @@ class RaftLog:
                 f" entry {self.last_index} of term {last_term}"
             )
         if entries[-1].term != last_term:
-            for entry in entries:
-                self._begin_run(entry.term, entry.index)
+            for _, run in groupby(entries, key=lambda entry: entry.term):
+                self._begin_run(run_from(next(run)))
         ends, end = self._ends, self._end_bytes
         for entry in entries:
             end += len(entry.data) + ENTRY_OVERHEAD_BYTES  # `entry_bytes`, inlined for speed
@@ -203,6 +206,7 @@ class RaftLog:
         while self._run_firsts[-1] >= index:
             self._run_firsts.pop()
             self._run_terms.pop()
+            self._run_marks.pop()
         kept = max(index - self._tail_first, 0)
         del self._tail[kept:], self._ends[kept:]
         self._end_bytes = self._ends[-1] if self._ends else self._trimmed_bytes
@@ -225,6 +229,7 @@ class RaftLog:
         kept = bisect_right(self._run_firsts, index)
         self._run_firsts = [index, *self._run_firsts[kept:]]
         self._run_terms = [term, *self._run_terms[kept:]]
+        self._run_marks = self._run_marks[kept - 1 :]
         self.base_index = index
         self._drop_from_tail(index - self._tail_first + 1)
         if self._window and self._window[0].index <= index:
@@ -234,6 +239,7 @@ class RaftLog:
         """Discard the whole log; the next entry follows the one with this index and term."""
         self.base_index = self.stable_index = self.handed_index = self.last_index = index
         self._run_firsts, self._run_terms = [index], [term]
+        self._run_marks = [0]
         self._tail_first = index + 1
         self._tail, self._ends = [], []
         self._trimmed_bytes = self._end_bytes = 0
@@ -312,12 +318,13 @@ class RaftLog:
             del self._tail[:count], self._ends[:count]
             self._tail_first += count
 
-    def _begin_run(self, term: int, first: int) -> None:
-        if term < self._run_terms[-1]:
-            raise InvariantViolated(f"the term decreases to {term} at entry {first}")
-        if term > self._run_terms[-1]:
-            self._run_terms.append(term)
-            self._run_firsts.append(first)
+    def _begin_run(self, run: TermRun) -> None:
+        if run.term < self._run_terms[-1]:
+            raise InvariantViolated(f"the term decreases to {run.term} at entry {run.first}")
+        if run.term > self._run_terms[-1]:
+            self._run_terms.append(run.term)
+            self._run_firsts.append(run.first)
+            self._run_marks.append(run.mark)
 
 
 def entry_bytes(entry: Entry) -> int:

@@ -11,7 +11,7 @@ import msgspec
 
 from liferaft.errors import ConfigurationError, ProtocolError
 from liferaft.raft.configuration import checked, decoded
-from liferaft.raft.types import COMMAND, CONFIGURATION, Entry, NodeId, Snapshot
+from liferaft.raft.types import COMMAND, CONFIGURATION, Entry, NodeId, Snapshot, TermRun
 
 NUMBER_MAX: Final = 2**62
 """The highest valid term, index and round. Adding 1 to it still fits into 64 bits on the wire and
@@ -77,6 +77,8 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=3):
       this number and so proves that its sender still followed this leader after the round began.
       Check-quorum and ReadIndex (dissertation, sections 6.2 and 6.4) rely on that. A message with
       no entries and `round` 0 checks whether earlier entries were lost; see `is_heartbeat`.
+    - `terms`: the terms of the leader's log, while it does not know where the follower's log
+      matches; see `completeness`.
     """
 
     term: int
@@ -87,6 +89,7 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=3):
     entries: tuple[Entry, ...]
     leader_commit: int
     round: int
+    terms: tuple[TermRun, ...] = ()
 
     @property
     def is_heartbeat(self) -> bool:
@@ -137,6 +140,7 @@ class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=6):
     `snapshot` contains "lastIncludedIndex" and "lastIncludedTerm". The follower fetches the data
     itself, in chunks, so it controls the speed and can resume after a lost connection. The leader
     sends the offer instead of each heartbeat until the follower has installed the snapshot.
+    `terms` is as in `AppendEntries`.
     """
 
     term: int
@@ -144,6 +148,7 @@ class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=6):
     target: NodeId
     snapshot: Snapshot
     round: int
+    terms: tuple[TermRun, ...] = ()
 
 
 class InstallSnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag=7):

@@ -8,7 +8,10 @@ Handlers on the leader only change its state. `replicate` runs once for all even
 call of `take_effects`, so the entries from many events are sent in one message.
 """
 
+from msgspec.structs import replace
+
 from liferaft.errors import InvariantViolated
+from liferaft.raft.completeness import LeaderIncomplete
 from liferaft.raft.effects import Accepted, Outbox, Rejected
 from liferaft.raft.log import ENTRY_OVERHEAD_BYTES
 from liferaft.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
@@ -126,7 +129,8 @@ def _send_entries(
         if piece is None:
             return False
         prev_log_index = progress.next_index - 1
-        outbox.send(_append_entries(state, leader.round, peer, prev_log_index, piece.entries))
+        message = _append_entries(state, leader.round, peer, prev_log_index, piece.entries)
+        outbox.send(replace(message, terms=leader.terms) if progress.state is PROBE else message)
         progress.sent(piece.entries[-1].index, piece.size_bytes)
     return True
 
@@ -137,10 +141,11 @@ def _heartbeat(
     if progress.state is SNAPSHOT:
         assert progress.snapshot is not None
         return InstallSnapshot(
-            state.current_term, state.node_id, peer, progress.snapshot, leader.round
+            state.current_term, state.node_id, peer, progress.snapshot, leader.round, leader.terms
         )
     if progress.state is PROBE:
-        return _append_entries(state, leader.round, peer, progress.next_index - 1, ())
+        probe = _append_entries(state, leader.round, peer, progress.next_index - 1, ())
+        return replace(probe, terms=leader.terms)
     # The heartbeat may arrive before entries that were sent earlier. If the follower rejected it
     # for that reason, the leader would send these entries again. So prev_log_index is an entry that
     # the follower has acknowledged, or 0, which matches every log.
@@ -255,6 +260,8 @@ def _append_new(state: RaftState, entries: tuple[Entry, ...]) -> None:
                 continue
             # 3. "If an existing entry conflicts with a new one (same index but different terms),
             #    delete the existing entry and all that follow it."
+            if entry.index <= state.known_commit_index:  # A leader of 0.1.0 sends no `terms`.
+                raise LeaderIncomplete(f"the leader would replace committed entry {entry.index}")
             state.truncate_from(entry.index)
         # 4. "Append any new entries not already in the log."
         state.append(entries[position:] if position else entries)

@@ -127,6 +127,7 @@ def install(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> bool:
     if not keeps_log:
         # 7. "Discard the entire log."
         log.reset(snapshot.index, snapshot.term)
+        state.earlier_commit_index = 0
     # 8. "Reset state machine using snapshot contents (and load snapshot's cluster configuration)."
     is_later = keeps_log and configurations.latest_index > snapshot.index
     if not is_later:

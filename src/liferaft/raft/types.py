@@ -4,6 +4,7 @@ Terms and indexes are `int`. The first entry has index 1; index 0 and term 0 sta
 log.
 """
 
+import zlib
 from enum import IntEnum
 from typing import Final
 
@@ -19,7 +20,7 @@ class EntryKind(IntEnum):
     COMMAND = 0
     """A command for the state machine."""
     NOOP = 1
-    """The empty entry that each leader appends first. Section 8 and dissertation, section 6.4."""
+    """The entry that each leader appends first. Section 8 and dissertation, section 6.4."""
     CONFIGURATION = 2
     """An encoded `Configuration`. Section 6."""
 
@@ -102,12 +103,29 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     revoked: tuple[str, ...] = ()
 
 
-class Snapshot(msgspec.Struct, frozen=True):
+class TermRun(msgspec.Struct, frozen=True, array_like=True):
+    """Consecutive entries of the same `term`, from index `first` to the start of the next run.
+
+    `mark` tells two leaders of one term apart; see `completeness`. It is 0 if it is unknown.
+    """
+
+    term: int
+    first: int
+    mark: int = 0
+
+
+def run_from(entry: Entry) -> TermRun:
+    """Return the run that begins with this entry."""
+    return TermRun(entry.term, entry.index, zlib.crc32(entry.data) if entry.kind == NOOP else 0)
+
+
+class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of a snapshot, without its data. Section 7.
 
     The snapshot replaces all log entries up to and including `index`. `term` is the term of that
     entry and `configuration` the latest configuration at that index. `size_bytes` and `checksum`
-    describe the file, so that a follower can verify what it fetched.
+    describe the file, so that a follower can verify what it fetched. `terms` has the last terms
+    of the replaced entries, as far as they are known.
     """
 
     index: int
@@ -115,10 +133,4 @@ class Snapshot(msgspec.Struct, frozen=True):
     configuration: Configuration
     size_bytes: int = 0
     checksum: int = 0
-
-
-class TermRun(msgspec.Struct, frozen=True, array_like=True):
-    """Consecutive entries of the same `term`, from index `first` to the start of the next run."""
-
-    term: int
-    first: int
+    terms: tuple[TermRun, ...] = ()

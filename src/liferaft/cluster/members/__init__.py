@@ -11,6 +11,7 @@ name always means the same node of the same cluster, with a disk that forgets no
 - `peers_option`: warns if `--peers` differs from the members
 - `revocation`: locks out removed members and revoked clients
 - `stale_disk`: stops a node whose data directory is an older copy
-- `exclusion`: keeps such a node, and a removed one, from starting again
+- `commit_note`, `lost_writes`: protect and report the writes that such a copy makes a cluster lose
+- `exclusion`: keeps such nodes, and a removed one, from starting again
 - `force_new`: makes a new cluster from one node after the loss of the majority (`liferaft recover`)
 """

@@ -1,9 +1,10 @@
 """Keeps a node out of its cluster after a verdict that no restart can cure.
 
-A node learns from the other members that its data directory is outdated, or that it was removed.
-At its next start, these members may be down or may have forgotten it. The node would then vote, and
-could help to elect a leader that lacks acknowledged entries. So it stores the verdict in its data
-directory before it ends, and each later start repeats it. Only `liferaft recover` deletes it.
+A node learns from the other members that its data directory is outdated, that it has writes
+which they have lost, or that it was removed. At its next start, these members may be down or may
+have forgotten it. The node would then vote, and could help to elect a leader that lacks
+acknowledged entries. So it stores the verdict in its data directory before it ends, and each later
+start repeats it. Only `liferaft recover` deletes it.
 
 The verdict is the name of an empty file. Creating that file is atomic, and works on a full disk.
 """
@@ -12,11 +13,12 @@ import logging
 from typing import Final, Literal, get_args
 
 from liferaft.cluster.members.bootstrap import replacement_advice
+from liferaft.cluster.members.lost_writes import ForkedDirectory, forked_error
 from liferaft.errors import LiferaftError, OutdatedDirectory, Removed
 from liferaft.storage.directory import EXCLUDED_PREFIX, DataDirectory
 from liferaft.storage.disk import Disk, sync_directory
 
-Exclusion = Literal["outdated", "removed"]
+Exclusion = Literal["outdated", "removed", "forked"]
 """Why a node must never take part in its cluster again."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
@@ -34,6 +36,8 @@ def exclusion_for(failure: LiferaftError | None) -> Exclusion | None:
             return "outdated"
         case Removed():
             return "removed"
+        case ForkedDirectory():
+            return "forked"
         case _:
             return None
 
@@ -62,7 +66,7 @@ def stored_exclusion(disk: Disk, directory: str) -> Exclusion | None:
 
 
 def check_not_excluded(disk: Disk, directory: DataDirectory) -> None:
-    """Raise `OutdatedDirectory` or `Removed` if the directory records an exclusion; blocking."""
+    """Repeat the error of the exclusion that a directory records, if any; blocking."""
     own = directory.identity.node_id
     cluster = directory.identity.cluster_name
     match stored_exclusion(disk, directory.path):
@@ -74,6 +78,8 @@ def check_not_excluded(disk: Disk, directory: DataDirectory) -> None:
             )
         case "removed":
             raise removed_error(directory.path, own, cluster)
+        case "forked":
+            raise forked_error(directory.path, own, "it found this at an earlier start")
         case None:
             pass
 

@@ -128,6 +128,7 @@ class _Locked:
             voters=(node_id,),
             addresses=((node_id, addresses[node_id]),) if node_id in addresses else (),
             retired=self._configuration.retired,
+            level=self._configuration.level,
         )
         alone = with_revocations(alone, self._configuration)
         entry = Entry(term, last.index + 1, CONFIGURATION, encoded(alone))

@@ -128,10 +128,11 @@ def _corrected(member: Member, own: NodeStatus | None) -> Member:
     A member with a full disk answers heartbeats in the old term, but none in a new term, which it
     cannot store.
     """
-    if own is None or not own.problems:
+    reported = () if own is None else own.problems
+    problems = [each for each in reported if each.node in ("", member.node_id)]
+    if not problems:
         return member
     state = member.state
-    problems = own.problems
     if ProblemKind.DISK_FULL.among(problems) or ProblemKind.DISK_SLOW.among(problems):
         state = "behind"
     if member.state == "up to date" and ProblemKind.STOPPED_APPLYING.among(problems):

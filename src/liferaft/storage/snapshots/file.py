@@ -1,7 +1,7 @@
 r"""The format of snapshot files, and functions that write, verify and read them.
 
     magic "LIFESNAP", version u32, length u32 of the head
-    head      JSON: the cluster, the last entry covered, and the membership at that entry
+    head      JSON: the cluster, the last entry covered, the membership at that entry, and the terms
     manifest  the number u32 of the blobs that the state names, and their ids in ascending order
     state     a zstd stream (RFC 8878) of the bytes that the state machine produced
     checksum  u32: CRC-32 of everything before it
@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from liferaft.errors import DamagedSnapshot
-from liferaft.raft.types import Configuration, Snapshot
+from liferaft.raft.types import Configuration, Snapshot, TermRun
 from liferaft.storage.blobs.values import ID_BYTES, NO_BLOBS, Manifest
 from liferaft.storage.checksum import checksum
 from liferaft.storage.compression import zstd
@@ -44,13 +44,14 @@ this interval keeps that wait short.
 """
 
 
-class SnapshotHead(msgspec.Struct, frozen=True):
-    """The head of a snapshot file. `index` and `term` identify the last entry that it covers."""
+class SnapshotHead(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The head of a snapshot file: the name of its cluster, and the fields of `Snapshot`."""
 
     cluster_name: str
     index: int
     term: int
     configuration: Configuration
+    terms: tuple[TermRun, ...] = ()
 
 
 class SnapshotContent(msgspec.Struct, frozen=True):
@@ -65,7 +66,13 @@ class SnapshotContent(msgspec.Struct, frozen=True):
     def snapshot(self) -> Snapshot:
         """The snapshot as the Raft core describes it."""
         head = self.head
-        return Snapshot(head.index, head.term, head.configuration, self.size_bytes, self.checksum)
+        return Snapshot(
+            head.index, head.term, head.configuration, self.size_bytes, self.checksum, head.terms
+        )
+
+    def is_file_of(self, offered: Snapshot) -> bool:
+        """Return whether this is an offered snapshot. A node of 0.1.0 offers it without terms."""
+        return self.snapshot == msgspec.structs.replace(offered, terms=self.head.terms)
 
 
 class _Writer:

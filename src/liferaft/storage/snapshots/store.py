@@ -33,7 +33,7 @@ from liferaft.errors import (
     DiskFull,
     StorageError,
 )
-from liferaft.raft.types import Configuration, EntryId, Snapshot
+from liferaft.raft.types import Configuration, EntryId, Snapshot, TermRun
 from liferaft.storage.blobs.store import open_blobs
 from liferaft.storage.blobs.values import NO_BLOBS, Manifest
 from liferaft.storage.directory import NEW_SUFFIX, SNAPSHOTS_DIRECTORY, rejoin_advice
@@ -246,6 +246,7 @@ class SnapshotStore:
         configuration: Configuration,
         state: Iterable[bytes],
         *,
+        terms: tuple[TermRun, ...] = (),
         find_blobs: Callable[[], Manifest] = lambda: NO_BLOBS,
         write_blobs: Callable[[Manifest], Awaitable[None]] | None = None,
         findings: list[str] | None = None,
@@ -258,7 +259,7 @@ class SnapshotStore:
 
         Raises `OSError` (including `StorageError`), and any exception that `state` raises.
         """
-        head = SnapshotHead(self._cluster_name, index, term, configuration)
+        head = SnapshotHead(self._cluster_name, index, term, configuration, terms)
         path = f"{self._directory}/{snapshot_name(head)}"
         chunks = _after_manifest(find_blobs, state)
         findings = [] if findings is None else findings
@@ -392,13 +393,13 @@ class SnapshotStore:
 
         Its blobs must be on stable storage. Raises `OSError`.
         """
-        if self._incoming is None or self._incoming.snapshot != snapshot:
+        if self._incoming is None or not self._incoming.is_file_of(snapshot):
             raise StorageError(f"a newer snapshot has replaced the one up to {snapshot.index}")
         await self._keep(self._fetched_path(snapshot), self._incoming)
 
     def _check_fetched(self, path: str, snapshot: Snapshot) -> SnapshotContent:
         content = verify_snapshot(self._disk, path)
-        if content.snapshot != snapshot or content.head.cluster_name != self._cluster_name:
+        if not content.is_file_of(snapshot) or content.head.cluster_name != self._cluster_name:
             raise DamagedSnapshot(f"{path} is not the expected snapshot {snapshot}")
         return content
 

@@ -55,8 +55,11 @@ class Terms:
         """Return whether an entry at index `first` would leave no gap and not lower the term."""
         return self.first <= first <= self.last + 1 and self.term_at(first - 1) <= term
 
-    def append(self, *, term: int, first: int, last: int) -> None:
-        """Replace everything from `first` on by entries of one term up to `last`."""
+    def append(self, *, term: int, first: int, last: int, mark: int = 0) -> None:
+        """Replace everything from `first` on by entries of one term up to `last`.
+
+        Only the recovery passes the `TermRun.mark`, because the Raft core keeps it afterwards.
+        """
         assert first <= last
         if first == self.last + 1 and self._runs and self._runs[-1].term == term:
             self.last = last  # The usual case: the last run grows.
@@ -65,7 +68,7 @@ class Terms:
         while self._runs and self._runs[-1].first >= first:
             self._runs.pop()
         if not self._runs or self._runs[-1].term != term:
-            self._runs.append(TermRun(term, first))
+            self._runs.append(TermRun(term, first, mark))
         self.last = last
 
     def append_entries(self, entries: Sequence[Entry]) -> None:
@@ -101,7 +104,7 @@ class Terms:
         if first > self.last:
             self._runs.clear()
         elif self._runs:
-            self._runs[0] = TermRun(self._runs[0].term, first)
+            self._runs[0] = TermRun(self._runs[0].term, first, self._runs[0].mark)
         self.first = first
 
 

@@ -38,7 +38,7 @@ import msgspec
 from msgspec.structs import replace
 
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed
-from liferaft.raft.types import CONFIGURATION, Entry, EntryId, HardState, TermRun
+from liferaft.raft.types import CONFIGURATION, NOOP, Entry, EntryId, HardState, TermRun, run_from
 from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import marked_segment, segment_numbers, segment_path
 from liferaft.storage.disk import Disk, read_file, sync, sync_directory
@@ -49,6 +49,7 @@ from liferaft.storage.wal.records import (
     SEGMENT_HEADER_BYTES,
     Body,
     FormatError,
+    Run,
     SegmentHeader,
     decode_body,
     decode_entries,
@@ -468,7 +469,8 @@ class _Reader:
             self._on_record(body, self._position, length)
         self._hard_state = hard_state
         for run in body.runs:
-            self._terms.append(term=run.term, first=run.first, last=run.first + run.count - 1)
+            last = run.first + run.count - 1
+            self._terms.append(term=run.term, first=run.first, last=last, mark=_mark_of(body, run))
         if body.runs:
             place = Place(
                 first=body.runs[0].first,
@@ -525,6 +527,13 @@ def _configurations_of(body: Body) -> list[Entry]:
     if not any(CONFIGURATION in each for each in kinds):
         return []
     return [each for each in decode_entries(body) if each.kind == CONFIGURATION]
+
+
+def _mark_of(body: Body, run: Run) -> int:
+    """Return the `TermRun.mark` of a run that begins its term, or 0. Raises `FormatError`."""
+    if body.data[run.start] != NOOP:
+        return 0
+    return run_from(decode_entries(replace(body, runs=(run,)))[0]).mark
 
 
 def _at_least(hard_state: HardState, term: int) -> HardState:
