@@ -94,6 +94,8 @@ def _option(name: str, value: object) -> list[str]:
     if name == "invariants":
         assert isinstance(value, tuple)
         return [word for each in value for word in ("--invariant", each)]
+    if value is True:
+        return [f"--{name.replace('_', '-')}"]
     shown = repr(value).removesuffix(".0") if isinstance(value, float) else str(value)
     return [f"--{name.replace('_', '-')}", shown]
 

@@ -1,11 +1,11 @@
 """Tracks the committed members of a cluster and their program versions, and checks upgrades.
 
-The versions differ only in the protocol level that the nodes announce (`levels.LEVEL`). The
-cluster may use a protocol level only when every member supports it. Machines are never downgraded,
-and new machines have the newest version.
+The versions differ in the protocol level that the nodes announce, and in the rules for commands
+that belong to it (`cluster.levels`). The cluster may use a protocol level only when every member
+supports it. Machines are never downgraded, and new machines have the newest version.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from liferaft.cluster.levels import LEVEL
@@ -139,6 +139,12 @@ class Programs:
         self._hit = hit
         self._installed: dict[NodeId, int] = {}
         self._run: dict[NodeId, int] = {}
+        self._lowest = LEVEL
+
+    def begin_with(self, levels: Mapping[NodeId, int]) -> None:
+        """Give the initial machines these levels, before their first start."""
+        self._installed = dict(levels)
+        self._lowest = min(levels.values())
 
     @property
     def newest(self) -> int:
@@ -163,10 +169,10 @@ class Programs:
     def check(self, configuration: Configuration) -> None:
         """Check that every member supports the protocol level that the cluster uses."""
         level = configuration.level
-        if level <= LEVEL:
+        if level <= self._lowest:
             return
         self._hit("a protocol level comes into use")
-        behind = [name for name in members(configuration) if self._run.get(name, LEVEL) < level]
+        behind = [each for each in members(configuration) if self._run.get(each, 0) < level]
         if behind:
             raise PropertyViolated(
                 "upgrade", f"the cluster uses level {level}, which {', '.join(behind)} never ran"
