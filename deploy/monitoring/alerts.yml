@@ -79,7 +79,7 @@ groups:
         expr: liferaft_replicas_differed == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.node_id }} found that the states of the nodes differed."
+          summary: "{{ $labels.node_id }} found that the states of the nodes differed, or may differ."
           runbook: docs/guides/operations/troubleshooting.md#the-replicas-differ
 
       - alert: LiferaftCommandsFail

@@ -152,7 +152,7 @@ async def _set_disk_back(world: OlderCopyWorld, draw: Random) -> None:
     lagging, silent = others[: len(others) // 2], others[len(others) // 2 :]
     image = world.disks[older].image()
     await asyncio.sleep(draw.choice((0.0, 0.5)))
-    for node_id in lagging:
+    for node_id in filter(world.up.__contains__, lagging):
         world.crash(node_id, is_power_cut=draw.random() < 0.5)
     await asyncio.sleep(draw.choice((0.3, 3.0, 4.0, 8.0)))
 
@@ -163,13 +163,14 @@ async def _set_disk_back(world: OlderCopyWorld, draw: Random) -> None:
     for node_id in silent:
         if way == "paused":
             world.pause(node_id)
-        elif way != "cut off":
+        elif way != "cut off" and node_id in world.up:
             world.crash(node_id, is_power_cut=way == "power cut")
 
     world.counts[KIND] += 1
     note(older)
     world.older = older
-    world.crash(older)
+    if older in world.up:  # One network fault crashes a node.
+        world.crash(older)
     world.disks[older].restore(image)
     for node_id in (*lagging, older):
         await world.start(node_id)

@@ -5,6 +5,7 @@ docs/reference/metrics.md lists the metrics, and deploy/monitoring has alerts an
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate
+from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -26,6 +27,14 @@ _Values = float | None | Mapping[str, float | None]
 
 _Gauges = Mapping[str, Sequence[Gauge]]
 """The gauges of the hosted objects, by object name."""
+
+_DIFFERENCES: Final = (
+    ProblemKind.WRITES_LOST,
+    ProblemKind.REPLICAS_DIFFER,
+    ProblemKind.NOT_COMPARED,
+    ProblemKind.STATE_SET_ASIDE,
+)
+"""The problems that raise the alert about replicas that differ."""
 
 
 def exposition(status: NodeStatus, membership: Membership, gauges: _Gauges | None = None) -> bytes:
@@ -84,8 +93,8 @@ class _StatusCollector(Collector):
         yield gauge("applied_index", "The last applied entry.", status.applied_index)
         has_stopped = self._has(ProblemKind.STOPPED_APPLYING)
         yield gauge("applying_stopped", "Whether entries cannot be applied.", has_stopped)
-        have_differed = self._has(ProblemKind.REPLICAS_DIFFER)
-        yield gauge("replicas_differed", "Whether states differed lately.", have_differed)
+        have_differed = any(map(self._has, _DIFFERENCES))
+        yield gauge("replicas_differed", "Whether states differed, or may differ.", have_differed)
         age = status.comparison_age
         yield gauge("comparison_age_seconds", "Time since the states were found equal.", age)
         yield gauge("object_version", "The active version of a class.", versions.active, "object")
