@@ -1,0 +1,44 @@
+"""Finds the arguments of a command that a call can carry, but a snapshot could not store.
+
+A command cannot be undone, so one such argument would stop all snapshots and backups. The check is
+that of a snapshot: it encodes the argument as a state, and compares it with the decoded copy.
+
+That takes longer than most commands. So it covers only the types that the state has too, and whose
+values can be wrong although they were decoded:
+
+- an enum with `_missing_`, which may invent a member without a name, as each flag does;
+- a class whose hooks, validators or codec may change the value, or share its parts;
+- a set, which cannot find a NaN again.
+"""
+
+import contextlib
+import enum
+from collections.abc import Collection
+from typing import Any
+
+from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.hooks import classes_in, hooks_of
+from liferaft.serialization.stored.rules import ACTOR, REPLICATED
+from liferaft.serialization.stored.state_codec import StateCodec
+
+
+def codec_to_check(hint: Any, state: Collection[StateCodec]) -> StateCodec | None:
+    """Return the codec that must accept each value of a parameter, or None if it needs no check."""
+    # A command may store a part of an argument whose whole type, with `Any`, only an actor could.
+    for rules in (REPLICATED, ACTOR):
+        with contextlib.suppress(UnsupportedType):
+            codec = StateCodec(hint, rules)
+            break
+    else:
+        return None  # No state has this type, so the command has to convert the value.
+    stored = classes_in(each.converter for each in state)
+    if any(each in stored and _runs_own_code(each) for each in classes_in([codec.converter])):
+        return codec
+    return codec if codec.has_set() and any(each.has_set() for each in state) else None
+
+
+def _runs_own_code(cls: type) -> bool:
+    if issubclass(cls, enum.Enum):
+        return any("_missing_" in vars(base) for base in cls.__mro__ if base is not enum.Enum)
+    hooks = filter(None, hooks_of(cls, is_called=False))
+    return any(not str(getattr(each, "__module__", "")).startswith("pydantic.") for each in hooks)

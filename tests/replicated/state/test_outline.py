@@ -1,0 +1,141 @@
+"""A query that assigns an attribute, or changes the length of one, is refused."""
+
+from collections import Counter, OrderedDict, defaultdict
+
+import pytest
+
+import liferaft
+from liferaft.cluster.levels import FIRST_LEVEL
+from liferaft.errors import NotYet, UsageError
+from liferaft.testing import ManualClock, SimulatedCluster
+
+
+class Shop:
+    def __init__(self) -> None:
+        self.carts: dict[str, int] = {"ann": 1}
+        self.visitors: list[str] = []
+        self.visits: int = 0
+
+    @liferaft.query
+    def cart(self, name: str) -> int:
+        return self.carts.setdefault(name, 0)
+
+    @liferaft.query
+    def count(self) -> None:
+        self.visits += 1
+
+    @liferaft.query
+    def remember(self) -> None:
+        self.total = 1
+
+    @liferaft.query
+    def forget(self) -> None:
+        del self.carts
+
+    @liferaft.query
+    def wait(self) -> None:
+        self.visits += 1
+        raise NotYet
+
+    @liferaft.query
+    def visit(self) -> None:
+        self.visitors.append("bob")
+
+
+class Words:
+    def __init__(self) -> None:
+        self.liferaft_restore(["a"])
+
+    @liferaft.query
+    def count(self, word: str) -> int:
+        return self._counts[word]
+
+    @liferaft.query
+    def text(self) -> str:
+        self._text = self._text or " ".join(self._words)
+        return self._text
+
+    @liferaft.query
+    def clear(self) -> None:
+        self._words = []
+
+    def liferaft_snapshot(self) -> list[str]:
+        return self._words
+
+    def liferaft_restore(self, state: list[str]) -> None:
+        self._words = state
+        self._counts = defaultdict(int, Counter(state))
+        self._text = ""
+
+
+class FirstOut(dict):
+    def popitem(self):
+        key = next(iter(self))
+        return key, self.pop(key)
+
+
+def test_a_node_refuses_a_new_key_and_removes_it():
+    with SimulatedCluster(Shop, size=1) as cluster:
+        shop = cluster.stub(Shop)
+
+        with pytest.raises(Exception, match="the query cart has changed carts") as raised:
+            cluster.run(shop.cart("bob"))
+
+        assert "The change was undone" in str(raised.value)
+        assert cluster.run(shop.cart("ann")) == 1
+
+
+@pytest.mark.parametrize(
+    ("query", "name"),
+    [("count", "visits"), ("remember", "total"), ("forget", "carts"), ("wait", "visits")],
+)
+def test_an_assignment_is_undone(query, name):
+    shop = Shop()
+
+    with pytest.raises(UsageError, match=f"the query {query} has changed {name},"):
+        getattr(ManualClock(shop).stub, query)()
+
+    assert list(vars(shop).items()) == list(vars(Shop()).items())
+
+
+@pytest.mark.parametrize("kind", [dict, OrderedDict, Counter, FirstOut])
+def test_only_the_new_key_of_a_dict_is_removed(kind):
+    shop = Shop()
+    stub = ManualClock(shop).stub
+    shop.carts = kind(ann=1)
+
+    with pytest.raises(UsageError, match="undone"):
+        stub.cart("bob")
+
+    assert list(shop.carts.items()) == [("ann", 1)]
+
+
+def test_the_error_says_that_a_longer_list_stays():
+    with pytest.raises(UsageError, match=r"changed visitors,.* The change stays"):
+        ManualClock(Shop()).stub.visit()
+
+
+def test_a_read_of_a_defaultdict_is_undone():
+    words = Words()
+
+    with pytest.raises(UsageError, match="changed _counts,"):
+        ManualClock(words).stub.count("b")
+
+    assert words._counts == {"a": 1}
+
+
+def test_a_query_may_fill_only_what_a_custom_snapshot_leaves_out():
+    words = Words()
+    stub = ManualClock(words).stub
+
+    assert stub.text() == "a"
+    assert words._text == "a"
+    with pytest.raises(UsageError, match="changed _words,"):
+        stub.clear()
+
+
+def test_all_nodes_answer_alike_under_the_old_rules():
+    clock = ManualClock(Shop())
+    clock._queries.rules = FIRST_LEVEL
+
+    assert clock.stub.cart("bob") == 0

@@ -1,0 +1,356 @@
+"""A method of a replicated class cannot use files, the network, programs or threads."""
+
+import functools
+import http.client
+import importlib
+import importlib.resources
+import logging
+import os
+import shutil
+import socket
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import threading
+import zipfile
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pytest
+
+import liferaft
+from liferaft.cluster.engine.executor import EntryUnfinished
+from liferaft.cluster.levels import FIRST_LEVEL, STRICT_LEVEL
+from liferaft.cluster.upgrades.active_code import ActiveCode
+from liferaft.errors import UsageError
+from liferaft.replicated.command import CommandKind
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.object_api import running_in
+from liferaft.rpc.transport.frames import joined
+from liferaft.rpc.wire.frames import Call
+from liferaft.testing import ManualClock
+from tests.replicated.commands import ALICE, Log, failure_of, result_of
+
+
+def read_price() -> int:
+    return int(Path("price").read_text())
+
+
+@functools.cache
+def cached_price() -> int:
+    return read_price()
+
+
+class OutOfStock(Exception):
+    def __str__(self) -> str:
+        return f"it would cost {read_price()}"
+
+
+class Book:
+    liferaft_version = 2
+    liferaft_migrations = {2: lambda book: setattr(book, "cents", cached_price())}  # noqa: RUF012
+
+    def __init__(self) -> None:
+        self.cents: int = 0
+        self.problem: str = ""
+
+    def sell(self) -> None:
+        self.cents += read_price()
+
+    def sell_cached(self) -> None:
+        self.cents += cached_price()
+
+    def sell_later(self) -> None:
+        liferaft.after(1, self.sell)
+
+    def sell_or_guess(self) -> None:
+        try:
+            self.sell()
+        except Exception:  # noqa: BLE001
+            self.cents += 1
+
+    def sell_or_note(self) -> None:
+        try:
+            self.sell()
+        except BaseException as error:  # noqa: BLE001
+            self.problem = str(error)
+
+    def sell_or_convert(self) -> None:
+        try:
+            self.sell()
+        except BaseException:  # noqa: BLE001
+            raise KeyError("no price") from None
+
+    def add(self) -> None:
+        self.cents += 1
+
+    @liferaft.query
+    def price(self) -> int:
+        return read_price()
+
+    @liferaft.query
+    def stock(self) -> int:
+        raise OutOfStock
+
+    def liferaft_metrics(self) -> list[liferaft.Gauge]:
+        return [liferaft.Gauge("price", "", read_price())]
+
+
+class Runner:
+    def run(self, function: int) -> int:
+        """`ManualClock` passes a function, although a client could not."""
+        return function()
+
+
+@pytest.fixture(autouse=True)
+def price_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("price").write_text("300")
+    cached_price.cache_clear()
+
+
+@pytest.fixture
+def run():
+    return ManualClock(Runner()).stub.run
+
+
+class Replica:
+    """A state machine whose log begins under the given rules."""
+
+    def __init__(self, rules: int = STRICT_LEVEL) -> None:
+        self.book = Book()
+        self.machine = ReplicatedMachine({"Book": self.book})
+        self.log = Log()
+        self.switch_to(rules)
+        self.machine.apply(self.log.opening(ALICE))
+
+    def switch_to(self, rules: int) -> None:
+        versions = self.machine.versions
+        code = versions.active
+        if not code.revision:
+            code = msgspec.msgpack.decode(versions.first_code("shop"), type=ActiveCode)
+        code = msgspec.structs.replace(code, revision=versions.active.revision + 1, rules=rules)
+        body = msgspec.msgpack.encode(code)
+        self.machine.apply(self.log._entry(CommandKind.CODE, clock=100, body=body))
+
+    def command(self, method: str) -> list[bytes]:
+        return self.machine.apply(self.log.call(ALICE, self.log.last_index, method))
+
+    def query(self, method: str) -> bytes:
+        call = Call(1, 1, "Book", method, None, msgspec.Raw(b"\x90"))
+        return joined(self.machine.execute_query(call))
+
+
+def test_the_error_names_the_line_and_the_place_for_such_code():
+    replica = Replica()
+
+    message = failure_of(replica.command("sell")).message
+
+    line = read_price.__code__.co_firstlineno + 1
+    assert f"cannot use files, as read_price does in line {line} of test_io_guard.py:" in message
+    assert "Do it in the client" in message
+    assert replica.book.cents == 0
+
+
+@pytest.mark.parametrize("method", ["sell_or_guess", "sell_or_note", "sell_or_convert"])
+def test_a_handler_does_not_hide_the_refusal(method):
+    replica = Replica()
+
+    assert "cannot use files" in failure_of(replica.command(method)).message
+    assert replica.book.cents == 0
+    assert result_of(replica.command("add")) is None
+
+
+def test_the_text_that_a_method_can_store_is_equal_on_all_nodes():
+    replica = Replica()
+
+    replica.command("sell_or_note")
+
+    assert replica.book.problem == "a replicated class cannot use files"
+
+
+def test_a_query_is_refused():
+    assert "cannot use files" in failure_of(Replica().query("price")).message
+
+
+def test_a_timer_and_the_metrics_are_refused_in_the_log(caplog):
+    replica = Replica()
+    replica.command("sell_later")
+
+    with pytest.raises(EntryUnfinished):
+        replica.machine.apply(replica.log.time(clock=102))
+
+    assert replica.machine.gauges() == {"Book": []}
+    assert replica.book.cents == 0
+    assert "Book.sell raised UsageError" in caplog.text
+    assert "Book.liferaft_metrics raised UsageError" in caplog.text
+
+
+def test_the_text_of_an_exception_does_not_fail_the_next_command():
+    replica = Replica()
+
+    replica.query("stock")
+
+    assert result_of(replica.command("add")) is None
+
+
+def test_an_old_log_replays_to_the_old_state():
+    replica = Replica(FIRST_LEVEL)
+
+    replica.command("sell")
+    replica.switch_to(STRICT_LEVEL)
+    replica.command("sell")
+
+    assert replica.book.cents == 300
+
+
+def test_a_cache_from_the_old_rules_does_not_let_one_node_succeed():
+    replica = Replica(FIRST_LEVEL)
+    replica.command("sell_cached")
+    Path("price").write_text("450")
+    replica.command("sell_cached")
+
+    replica.switch_to(STRICT_LEVEL)
+
+    assert "cannot use files" in failure_of(replica.command("sell_cached")).message
+    assert replica.book.cents == 600
+
+
+def test_a_migration_may_read_a_file_but_leaves_no_cache():
+    book = Book()
+    clock = ManualClock(book, version=1)
+
+    clock.upgrade()
+
+    assert book.cents == 300
+    with pytest.raises(UsageError, match="cannot use files"):
+        clock.stub.sell_cached()
+
+
+def test_a_node_lets_a_migration_read_a_file():
+    replica = Replica()
+
+    with running_in(replica.machine._context):
+        replica.machine.objects["Book"].upgrade(range(2, 3))
+
+    assert replica.book.cents == 300
+
+
+def test_the_manual_clock_refuses_each_kind_of_method_but_not_the_test():
+    clock = ManualClock(Book())
+    clock.stub.sell_later()
+
+    for call in (clock.stub.sell_or_note, clock.stub.price, clock.gauges, lambda: clock.advance(1)):
+        with pytest.raises(UsageError, match="cannot use files"):
+            call()
+
+    assert read_price() == 300
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        lambda: Path("new").write_text(""),
+        lambda: os.open("new", os.O_CREAT),
+        lambda: Path("new").mkdir(),
+        lambda: Path("price").unlink(),
+        lambda: Path("price").rename("new"),
+        lambda: list(Path().iterdir()),
+        lambda: shutil.copy("price", "new"),
+        lambda: shutil.rmtree("new", ignore_errors=True),
+        lambda: tempfile.mkstemp(dir="."),
+        lambda: sqlite3.connect("new"),
+    ],
+)
+def test_files_stay_unchanged(run, operation):
+    with pytest.raises(UsageError, match="cannot use files"):
+        run(operation)
+
+    assert list(Path().iterdir()) == [Path("price")]
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        lambda: subprocess.run([sys.executable, "-c", ""], capture_output=True, check=True),
+        lambda: os.system("exit"),  # noqa: S605
+        lambda: os.execv("missing", ["missing"]),  # noqa: S606
+    ],
+)
+def test_programs_are_refused(run, operation):
+    with pytest.raises(UsageError, match="cannot start or signal programs"):
+        run(operation)
+
+
+def test_a_thread_cannot_do_the_work(run):
+    with pytest.raises(UsageError, match="cannot start threads"):
+        run(lambda: threading.Thread(target=read_price).start())
+
+
+def test_a_datagram_is_refused(run):
+    with socket.socket(type=socket.SOCK_DGRAM) as own:
+        own.bind(("127.0.0.1", 0))
+
+        with pytest.raises(UsageError, match="cannot use the network"):
+            run(lambda: own.sendto(b"sold", own.getsockname()))
+
+
+def test_a_request_is_refused_on_a_new_and_on_an_open_connection(run):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        new, pooled = (http.client.HTTPConnection(*server.getsockname()) for _ in range(2))
+        pooled.connect()
+
+        for connection in (new, pooled):
+            with pytest.raises(UsageError, match="cannot use the network"):
+                run(lambda connection=connection: connection.request("POST", "/"))
+            connection.close()
+
+
+def test_logging_time_zones_and_print_work(run, capsys):
+    handler = logging.FileHandler("shop.log", delay=True)
+    log = logging.Logger("shop")  # noqa: LOG001 - it must not outlive the test
+    log.addHandler(handler)
+
+    run(lambda: log.error("sold", stack_info=True))
+    run(lambda: print(ZoneInfo.no_cache("Asia/Tokyo")))  # noqa: T201
+    run(lambda: sqlite3.connect(":memory:").close())
+    run(lambda: Path(os.__file__).read_bytes())
+
+    handler.close()
+    assert "sold" in Path("shop.log").read_text()
+    assert capsys.readouterr().out == "Asia/Tokyo\n"
+
+
+@pytest.mark.parametrize("place", ["source", "link", "app.zip"])
+def test_a_package_can_be_imported_late_and_read_its_own_data(run, monkeypatch, request, place):
+    files = {"tariffs/__init__.py": "open('price').close()", "tariffs/data/rates": "19"}
+    with zipfile.ZipFile("app.zip", "w") as archive:
+        for name, text in files.items():
+            archive.writestr(name, text)
+        archive.extractall("source")
+    Path("link").symlink_to("source")
+    monkeypatch.syspath_prepend(Path(place).absolute())
+    request.addfinalizer(lambda: sys.modules.pop("tariffs"))
+
+    rates = run(lambda: (importlib.resources.files("tariffs") / "data" / "rates").read_text())
+
+    assert rates == "19"
+    with pytest.raises(UsageError, match="cannot use files"):
+        run(lambda: Path(place, "tariffs/data/rates").write_text("20"))
+    with pytest.raises(UsageError, match="cannot use files"):
+        run(lambda: Path(place, "tariffs/../../price").read_text())
+
+
+def test_the_finalizer_of_other_code_does_not_fail_a_command(run):
+    class Scratch:
+        def __del__(self):
+            Path("price").unlink()
+
+    garbage = [Scratch(), tempfile.TemporaryDirectory(dir=".")]
+
+    with pytest.warns(ResourceWarning):
+        run(lambda: garbage.clear())  # noqa: PLW0108 - a frame of the class
+
+    assert list(Path().iterdir()) == []
