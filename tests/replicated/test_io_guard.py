@@ -14,6 +14,7 @@ import sys
 import tempfile
 import threading
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
@@ -280,13 +281,21 @@ def test_files_stay_unchanged(run, operation):
     ],
 )
 def test_programs_are_refused(run, operation):
-    with pytest.raises(UsageError, match="cannot start or signal programs"):
+    with pytest.raises(UsageError, match="cannot start programs"):
         run(operation)
 
 
 def test_a_thread_cannot_do_the_work(run):
-    with pytest.raises(UsageError, match="cannot start threads"):
+    with pytest.raises(UsageError, match="cannot use threads"):
         run(lambda: threading.Thread(target=read_price).start())
+
+
+def test_a_pool_is_refused_although_it_has_an_idle_thread(run):
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(read_price).result() == 300
+
+        with pytest.raises(UsageError, match="cannot use threads"):
+            run(lambda: pool.submit(read_price).result())
 
 
 def test_a_datagram_is_refused(run):
@@ -351,6 +360,6 @@ def test_the_finalizer_of_other_code_does_not_fail_a_command(run):
     garbage = [Scratch(), tempfile.TemporaryDirectory(dir=".")]
 
     with pytest.warns(ResourceWarning):
-        run(lambda: garbage.clear())  # noqa: PLW0108 - a frame of the class
+        run(lambda: garbage.clear() or 0)
 
     assert list(Path().iterdir()) == []

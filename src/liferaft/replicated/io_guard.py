@@ -41,8 +41,8 @@ _EVENTS: Final = {
     "use the network": "socket.connect socket.bind socket.sendto socket.sendmsg socket.getaddrinfo"
     " socket.gethostbyname socket.gethostbyaddr socket.getnameinfo http.client.send smtplib.send"
     " imaplib.send poplib.putline ftplib.sendcmd",
-    "start or signal programs": "subprocess.Popen os.system os.exec os.fork os.forkpty os.spawn"
-    " os.posix_spawn os.startfile os.kill os.killpg _posixsubprocess.fork_exec"
+    "start programs": "subprocess.Popen os.system os.exec os.fork os.forkpty os.spawn"
+    " os.posix_spawn os.startfile _posixsubprocess.fork_exec"
     " _winapi.CreateProcess",
     # The hook could not tell that another thread works for the method.
     "use threads": "_thread.start_new_thread _thread.start_joinable_thread",

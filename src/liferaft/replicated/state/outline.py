@@ -5,13 +5,14 @@ it misses a change inside a value, such as `self.users[name].visits += 1` or `se
 """
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from operator import is_, length_hint
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import UsageError
 from liferaft.replicated.object_api import has_strict_rules
+from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
 
 ResultT = TypeVar("ResultT")
@@ -26,14 +27,23 @@ class Outline:
         self._instance: Final = instance
         self._caches: Final = _caches_of(instance) if has_custom_state(instance) else set()
 
-    def call(self, name: str, query: Callable[..., ResultT], *arguments: object) -> ResultT:
-        """Call the query `name`; raises `UsageError` if it has changed the outline."""
+    def call(
+        self,
+        name: str,
+        guard: QueryGuard,
+        query: Callable[..., ResultT],
+        arguments: Iterable[object],
+    ) -> ResultT:
+        """Call the query `name`; raises `UsageError` if it has changed the outline.
+
+        The check is outside of the guard, whose interruption could leave it half done.
+        """
         attributes = self._instance.__dict__
         before = attributes.copy()
         values = before.values()
         lengths = [*map(length_hint, values)]
         try:
-            return query(*arguments)
+            return guard.call(query, arguments)
         finally:
             is_same = len(attributes) == len(before) and all(map(is_, attributes.values(), values))
             if not (is_same and lengths == [*map(length_hint, values)]) and has_strict_rules():
@@ -60,10 +70,11 @@ class Outline:
                     del value[key]
             else:
                 effect = "The change stays on the node that has answered, so restart that node"
+        changed = ", ".join(sorted({*assigned, *resized}))
         raise UsageError(
-            f"the query {query} has changed {', '.join(sorted({*assigned, *resized}))}, "
-            f"which the other nodes would not see. {effect}. Only read in a query, as with `get` instead of"
-            " `setdefault` or the `[]` of a defaultdict, or remove @liferaft.query"
+            f"the query {query} has changed {changed}, which the other nodes would not see."
+            f" {effect}. Only read in a query, as with `get` instead of `setdefault` or the `[]` of"
+            " a defaultdict, or remove @liferaft.query"
         )
 
 
