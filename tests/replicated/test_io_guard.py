@@ -169,7 +169,7 @@ def test_the_text_that_a_method_can_store_is_equal_on_all_nodes():
 
     replica.command("sell_or_note")
 
-    assert replica.book.problem == "a replicated class cannot use files"
+    assert replica.book.problem == "a replicated class cannot do I/O"
 
 
 def test_a_query_is_refused():
@@ -343,9 +343,10 @@ def test_a_package_can_be_imported_late_and_read_its_own_data(run, monkeypatch, 
     monkeypatch.syspath_prepend(Path(place).absolute())
     request.addfinalizer(lambda: sys.modules.pop("tariffs"))
 
-    rates = run(lambda: (importlib.resources.files("tariffs") / "data" / "rates").read_text())
+    def read_rates():
+        return (importlib.resources.files("tariffs") / "data" / "rates").read_text()
 
-    assert rates == "19"
+    assert run(read_rates) == "19"
     with pytest.raises(UsageError, match="cannot use files"):
         run(lambda: Path(place, "tariffs/data/rates").write_text("20"))
     with pytest.raises(UsageError, match="cannot use files"):

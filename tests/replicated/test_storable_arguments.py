@@ -9,9 +9,11 @@ from typing import Any
 import pydantic
 import pytest
 
+from liferaft.cluster.levels import LEVEL
 from liferaft.errors import InvalidArgument
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.serving import commands
 from liferaft.testing import ManualClock, SimulatedCluster
 from tests.replicated.commands import ALICE, Log, result_of
 
@@ -90,6 +92,8 @@ class Book:
     def add(self, reply: Reply) -> None:
         self.replies.append(reply)
 
+    def skip(self, reply: Reply) -> None: ...
+
     def report(self, event: Event) -> None:
         self.replies.append(Reply(reason=event.reason))
 
@@ -138,6 +142,13 @@ def test_the_manual_clock_refuses_the_same(method, good, bad):
 
     with pytest.raises(InvalidArgument, match="could not store"):
         command(bad)
+
+
+def test_the_leader_refuses_nothing_under_older_rules(monkeypatch):
+    monkeypatch.setattr(commands, "STRICT_LEVEL", LEVEL + 1)
+
+    with SimulatedCluster(Book, size=1) as cluster:
+        assert cluster.run(cluster.stub(Book).skip(Reply(reason="TOO_LONG"))) is None
 
 
 def test_a_logged_command_is_replayed():

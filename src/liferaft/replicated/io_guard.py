@@ -65,7 +65,8 @@ filled_caches: Final[list[Any]] = []
 class OperationRefused(BaseException):
     """Stops a method. As an `Exception`, it could make a loop that retries the operation endless.
 
-    The method could store this text, so it has no path and no line, which differ between nodes.
+    The method could store its text. So that names neither the line nor the operation, which can
+    differ between the nodes. The caller's error has both, because no digest covers a reply.
     """
 
 
@@ -123,16 +124,16 @@ def _judge(event: str, arguments: tuple[Any, ...], innermost: FrameType | None) 
     if not is_guarded:
         filled_caches.extend(each for each in _empty_caches_in(frames) if each not in filled_caches)
         return
-    stop = OperationRefused(f"a replicated class cannot {_ACTIONS[event]}")
+    stop = OperationRefused("a replicated class cannot do I/O")
     if running.refusal is None:
         own = (each for each in frames if not each.f_code.co_filename.startswith(_installed()))
         frame = next(own, frames[-1])
         running.refusal = UsageError(
-            f"{stop}, as {frame.f_code.co_qualname} does in line {frame.f_lineno} of"
-            f" {Path(frame.f_code.co_filename).name}: every node runs its methods, and runs its"
-            " commands again after a restart. The operation was not performed, but the method's"
-            " other changes stay. Do it in the client and pass the result as an argument, or run"
-            " the class as an actor"
+            f"a replicated class cannot {_ACTIONS[event]}, as {frame.f_code.co_qualname} does in"
+            f" line {frame.f_lineno} of {Path(frame.f_code.co_filename).name}: every node runs its"
+            " methods, and runs its commands again after a restart. The operation was not"
+            " performed, but the method's other changes stay. Do it in the client and pass the"
+            " result as an argument, or run the class as an actor"
         )
         running.refusal.__cause__ = stop
     raise stop
@@ -144,7 +145,7 @@ def _module_of(frame: FrameType) -> str:
 
 def _frames_below(frame: FrameType | None, module: str) -> list[FrameType]:
     """Return the frames that `module` has called, innermost first; none if it is not running."""
-    frames = []
+    frames: list[FrameType] = []
     while frame is not None:
         if _module_of(frame).startswith(module):
             return frames
@@ -165,7 +166,7 @@ def _is_exempt(frames: list[FrameType]) -> bool:
 def _is_harmless(event: str, arguments: tuple[Any, ...]) -> bool:
     """Return whether an operation stays in the process, or reads data that belongs to the code."""
     if event == "sqlite3.connect":
-        return arguments[0] == ":memory:"
+        return bool(arguments[0] == ":memory:")
     if event not in ("open", "os.listdir", "os.scandir"):
         return False
     if isinstance(arguments[0], int) or arguments[0] == os.devnull:
