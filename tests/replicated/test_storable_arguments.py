@@ -67,8 +67,29 @@ class Route:
             self.remaining = self.stops
 
 
+class Price(pydantic.BaseModel):
+    cents: int
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def _check(cls, cents: int) -> int:
+        assert cents >= 0
+        return cents
+
+
+class Label(pydantic.BaseModel):
+    text: str
+    _length: int = 0
+
+    @pydantic.model_validator(mode="after")
+    def _measure(self) -> "Label":
+        self._length = len(self.text)
+        return self
+
+
 class Upload(pydantic.BaseModel):
     path: str
+    tags: list[str] = []
 
     @pydantic.field_validator("path")
     @classmethod
@@ -87,6 +108,8 @@ class Book:
         self.levels: set[float] = set()
         self.routes: list[Route] = []
         self.notes: list[Note] = []
+        self.prices: list[Price] = []
+        self.labels: list[Label] = []
         self.uploads: list[Upload] = []
 
     def add(self, reply: Reply) -> None:
@@ -106,8 +129,11 @@ class Book:
     def plan(self, route: Route) -> None:
         self.routes.append(route)
 
-    def note(self, note: Note, hint: Hint) -> None:
+    def note(self, note: Note, price: Price, hint: Hint) -> None:
         self.notes.append(note)
+
+    def label(self, label: Label) -> None:
+        self.labels.append(label)
 
     def upload(self, upload: Upload) -> None:
         self.uploads.append(upload)
@@ -118,6 +144,7 @@ CASES = [
     ("report", Event(Reason.STOP, {"a": [1]}), Event(Reason("TOO_LONG"), None)),
     ("grant", Rights(7), Rights(2)),
     ("measure", {0.5}, {math.nan}),
+    ("label", Label(text=""), Label(text="tea")),
     ("plan", Route(["a"], []), Route(["a"], ["a"])),
 ]
 
@@ -172,4 +199,5 @@ def test_the_check_does_not_let_a_validator_use_files(tmp_path):
 
     hosted.check_storable("upload", data)
 
+    assert hosted.methods["upload"].stored
     assert not path.exists()

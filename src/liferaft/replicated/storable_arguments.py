@@ -7,7 +7,8 @@ That takes longer than most commands. So it covers only the types that the state
 values can be wrong although they were decoded:
 
 - an enum with `_missing_`, which may invent a member without a name, as each flag does;
-- a class whose hooks, validators or codec may change the value, or share its parts;
+- a class with a codec, or with hooks or validators that could share its mutable parts or set its
+  private attributes. The client itself refuses a field that they change;
 - a set, which cannot find a NaN again.
 """
 
@@ -16,10 +17,14 @@ import enum
 from collections.abc import Collection
 from typing import Any
 
+from liferaft.serialization.custom import CODECS
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.hooks import classes_in, hooks_of
+from liferaft.serialization.records.classes import field_names
+from liferaft.serialization.stored.encoding_check import is_mutable
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec
+from liferaft.serialization.values import records_in
 
 
 def codec_to_check(hint: Any, state: Collection[StateCodec]) -> StateCodec | None:
@@ -32,13 +37,24 @@ def codec_to_check(hint: Any, state: Collection[StateCodec]) -> StateCodec | Non
     else:
         return None  # No state has this type, so the command has to convert the value.
     stored = classes_in(each.converter for each in state)
-    if any(each in stored and _runs_own_code(each) for each in classes_in([codec.converter])):
+    if any(cls in stored and _may_be_invalid(cls, hint) for cls in classes_in([codec.converter])):
         return codec
     return codec if codec.has_set() and any(each.has_set() for each in state) else None
 
 
-def _runs_own_code(cls: type) -> bool:
+def _may_be_invalid(cls: type, hint: Any) -> bool:
     if issubclass(cls, enum.Enum):
         return any("_missing_" in vars(base) for base in cls.__mro__ if base is not enum.Enum)
     hooks = filter(None, hooks_of(cls, is_called=False))
-    return any(not str(getattr(each, "__module__", "")).startswith("pydantic.") for each in hooks)
+    if all(str(getattr(each, "__module__", "")).startswith("pydantic.") for each in hooks):
+        return False
+    if cls in CODECS or getattr(cls, "__private_attributes__", None):
+        return True
+    fields = [
+        child
+        for record in records_in(hint)
+        if record.layout.cls is cls
+        for field, child in zip(record.layout.fields, record.children, strict=True)
+        if field.name in field_names(cls)  # The layout of a model also lists its unset fields.
+    ]
+    return any(map(is_mutable, classes_in(fields)))
