@@ -444,3 +444,17 @@ async def test_a_snapshot_that_is_read_is_kept_for_a_while(disk: FaultyDisk) -> 
     assert piece is not None
     assert await store.read(1, 1, 20, 10) is None
     assert len(files(disk)) == 2
+
+
+async def test_a_snapshot_keeps_its_terms_although_a_node_of_the_first_release_offers_none(
+    disk: FaultyDisk,
+) -> None:
+    source = await open_store(disk)
+    target = await open_store(disk, "/other")
+    taken = await source.take(7, 1, THREE, [b"state"], terms=(TermRun(1, 1, mark=5),))
+    offered = Snapshot(7, 1, THREE, taken.size_bytes, taken.checksum)
+    await target.add_fetched(offered, 0, disk.content(source.path(taken)))
+    await target.verify_fetched(offered)
+    await target.keep_fetched(offered)
+
+    assert taken == (await open_store(disk, "/other")).newest
