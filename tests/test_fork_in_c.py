@@ -59,7 +59,7 @@ def check_refused(use):
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
     with (
-        liferaft.Node({**liferaft.RECIPES, "TodoList": TodoList}) as node,
+        liferaft.Node({**liferaft.RECIPES, "TodoList": TodoList}, data=":memory:") as node,
         liferaft.Worker([TodoList], cluster=node.address),
     ):
         yield node.address

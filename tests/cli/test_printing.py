@@ -20,7 +20,7 @@ class Greeter:
 
 EMBEDDED = """
 import liferaft, app
-with liferaft.Node(app.Greeter) as node:
+with liferaft.Node(app.Greeter, data=":memory:") as node:
     print(node.address, flush=True)
     input()
 """

@@ -31,7 +31,7 @@ class Cart:
 
 @pytest.fixture
 def node() -> Iterator[liferaft.Node]:
-    with liferaft.Node(liferaft.RECIPES, listen=free_addresses(1)[0]) as node:
+    with liferaft.Node(liferaft.RECIPES, data=":memory:", listen=free_addresses(1)[0]) as node:
         yield node
 
 
@@ -115,7 +115,7 @@ from liferaft.recipes import Store
 from liferaft.recipes.kv import KeyValue
 from tests.client.test_client import is_refused, replace_cluster, wait_until
 
-with liferaft.Node(liferaft.RECIPES, listen=sys.argv[1]) as node:
+with liferaft.Node(liferaft.RECIPES, data=":memory:", listen=sys.argv[1]) as node:
     stub, store = liferaft.connect(KeyValue, node.address), Store(node.address)
     store.put("color", "blue")
     replace_cluster(node)
@@ -191,4 +191,4 @@ async def test_the_dashboard_and_admin_show_the_new_cluster(node: liferaft.Node)
 )
 def test_a_cluster_of_another_type_is_refused(use: Callable[[Any], object]) -> None:
     with pytest.raises(liferaft.ConfigurationError, match=r"is a Node: .* `node.address`"):
-        use(liferaft.Node(KeyValue))
+        use(liferaft.Node(KeyValue, data=":memory:"))

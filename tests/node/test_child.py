@@ -143,5 +143,8 @@ class Debugged:
 def test_an_embedded_node_refuses_a_breakpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PYTHONBREAKPOINT", raising=False)
 
-    with liferaft.Node(Debugged) as node, pytest.raises(liferaft.RemoteError, match="no terminal"):
+    with (
+        liferaft.Node(Debugged, data=":memory:") as node,
+        pytest.raises(liferaft.RemoteError, match="no terminal"),
+    ):
         node.stub(Debugged).step()

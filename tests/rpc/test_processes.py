@@ -303,7 +303,8 @@ def test_a_thread_begins_to_use_liferaft_after_the_main_thread_has_returned(tmp_
 
             with liferaft.serve(Numbers(), "localhost:0") as server:
                 asyncio.run(read(liferaft.connect(Numbers, server.address)))
-            with liferaft.Node(JobQueue) as node, Jobs("q", cluster=node.address) as jobs:
+            node = liferaft.Node(JobQueue, data=":memory:")
+            with node, Jobs("q", cluster=node.address) as jobs:
                 jobs.put("worked")
                 jobs.work(lambda task: (print(task.value), jobs.stop()), concurrency=2)
                 liferaft.Admin(node.address).save_backup(BACKUP)

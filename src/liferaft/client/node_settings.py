@@ -8,7 +8,10 @@ So this module imports no code of a node, and spells out the defaults.
 """
 
 from dataclasses import dataclass
+from pathlib import PurePath
 from typing import Final, Literal
+
+from liferaft.errors import ConfigurationError
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -172,3 +175,18 @@ PATHS: Final = (
     "backup_directory",
 )
 """The settings that are paths. In a configuration file, they are relative to its directory."""
+
+MEMORY: Final = ":memory:"
+"""As the argument `data` of `liferaft.Node`, this text makes a node that stores nothing."""
+
+
+def refuse_memory(data: str) -> None:
+    """Raise `ConfigurationError` if the path of a data directory was meant as `MEMORY`.
+
+    A forgotten variable or line of a file must not make a node lose its data at each restart.
+    """
+    if PurePath(data).name.strip().lower() == MEMORY:
+        raise ConfigurationError(
+            f"data is {data!r}, but needs a directory here. Nothing was changed. Only the exact"
+            f' argument data="{MEMORY}" of liferaft.Node keeps the state in memory'
+        )

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from liferaft.client.node_settings import NodeSettings
+from liferaft.client.node_settings import NodeSettings, refuse_memory
 from liferaft.client.settings import parse_peers
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
@@ -24,6 +24,7 @@ FOR_DEVELOPMENT: Final = (
 
 def node_config(settings: NodeSettings) -> NodeConfig:
     """Return the checked configuration; raises `ConfigurationError` or `AddressError`."""
+    refuse_memory(settings.data)
     if not re.fullmatch(r"([1-9][0-9]{0,19}(\.[1-9][0-9]*)?)?", settings.skip_entry):
         raise ConfigurationError(
             f"--skip-entry is {settings.skip_entry}: give a log index, such as 7 or 7.2"

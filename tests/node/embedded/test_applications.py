@@ -56,7 +56,7 @@ def test_the_program_of_a_script_runs_once(tmp_path: Path) -> None:
     program = """
 if __name__ == "__main__":
     print("begin")
-    with liferaft.Node(Counter) as node:
+    with liferaft.Node(Counter, data=":memory:") as node:
         counter = node.stub(Counter)
         try:
             counter.add(-1)
@@ -67,7 +67,7 @@ if __name__ == "__main__":
 
 
 def test_a_script_without_a_guard_is_refused_and_not_executed_again(tmp_path: Path) -> None:
-    printed = output(tmp_path, "print('begin')\nliferaft.Node(Counter).start()")
+    printed = output(tmp_path, "print('begin')\nliferaft.Node(Counter, data=':memory:').start()")
 
     assert 1 == printed.count("begin\n")
     assert 'under `if __name__ == "__main__":`' in printed.partition("ConfigurationError: ")[2]
@@ -77,11 +77,15 @@ def test_a_script_without_a_guard_is_refused_and_not_executed_again(tmp_path: Pa
     ("program", "arguments", "message"),
     [
         (
-            "if __name__ == '__main__':\n class A: ...\n liferaft.Node(A).start()",
+            "if __name__ == '__main__':\n class A: ...\n liferaft.Node(A, data=':memory:').start()",
             (),
             "does not define it",
         ),
-        ("liferaft.Node(Counter).start()", ("-c", "import app"), "each node would start another"),
+        (
+            "liferaft.Node(Counter, data=':memory:').start()",
+            ("-c", "import app"),
+            "each node would start another",
+        ),
     ],
 )
 def test_a_class_that_cannot_be_loaded_is_explained(
@@ -124,7 +128,7 @@ class Blocked:
         {block}
 
 if __name__ == "__main__":
-    liferaft.Node(Blocked).start()
+    liferaft.Node(Blocked, data=":memory:").start()
 """
     # The node shares the output, so the output ends only when the node has ended.
     assert "" == output(tmp_path, program)
@@ -134,7 +138,7 @@ def test_ctrl_c_reaches_only_the_application(tmp_path: Path) -> None:
     program = """
 if __name__ == "__main__":
     os.setpgrp()
-    with liferaft.Node(Counter) as node:
+    with liferaft.Node(Counter, data=":memory:") as node:
         try:
             os.killpg(0, signal.SIGINT)
             sys.stdin.read()
@@ -153,7 +157,7 @@ class Counter:
 def test_a_paused_application_does_not_block_its_node(tmp_path: Path) -> None:
     program = """
 if __name__ == "__main__":
-    with liferaft.Node(Counter) as node:
+    with liferaft.Node(Counter, data=":memory:") as node:
         print(node.address)
         sys.stdin.read()
 """

@@ -38,7 +38,7 @@ DEADLINE = 60
 
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    with liferaft.Node(RECIPES) as node:
+    with liferaft.Node(RECIPES, data=":memory:") as node:
         yield node.address
 
 

@@ -140,7 +140,9 @@ async def test_the_stub_of_an_embedded_node_accepts_only_nodes(
 ) -> None:
     fake = await Scripted(SERVED).listen(network, "fake")
     monkeypatch.setattr(liferaft.Node, "_started", lambda _: None)
-    creator, _ = liferaft.Node(Counter)._stub_creator(Model, "x", 1, "linearizable", (), TOKEN)
+    creator, _ = liferaft.Node(Counter, data=":memory:")._stub_creator(
+        Model, "x", 1, "linearizable", (), TOKEN
+    )
 
     with pytest.raises(TlsFailed):
         await creator.aconnect("memory:fake")

@@ -5,11 +5,12 @@ import sys
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, Final, NoReturn, Self, TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.client.node_settings import NodeSettings
+from liferaft.client.node_settings import MEMORY, NodeSettings
 from liferaft.client.settings import CONFIG_VARIABLE, read_settings
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, StubClosed, UsageError
 from liferaft.node.config import node_config
@@ -30,7 +31,7 @@ STOP_TIMEOUT: Final = 120.0
 """Seconds after which a stopping node is killed. The limit is high because the node writes a
 snapshot before it exits, which is slow for a large state."""
 
-_IN_MEMORY: Final = {"data": "(memory)", "segment_bytes": 1024 * 1024, "compare_interval": 0.0}
+_IN_MEMORY: Final = {"segment_bytes": 1024 * 1024, "compare_interval": 0.0}
 """The default settings of a node without a data directory."""
 
 
@@ -38,17 +39,18 @@ class Node:
     """A cluster node that runs in a child process, and stops when the application exits.
 
     `with` and `async with` start the node, and stop it at the end of the block. Without `config`
-    and `peers`, the node forms a single-node cluster, which keeps its state in memory unless `data`
-    names a directory. See docs/guides/replicated/nodes-in-your-application.md.
+    and `peers`, the node forms a single-node cluster. See
+    docs/guides/replicated/nodes-in-your-application.md.
 
-    Raises `ConfigurationError` or `AddressError` for invalid settings. Also raises
+    Raises `ConfigurationError` or `AddressError` for invalid or missing settings. Also raises
     `ConfigurationError` if the child process cannot load a class, and on Windows, where `Node` is
     not supported.
 
     Args:
         objects: a mapping of object names to classes, or one class to host under its class name.
         config: the configuration file (TOML).
-        data: the data directory.
+        data: the data directory; required unless LIFERAFT_DATA or the file gives it. For tests,
+            `":memory:"` makes a single node that loses its state when it stops.
         settings: other options of `liferaft node`, such as `id`, `peers` or `log_level`. Arguments
             override the environment variables, and these override the file.
     """
@@ -77,9 +79,14 @@ class Node:
             raise ConfigurationError("pass the classes, or liferaft.RECIPES, as the first argument")
         config = config or os.environ.get(CONFIG_VARIABLE)
         given = read_settings(config, data=data, **settings)
-        self._is_in_memory = "data" not in given
+        self._is_in_memory = data == MEMORY
         self._socket_path = new_socket_path()
-        self._settings = _completed(given, f"unix:{self._socket_path}", has_file=bool(config))
+        self._settings = _completed(
+            given,
+            f"unix:{self._socket_path}",
+            has_file=bool(config),
+            is_in_memory=self._is_in_memory,
+        )
         self._config = node_config(self._settings)
         address = parse_address(self._config.address)
         if address.kind == "tcp" and not address.port:
@@ -333,7 +340,9 @@ class Node:
         return process
 
 
-def _completed(given: dict[str, Any], local_address: str, *, has_file: bool) -> NodeSettings:
+def _completed(
+    given: dict[str, Any], local_address: str, *, has_file: bool, is_in_memory: bool
+) -> NodeSettings:
     """Add the defaults for a cluster of one; raises `ConfigurationError` for a missing setting."""
     defaults: dict[str, Any] = {}
     if has_file or given.keys() & {"id", "peers", "join"}:
@@ -346,7 +355,24 @@ def _completed(given: dict[str, Any], local_address: str, *, has_file: bool) -> 
                     f"a node of a cluster needs the setting {name}: give it in the configuration"
                     f" file, as the variable LIFERAFT_{name.upper()}, or as the argument {name}="
                 )
+        if is_in_memory:
+            raise ConfigurationError(
+                f'data="{MEMORY}" is only for a single node without config, id, peers and join,'
+                " because a node of a cluster must remember its votes: give a directory"
+            )
+    elif "data" not in given:
+        raise ConfigurationError(
+            'liferaft.Node needs a directory for its state: pass data="DIRECTORY", or set the'
+            f' variable LIFERAFT_DATA. In a test, pass data="{MEMORY}", which keeps nothing'
+        )
     else:
         defaults |= {"id": "n1", "peers": f"n1={given.get('listen') or local_address}"}
-        defaults |= {} if "data" in given else _IN_MEMORY
+    if is_in_memory:
+        if Path(MEMORY).is_dir():
+            raise ConfigurationError(
+                f'data="{MEMORY}" would ignore the directory of that name: rename it, and pass its'
+                " new name as data, or delete it"
+            )
+        defaults |= _IN_MEMORY
+        given = given | {"data": "(memory)"}  # The name in the node's status and log.
     return NodeSettings(**defaults | given)
