@@ -17,7 +17,9 @@ from liferaft.admin.admin import AsyncAdmin
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, joined, printable, progress_line, report
+from liferaft.cli.restore_revocations import later_revocations, revoke_option
 from liferaft.cli.up_data import Contents, UpData
+from liferaft.client.node_settings import refuse_memory
 from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.bootstrap import configured_name
@@ -45,8 +47,9 @@ RESTORE_WARNING: Final = (
 )
 
 _REVOCATION_WARNING: Final = (
-    "Warning: run `liferaft revoke NAME` again for each client, old certificate and removed node"
-    " that was locked out after the backup. `liferaft revoke` lists the earlier ones."
+    "Warning: a revocation after the backup is lost if none of the replaced directories has it."
+    " When the cluster runs, check the list of `liferaft revoke`, and run `liferaft revoke NAME`"
+    " for each client, old certificate and removed node that it lacks."
 )
 
 LOST_SHOWN_MAX: Final = 20
@@ -154,6 +157,7 @@ def restore(
     config: str = "",
     replace: bool = False,
     peers: str = "",
+    revoke: str = "",
     id: str = "",  # noqa: A002
     data: str = "",
     cluster: str = "",
@@ -178,6 +182,9 @@ def restore(
     peers
         All nodes of the restored cluster with their addresses, as for `liferaft node`. By default
         the voters in the backup, or the configured peers if the cluster gets another name.
+    revoke
+        The names that were revoked after the backup, separated by commas. Pass the same ones for
+        each node. The command refuses to replace data that lock out further names, and lists them.
     id
         The name of the node; by default the configured one.
     data
@@ -192,7 +199,7 @@ def restore(
                 f"{data} belongs to `liferaft up`, whose nodes are restored together. Nothing was"
                 " changed: leave out --id, --peers, --cluster and --config"
             )
-        _restore_up(file, Path(data), may_replace=replace, json=json)
+        _restore_up(file, Path(data), revoke, may_replace=replace, json=json)
         return ExitStatus.OK
     given = {"id": id, "peers": peers, "data": data, "cluster": cluster}
     settings = read_settings(find_config(config), **{k: v for k, v in given.items() if v})
@@ -204,12 +211,14 @@ def restore(
             )
     identity = Identity(settings.get("cluster", CLUSTER_NAME_DEFAULT), settings["id"])
     directory = settings["data"]
+    refuse_memory(directory)
     check_data_user(Path(directory))
     with _open(file) as backup:
         head = backup.content.head
     known = parse_peers(settings["peers"])
     configuration = _first_members(head, identity, known, is_given=bool(peers))
-    restored = _restore_node(file, directory, identity, configuration, may_replace=replace)
+    later = later_revocations(revoke, configuration, [directory] if replace else [])
+    restored = _restore_node(file, directory, identity, configuration, later, may_replace=replace)
     summary = (
         f"{directory} is now the data directory of node {identity.node_id} of cluster"
         f" {identity.cluster_name}, with the state of cluster {head.cluster_name} up to entry"
@@ -221,6 +230,8 @@ def restore(
     lines.append(f"`liferaft up --data {directory}` does not read this directory of one node.")
     lines.append("The cluster begins when these nodes have restored this backup, and run:")
     lines += [f"  {node} at {address}" for node, address in configuration.addresses]
+    if later:
+        lines.append(f"Each of them needs the same option: {revoke_option(later)}")
     lines.append("To choose other nodes, restore with --replace and the same --peers on each one.")
     report(json, restored, joined(lines))
     stored = (
@@ -240,7 +251,7 @@ def restore(
     return ExitStatus.OK
 
 
-def _restore_up(file: Path, data: Path, *, may_replace: bool, json: bool) -> None:
+def _restore_up(file: Path, data: Path, revoke: str, *, may_replace: bool, json: bool) -> None:
     """Restore a backup into all nodes in the folder of `liferaft up`."""
     folder = UpData(data)
     check_data_user(data)
@@ -258,9 +269,11 @@ def _restore_up(file: Path, data: Path, *, may_replace: bool, json: bool) -> Non
     nodes = folder.nodes()
     identities = [Identity(CLUSTER_NAME_DEFAULT, node) for node in nodes]
     configuration = _first_members(head, identities[0], nodes, is_given=True)
+    directories = [str(data / node) for node in nodes]
+    later = later_revocations(revoke, configuration, directories)
     restored = [
-        _restore_node(file, str(data / each.node_id), each, configuration, may_replace=may_replace)
-        for each in identities
+        _restore_node(file, directory, identity, configuration, later, may_replace=may_replace)
+        for directory, identity in zip(directories, identities, strict=True)
     ]
     folder.write(Contents(list(nodes.values())))  # The backup may have other classes.
     origin = f"cluster {head.cluster_name} up to entry {head.index}"
@@ -275,7 +288,13 @@ def _restore_up(file: Path, data: Path, *, may_replace: bool, json: bool) -> Non
 
 
 def _restore_node(
-    file: Path, directory: str, identity: Identity, members: Configuration, *, may_replace: bool
+    file: Path,
+    directory: str,
+    identity: Identity,
+    members: Configuration,
+    revoked: set[str],
+    *,
+    may_replace: bool,
 ) -> Restored:
     with progress_line() as show:
         return restore_backup(
@@ -283,8 +302,9 @@ def _restore_node(
             str(file),
             directory,
             identity,
-            members,
+            msgspec.structs.replace(members, revoked=tuple(sorted(revoked.union(members.revoked)))),
             may_replace=may_replace,
+            options=revoke_option(revoked),
             source=SystemDisk(is_read_only=True),
             on_progress=show,
         )
@@ -346,6 +366,8 @@ def _first_members(
         voters=tuple(sorted(addresses)),
         addresses=tuple(sorted((node, str(parse_address(at))) for node, at in addresses.items())),
         retired=old.retired if is_continued else (),
+        # The state may follow the rules of this level, which an older program would not apply.
+        level=old.level,
     )
     # The certificates stay valid after a restore, also under another name of the cluster.
     return with_revocations(first, old)
