@@ -49,7 +49,7 @@ RESTORE_WARNING: Final = (
 _REVOCATION_WARNING: Final = (
     "Warning: a revocation after the backup is lost if none of the replaced directories has it."
     " When the cluster runs, check the list of `liferaft revoke`, and run `liferaft revoke NAME`"
-    " for each client, old certificate and removed node that it lacks."
+    " again for each client, old certificate and removed node that it lacks."
 )
 
 LOST_SHOWN_MAX: Final = 20
