@@ -125,6 +125,77 @@ class Shop:
 """
 
 
+STORE = """
+from pydantic import BaseModel, Field
+
+class Item(BaseModel):
+    name: str = Field(max_length=9)
+    count: int
+
+def restock(store):
+    store.items["tea"].count = 0
+
+class Store:
+    # VERSION
+    def __init__(self) -> None:
+        self.items: dict[str, Item] = {}
+
+    def add(self, name: str) -> Item:
+        self.items[name] = Item(name=name, count=-1)
+        return self.items[name]
+"""
+HOOKS = """
+    def liferaft_snapshot(self) -> dict[str, Item]:
+        return self.items
+
+    def liferaft_restore(self, state: dict[str, Item]) -> None:
+        self.items = state
+"""
+POSITIVE = {"count: int": "count: int = Field(ge=0)"}
+MIGRATED = {"# VERSION": "liferaft_version = 2; liferaft_migrations = {2: restock}"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("old", "edits", "status", "text"),
+    [
+        (STORE, POSITIVE, 1, "Store.items['tea'].count: -1 breaks the limit ge=0"),
+        (STORE + HOOKS, POSITIVE, 1, "Store.snapshot()['tea'].count: -1 breaks the limit ge=0"),
+        (STORE, POSITIVE | MIGRATED, 0, "serves the old clients"),
+        (STORE, {"=9": "=2"}, 1, "['tea'].name: a length of 3 breaks the limit max_length=2"),
+        (STORE, {"=9": "=3"}, 0, "serves the old clients"),
+        (STORE, {"=9": "=10"}, 1, "because they require max_length=9 for result.name"),
+    ],
+    ids=["added", "custom state", "migrated", "lowered", "still fits", "raised"],
+)
+def test_the_limits_of_models_are_checked(tmp_path, old, edits, status, text):
+    (tmp_path / "old").mkdir()
+    (tmp_path / "old/store.py").write_text(old)
+    new = old
+    for before, after in edits.items():
+        new = new.replace(before, after)
+    (tmp_path / "store.py").write_text(new)
+    fill = (
+        "import liferaft, store\n"
+        "with liferaft.Node({'Store': store.Store}, data='../data') as node:\n"
+        "    node.stub(store.Store).add('tea')"
+    )
+    subprocess.run([sys.executable, "-c", fill], cwd=tmp_path / "old", check=True, timeout=60)
+    options = ["upgrade", "--check=store:Store", "--data=data", "--old=old"]
+
+    ended = subprocess.run(
+        [sys.executable, "-m", "liferaft", *options],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
+
+    assert text in ended.stdout
+    assert status == ended.returncode
+
+
 @pytest.mark.slow
 def test_a_class_beside_the_recipes_is_checked_upgraded_and_undone(tmp_path: Path) -> None:
     old = {"field": "", "owner_field": "", "attribute": ""}

@@ -77,6 +77,42 @@ def test_the_items_of_a_container_are_converted(connect: Connect, hint: str, val
     assert repr(client.answer) == repr(connect(client, server).get())
 
 
+ONE_MEMBER = "class Item(enum.Enum): A = 1"
+TWO_MEMBERS = "class Item(enum.Enum): A = 1; B = 2"
+IN_MODEL = "\nclass Box(pydantic.BaseModel): items: dict[Item, int] | None"
+KEY = "import pathlib\nclass Item(TypedDict): a: {}"
+FIELD = "class Item(msgspec.Struct): a: int{}"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "hint", "may_refuse"),
+    [
+        (ONE_MEMBER, TWO_MEMBERS, "Item", True),
+        (ONE_MEMBER + IN_MODEL, TWO_MEMBERS + IN_MODEL, "list[Box]", True),
+        (TWO_MEMBERS, ONE_MEMBER, "Item", False),
+        (ONE_MEMBER, ONE_MEMBER.replace("1", "2"), "Item", True),
+        ("Item = Literal['a']", "Item = Literal['a', 'b']", "tuple[Item, int]", True),
+        (KEY.format("int"), KEY.format("NotRequired[int]"), "dict[str, Item]", True),
+        (KEY.format("pathlib.Path"), KEY.format("NotRequired[pathlib.Path]"), "Item", True),
+        (KEY.format("NotRequired[int]"), KEY.format("int"), "Item", False),
+        (FIELD.format(""), FIELD.format(" | msgspec.UnsetType = msgspec.UNSET"), "Item", True),
+        (FIELD.format(""), FIELD.format(" = 1"), "Item", False),
+        (
+            "@dataclass\nclass Item: a: int",
+            "@dataclass\nclass Item: a: int = field(default_factory=int)",
+            "Item",
+            False,
+        ),
+    ],
+)
+def test_an_adapter_knows_whether_a_result_may_be_refused(old, new, hint, may_refuse):
+    client, server = (Interface.of(with_type(each, hint).Shop) for each in (old, new))
+
+    adapters = Adapters(client, encoded_description(server))
+
+    assert may_refuse == adapters.calls[client.methods["get"].key].may_refuse_result
+
+
 def test_equal_interfaces_need_no_adapter(connect: Connect) -> None:
     shop = connect(with_parameters("name: str"), with_parameters("name: str"))
 

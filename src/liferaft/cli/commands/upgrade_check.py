@@ -1,7 +1,8 @@
 """Tries new classes on a copy of a node's data, before they are deployed.
 
 The check compares the interfaces, loads the present state into the new classes, and runs their
-migrations. Then it finds out whether the active classes could take over again.
+migrations. It checks the stored records against their new limits. Then it finds out whether the
+active classes could take over again.
 
 Only the active classes can compute the present state from the newest snapshot and the log. An
 active class usually has the same module name as the new class. Therefore the active classes run in
@@ -38,9 +39,15 @@ from liferaft.raft.types import COMMAND, Entry
 from liferaft.replicated.command import CommandKind, pack, unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import check_sections, read_machine_head
+from liferaft.replicated.state.digest import custom_state_of
+from liferaft.replicated.state.encoding import CUSTOM_STATE
+from liferaft.replicated.state.parts import state_attributes
 from liferaft.replicated.versions.gate import change_in
 from liferaft.rpc.schema.compatibility import adapters_for
 from liferaft.rpc.schema.description import Description
+from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.stored.encoding_check import EncodingCheck
+from liferaft.serialization.stored.limits import LimitNode, limit_graph, narrowed_limit
 from liferaft.serialization.values import records_in
 from liferaft.storage.blobs.store import BLOBS_DIRECTORY
 from liferaft.storage.disk import SystemDisk
@@ -74,12 +81,14 @@ class _OldState(msgspec.Struct, frozen=True):
     """The present state as the active classes store it, and its types.
 
     `shapes` has a hash of the type of each attribute, by object and attribute. `records` has the
-    fields of each record in the state, by object and class name.
+    fields of each record in the state, by object and class name. `result_limits` has the limits in
+    each result, by object and method, because a description lacks those of a model.
     """
 
     snapshot: list[bytes]
     shapes: dict[str, dict[str, str]]
     records: dict[str, dict[str, set[str]]]
+    result_limits: dict[str, dict[str, list[LimitNode]]]
 
 
 class _Recording:
@@ -178,10 +187,10 @@ def check_upgrade(
             on_step("migrating and storing the state")
             for mismatch in _try_upgrade(machine, recording.last + 1):
                 on_step(f"warning: the new class does not repair the state: {mismatch}")
-            problem = ""
+            problem = _limit_problems(machine)
         except (CannotApply, ConfigurationError, InvariantViolated) as error:
             problem = str(error)
-        broken_calls = _interface_problems(machine, recording.active)
+        broken_calls = _interface_problems(machine, recording.active, old_state)
         if problem:
             return replace(report, problem=f"{broken_calls}\n{problem}".lstrip())
         if broken_calls:
@@ -250,20 +259,58 @@ def _record_fields(hints: Iterable[object]) -> dict[str, set[str]]:
     return found
 
 
-def _interface_problems(machine: ReplicatedMachine, active: ActiveCode) -> str:
+def _limit_problems(machine: ReplicatedMachine) -> str:
+    """Describe the first broken limit in each attribute of the migrated state."""
+    problems: list[str] = []
+    for name, each in machine.objects.items():
+        checks = {a: check for a, c in each.state.codecs.items() if (check := c.check_limits)}
+        if CUSTOM_STATE in checks:
+            values = {CUSTOM_STATE: custom_state_of(each.instance)}
+        else:
+            values = state_attributes(each.instance) if checks else {}
+        for attribute in filter(values.__contains__, checks):
+            try:
+                each.state.codecs[attribute].encode(
+                    values[attribute], attribute, EncodingCheck(may_share=True)
+                )
+                checks[attribute](values[attribute])
+            except ConfigurationError:
+                continue  # The check has warned that this value does not even fit its type.
+            except Mismatch as error:
+                problems.append(f"{name}.{attribute}{error.path}: {error.reason}")
+    heading = (
+        "no method could return these stored values: correct them in a migration, or widen the"
+        " limits:"
+    )
+    return "\n  ".join([heading, *problems]) if problems else ""
+
+
+def _result_limits(machine: ReplicatedMachine, name: str) -> dict[str, list[LimitNode]]:
+    methods = machine.objects[name].interface.methods
+    return {method: limit_graph(each.result.converter) for method, each in methods.items()}
+
+
+def _interface_problems(machine: ReplicatedMachine, active: ActiveCode, state: _OldState) -> str:
     """Describe the calls that clients with the active interfaces could no longer make."""
     problems: list[str] = []
     for name, old in active.classes.items():
         interface = machine.objects[name].interface
         served = adapters_for(interface, old.description).callbacks
+        limits = _result_limits(machine, name)
         for method in msgspec.msgpack.decode(old.description, type=Description).methods:
             new = interface.methods.get(method.name)
             if new is None:
                 problems.append(f"{name}.{method.name} was removed")
             elif (adapter := served.get(new.key)) and adapter.problem:
                 problems.append(adapter.problem)
-            elif adapter and not adapter.is_result_by_name:
+            elif adapter and adapter.may_refuse_result:
                 problems.append(f"{name}.{method.name} would run, but they may reject its result")
+            elif found := narrowed_limit(limits[new.name], state.result_limits[name][new.name]):
+                path, limit = found
+                problems.append(
+                    f"{name}.{method.name} would run, but they may reject its result, because"
+                    f" they require {limit} for result{path}"
+                )
     heading = "clients with the old interface could not make these calls any more:"
     return "\n  ".join([heading, *problems]) if problems else ""
 
@@ -362,6 +409,7 @@ def _with_old_code(task: str, copy: Path, old_code: Path, file: Path) -> None:
         snapshot=list(machine.snapshot()),
         shapes={name: state.shapes for name, state in states.items()},
         records={name: _record_fields(state.hints.values()) for name, state in states.items()},
+        result_limits={name: _result_limits(machine, name) for name in states},
     )
     file.write_bytes(msgspec.msgpack.encode(old_state))
 
