@@ -202,6 +202,8 @@ def graph(hint):
         (limited(int, multiple_of=4), limited(int, multiple_of=2), None),
         (limited(int, multiple_of=2), limited(int, multiple_of=4), "multiple_of=4"),
         (Tree, Tree, None),
+        (PositiveInt | conint(lt=0), PositiveInt | conint(lt=0), None),
+        (PositiveInt | conint(lt=0), PositiveInt | conint(lt=-1), "lt=-1"),
     ],
 )
 def test_a_narrower_limit_is_found_in_a_renamed_record(old, new, limit):

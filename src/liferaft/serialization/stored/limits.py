@@ -326,9 +326,12 @@ def narrowed_limit(old: Sequence[LimitNode], new: Sequence[LimitNode]) -> tuple[
             if not any(_implies(*each, name, limit) for each in before.limits.items()):
                 return path, f"{name}={limit}"
         for label, members in after.parts.items():
-            for one in before.parts.get(label, ()):
+            earlier = before.parts.get(label, [])
+            for index, one in enumerate(earlier):
+                # A union tells members of one name apart by their order.
+                rank = sum(old[each].name == old[one].name for each in earlier[:index])
                 namesakes = [each for each in members if new[each].name == old[one].name]
-                for other in namesakes or members:
+                for other in namesakes[rank : rank + 1] or namesakes or members:
                     if (one, other) not in seen and old[one].name != "None":
                         seen.add((one, other))
                         pairs.append((one, other, path + label))
