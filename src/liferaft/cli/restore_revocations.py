@@ -21,10 +21,13 @@ from liferaft.storage.inspection import inspect, read_entries
 from liferaft.storage.snapshots.restore import damaged_snapshot, has_node_data
 
 
-def later_revocations(option: str, first: Configuration, replaced: Iterable[str]) -> set[str]:
+def later_revocations(
+    option: str, first: Configuration, replaced: Iterable[str], *, are_voters_chosen: bool
+) -> set[str]:
     """Return the names that --revoke adds to the configuration `first`.
 
     Raises `ConfigurationError` if a name is invalid, or if a `replaced` directory knows more names.
+    `are_voters_chosen` says that the operator has named the voters, and not the backup.
     """
     given = set(map(_checked_name, filter(None, map(str.strip, option.split(",")))))
     voters = names_of(first.voters)
@@ -34,6 +37,12 @@ def later_revocations(option: str, first: Configuration, replaced: Iterable[str]
             " leave it out of --revoke, or name the other nodes with --peers"
         )
     known = {name for directory in replaced for name in _revoked_in(directory)}
+    if not are_voters_chosen and (removed := known & voters):
+        raise ConfigurationError(
+            f"the backup has the voter {printable(min(removed))}, which was removed afterwards, and"
+            " would be admitted again. Nothing was changed. Name the present voters with --peers,"
+            " and pass the same list on each node"
+        )
     # A removed node that the operator makes a voter again needs its name.
     missing = {name for name in known if configured_name(name) not in voters}
     if missing := missing.difference(given, first.revoked):

@@ -217,7 +217,8 @@ def restore(
         head = backup.content.head
     known = parse_peers(settings["peers"])
     configuration = _first_members(head, identity, known, is_given=bool(peers))
-    later = later_revocations(revoke, configuration, [directory] if replace else [])
+    replaced = [directory] if replace else []
+    later = later_revocations(revoke, configuration, replaced, are_voters_chosen=bool(peers))
     restored = _restore_node(file, directory, identity, configuration, later, may_replace=replace)
     summary = (
         f"{directory} is now the data directory of node {identity.node_id} of cluster"
@@ -270,7 +271,7 @@ def _restore_up(file: Path, data: Path, revoke: str, *, may_replace: bool, json:
     identities = [Identity(CLUSTER_NAME_DEFAULT, node) for node in nodes]
     configuration = _first_members(head, identities[0], nodes, is_given=True)
     directories = [str(data / node) for node in nodes]
-    later = later_revocations(revoke, configuration, directories)
+    later = later_revocations(revoke, configuration, directories, are_voters_chosen=True)
     restored = [
         _restore_node(file, directory, identity, configuration, later, may_replace=may_replace)
         for directory, identity in zip(directories, identities, strict=True)
