@@ -36,8 +36,8 @@ from liferaft.system.interrupts import raise_if_interrupt
 
 _EVENTS: Final = {
     "use files": "open os.listdir os.scandir os.mkdir os.remove os.rename os.rmdir os.link"
-    " os.symlink os.truncate os.chmod os.chown os.utime shutil.copyfile shutil.copytree"
-    " shutil.move shutil.rmtree tempfile.mkstemp tempfile.mkdtemp sqlite3.connect",
+    " os.symlink os.truncate os.chmod os.chown os.utime os.chdir shutil.copyfile"
+    " shutil.copytree shutil.move shutil.rmtree tempfile.mkstemp tempfile.mkdtemp sqlite3.connect",
     "use the network": "socket.connect socket.bind socket.sendto socket.sendmsg socket.getaddrinfo"
     " socket.gethostbyname socket.gethostbyaddr socket.getnameinfo http.client.send smtplib.send"
     " imaplib.send poplib.putline ftplib.sendcmd",

@@ -139,3 +139,43 @@ def test_all_nodes_answer_alike_under_the_old_rules():
     clock._queries.rules = FIRST_LEVEL
 
     assert clock.stub.cart("bob") == 0
+
+
+class RecentlyUsed:
+    def __init__(self) -> None:
+        self.values: dict[str, int] = {"a": 1, "b": 2}
+
+    @liferaft.query
+    def get(self, key: str) -> None:
+        self.values["new"] = 0
+        self.values[key] = self.values.pop(key)
+
+
+@pytest.mark.parametrize("key", ["a", "b"])
+def test_an_old_key_that_a_query_has_moved_to_the_end_is_not_deleted(key):
+    cache = RecentlyUsed()
+    with pytest.raises(UsageError, match="restart that node"):
+        ManualClock(cache).stub.get(key)
+
+    assert {"a", "b"} <= cache.values.keys()
+
+
+class PriceList:
+    def __init__(self) -> None:
+        self.names: list[str] = []
+        self.prices: dict[str, int] = {}
+
+    @liferaft.query
+    def price(self, name: str) -> int:
+        return self.prices.setdefault(name, 0)
+
+    def liferaft_snapshot(self) -> dict[str, int]:
+        return {name: self.prices[name] for name in self.names}
+
+    def liferaft_restore(self, state: dict[str, int]) -> None:
+        self.names, self.prices = list(state), state
+
+
+def test_an_attribute_that_only_the_snapshot_of_an_empty_state_skips_is_no_cache():
+    with pytest.raises(UsageError, match="has changed prices"):
+        ManualClock(PriceList()).stub.price("tea")

@@ -8,12 +8,14 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from itertools import islice
 from operator import is_, length_hint
+from types import CodeType
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import UsageError
 from liferaft.replicated.object_api import has_strict_rules
 from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
+from liferaft.rpc.schema.members import SNAPSHOT_METHOD
 
 ResultT = TypeVar("ResultT")
 
@@ -42,16 +44,21 @@ class Outline:
         before = attributes.copy()
         values = before.values()
         lengths = [*map(length_hint, values)]
+        last_keys = [next(reversed(each), None) for each in values if isinstance(each, dict)]
         try:
             return guard.call(query, arguments)
         finally:
             is_same = len(attributes) == len(before) and all(map(is_, attributes.values(), values))
             if not (is_same and lengths == [*map(length_hint, values)]) and has_strict_rules():
-                self._refuse(name, before, dict(zip(before, lengths, strict=True)))
+                self._refuse(name, before, dict(zip(before, lengths, strict=True)), last_keys)
 
-    def _refuse(self, query: str, before: dict[str, Any], lengths: dict[str, int]) -> None:
+    def _refuse(
+        self, query: str, before: dict[str, Any], lengths: dict[str, int], last_keys: list[object]
+    ) -> None:
         """Undo assignments and new keys, and raise `UsageError`, unless only caches differ."""
         now = vars(self._instance)
+        dicts = (name for name, value in before.items() if isinstance(value, dict))
+        last_key_of = dict(zip(dicts, last_keys, strict=True))
         names = [name for name in before | now if name not in self._caches]
         assigned = [
             name for name in names if now.get(name, _ABSENT) is not before.get(name, _ABSENT)
@@ -63,12 +70,9 @@ class Outline:
         now.update(before)
         effect = "The change was undone"
         for name in resized:
-            value = before[name]
-            if isinstance(value, dict) and len(value) > lengths[name]:
-                # The `popitem` of a subclass, such as a sorted dict, may remove an older key.
-                for key in [*islice(reversed(dict.keys(value)), len(value) - lengths[name])]:
-                    del value[key]
-            else:
+            if name not in last_key_of or not _shorten(
+                before[name], lengths[name], last_key_of[name]
+            ):
                 effect = "The change stays on the node that has answered, so restart that node"
         changed = ", ".join(sorted({*assigned, *resized}))
         raise UsageError(
@@ -78,13 +82,28 @@ class Outline:
         )
 
 
+def _shorten(value: dict[object, object], length: int, last_key: object) -> bool:
+    """Delete the new keys of a dict that ended with `last_key`; return False if that fails."""
+    keys = [*islice(reversed(value), max(len(value) - length, 0) + 1)]
+    # If the query has also moved a key to the end, as a cache does, the last keys include old ones.
+    if len(value) <= length or (length and keys.pop() is not last_key):
+        return False
+    for key in keys:
+        del value[key]
+    return True
+
+
 def _caches_of(instance: object) -> set[str]:
     """Return the attributes that `liferaft_snapshot` does not need. A query may fill them."""
     attributes, state = vars(instance), encoded_state("", instance)
     before = attributes.copy()
     caches = set()
+    # While the state is empty, the hook may not get to an attribute that it needs later.
+    named = _names_in(getattr(getattr(instance, SNAPSHOT_METHOD), "__code__", None))
     # A defaultdict is rather an index, whose new keys a command would see on one node only.
-    for name in (name for name in before if not isinstance(before[name], defaultdict)):
+    for name in (
+        name for name in before if name not in named and not isinstance(before[name], defaultdict)
+    ):
         del attributes[name]
         try:
             if encoded_state("", instance) == state:
@@ -95,3 +114,10 @@ def _caches_of(instance: object) -> set[str]:
             attributes.clear()
             attributes.update(before)
     return caches
+
+
+def _names_in(code: object) -> set[str]:
+    """Return the names of attributes and globals in a function's code, with its comprehensions."""
+    if not isinstance(code, CodeType):
+        return set()
+    return {*code.co_names}.union(*map(_names_in, code.co_consts))
