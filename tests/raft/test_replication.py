@@ -441,7 +441,7 @@ def test_a_follower_that_needs_compacted_entries_is_offered_the_snapshot() -> No
     core.take_effects()
     core.step(TimePassed(), core.deadline)
 
-    terms = TermRun(1, 1), TermRun(2, 4), TermRun(3, 5)
+    terms = TermRun(1, 3), TermRun(2, 4), TermRun(3, 5)
     assert [InstallSnapshot(3, "a", "b", snapshot, 2, terms)] == sent(core.take_effects())
     assert "snapshot" == core.followers()[0].state
 

@@ -1,6 +1,7 @@
 """A method of a replicated class cannot use files, the network, programs or threads."""
 
 import functools
+import gettext
 import http.client
 import importlib
 import importlib.resources
@@ -351,6 +352,14 @@ def test_a_package_can_be_imported_late_and_read_its_own_data(run, monkeypatch, 
         run(lambda: Path(place, "tariffs/data/rates").write_text("20"))
     with pytest.raises(UsageError, match="cannot use files"):
         run(lambda: Path(place, "tariffs/../../price").read_text())
+
+
+def test_a_catalog_of_translations_outside_of_a_package_is_refused(run):
+    Path("locale/de/LC_MESSAGES").mkdir(parents=True)
+    Path("locale/de/LC_MESSAGES/shop.mo").touch()
+
+    with pytest.raises(UsageError, match="cannot use files"):
+        run(lambda: gettext.translation("shop", "locale", ["de"]))
 
 
 def test_the_finalizer_of_other_code_does_not_fail_a_command(run):

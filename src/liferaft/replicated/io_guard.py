@@ -50,7 +50,7 @@ _EVENTS: Final = {
 _ACTIONS: Final = {event: action for action, events in _EVENTS.items() for event in events.split()}
 
 _EXEMPT_MODULES: Final = (
-    *("importlib.", "zoneinfo.", "mimetypes.", "gettext."),  # They load a file once.
+    *("importlib.", "zoneinfo.", "mimetypes."),  # They load a file once.
     *("logging.", "loguru._handler.", "warnings.", "_py_warnings.", "linecache."),
     *("bdb.", "pdb.", "coverage.", "_pydevd_bundle."),
     "weakref.",  # The garbage collector runs the finalizers of other code at any time.
@@ -133,7 +133,8 @@ def _judge(event: str, arguments: tuple[Any, ...], innermost: FrameType | None) 
             f" line {frame.f_lineno} of {Path(frame.f_code.co_filename).name}: every node runs its"
             " methods, and runs its commands again after a restart. The operation was not"
             " performed, but the method's other changes stay. Do it in the client and pass the"
-            " result as an argument, or run the class as an actor"
+            " result as an argument, or run the class as an actor. Read a constant file at the top"
+            " level of the module"
         )
         running.refusal.__cause__ = stop
     raise stop
