@@ -14,6 +14,7 @@ from liferaft.admin.recipe_warnings import (
     quota_warnings,
     read_warnings,
 )
+from liferaft.cluster.status.report import Problem
 from liferaft.recipes.quota import Quota
 from tests.actors.store_bench import OUTLINE, Bench, Hand, mail, report, sent, timer
 from tests.docs.pages import PAGES
@@ -143,6 +144,52 @@ def test_a_backlog_with_a_worker_is_no_warning(visibility: float, seconds: float
     lab.clock.advance(seconds)
 
     assert [] == list(queue_warnings(lab.stub.status()))
+
+
+async def quota_warnings_of(stub: Any) -> list[Problem]:
+    async def stub_of(_: type) -> Any:
+        return stub
+
+    found = await read_warnings(["JobQueue"], stub_of)
+    return [each for each in found if each.kind == "quota_full"]
+
+
+def filled(dead: int, ready: int) -> Lab:
+    """Return a queue in which each job uses a little more than a tenth of the quota."""
+    lab = Lab()
+    lab.stub.set_quota(1_000_000)
+    for _ in range(dead):
+        lab.stub.put("q", bytes(100_000), attempts=1)
+    kill_ready_jobs(lab)
+    for _ in range(ready):
+        lab.stub.put("q", bytes(100_000))
+    return lab
+
+
+@pytest.mark.parametrize(("ready", "level"), [(0, "filling up"), (6, "nearly full")])
+async def test_dead_letters_in_a_quarter_of_the_quota_are_a_warning(ready: int, level: str) -> None:
+    (warning,) = await quota_warnings_of(filled(3, ready).stub)
+
+    assert f"the memory quota of JobQueue is {level}" == warning.text
+    assert "about 303,015 are in 3 dead letters" in warning.cause
+    assert "`liferaft queue drop NAME --all`" in warning.action
+
+
+async def test_few_dead_letters_are_not_blamed_for_a_backlog() -> None:
+    assert [] == await quota_warnings_of(filled(2, 6).stub)
+
+    (warning,) = await quota_warnings_of(filled(2, 7).stub)
+    assert "dead" not in warning.cause
+
+
+async def test_a_node_that_cannot_measure_dead_letters_still_gives_its_other_warnings() -> None:
+    def dead_usage() -> None:
+        raise liferaft.InterfaceMismatch("the other side has no method dead_usage")
+
+    lab = filled(9, 0)
+    lab.stub.dead_usage = dead_usage
+
+    assert 1 == len(await quota_warnings_of(lab.stub))
 
 
 async def test_warnings_of_the_whole_cluster_come_before_those_of_classes_and_queues() -> None:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.cluster.levels import FIRST_LEVEL, STRICT_LEVEL
 from liferaft.errors import BadInput
 from liferaft.recipes import JobLost
 from liferaft.recipes.queue import DEAD_SECONDS, KEY_SECONDS, Job, JobQueue
@@ -23,6 +24,9 @@ class Lab:
         job = self.stub.take("q", 10)
         assert isinstance(job, Job)
         return job
+
+    def use_rules(self, level: int) -> None:
+        self.clock._commands.rules = self.clock._queries.rules = level
 
     def ticket(self) -> int:
         ticket = self.stub.take("q", 10, wait=30)
@@ -130,7 +134,7 @@ def test_a_job_that_is_given_back_keeps_its_attempts(lab: Lab) -> None:
     assert 1 == lab.take().attempt
 
 
-def test_a_key_adds_a_job_once_and_keys_and_dead_letters_expire(lab: Lab) -> None:
+def test_a_key_adds_a_job_once_and_expires(lab: Lab) -> None:
     job_id, _ = lab.stub.put("q", b"a", key="order 7")
     lab.stub.complete(job_id, lab.take().token)
     assert (job_id, False) == lab.stub.put("q", b"a", key="order 7")
@@ -138,7 +142,8 @@ def test_a_key_adds_a_job_once_and_keys_and_dead_letters_expire(lab: Lab) -> Non
     lab.clock.advance(KEY_SECONDS + 1)
     assert (job_id + 1, True) == lab.stub.put("q", b"a", key="order 7", attempts=1)
     lab.take()
-    lab.clock.advance(DEAD_SECONDS + 11)
+    lab.clock.advance(KEY_SECONDS + 11)
+    assert lab.stub.drop("q", job_id + 1)
 
     lab.object._last_id = lab.object._last_number = 0
     lab.object._activity.clear()  # It never expires, but has a limit.
@@ -184,6 +189,68 @@ def test_a_put_that_met_a_unique_key_can_be_repeated_with_its_key(lab: Lab) -> N
 def kill_ready_jobs(lab: Lab, queue: str = "q") -> None:
     while isinstance(job := lab.stub.take(queue, 10), Job):
         lab.stub.fail(job.id, job.token, "no")
+
+
+@pytest.mark.parametrize("is_reported", [True, False])
+def test_a_dead_letter_stays_without_a_timer(lab: Lab, is_reported: bool) -> None:
+    job_id, _ = lab.stub.put("q", b"a", attempts=1)
+    token = lab.take().token
+    if is_reported:
+        lab.stub.fail(job_id, token, "no")
+    lab.clock.advance(11)
+    assert 0 == lab.clock.pending_timers
+    lab.clock.advance(100 * DEAD_SECONDS)
+
+    assert lab.stub.retry("q", job_id)
+
+
+def test_a_dead_letter_holds_neither_its_key_nor_its_unique_key(lab: Lab) -> None:
+    lab.stub.put("q", b"a", attempts=1, key="k", unique="u")
+    kill_ready_jobs(lab)
+    assert lab.stub.put("q", b"a", unique="u")[1]
+    lab.clock.advance(KEY_SECONDS + 1)
+
+    assert lab.stub.put("q", b"a", key="k")[1]
+
+
+def test_the_first_rules_delete_a_dead_letter_after_a_week(lab: Lab) -> None:
+    lab.use_rules(FIRST_LEVEL)
+    lab.stub.put("q", b"a", attempts=1)
+    kill_ready_jobs(lab)
+    lab.clock.advance(DEAD_SECONDS - 1)
+    assert 1 == lab.stub.counts("q").dead
+    lab.clock.advance(2)
+
+    assert [] == lab.stub.queues()
+
+
+def test_dead_letters_of_the_first_rules_stay_after_the_switch(lab: Lab) -> None:
+    lab.use_rules(FIRST_LEVEL)
+    for _ in range(250):
+        lab.stub.put("q", b"a", attempts=1)
+    kill_ready_jobs(lab)
+    lab.clock.advance(DEAD_SECONDS - 1)
+    lab.use_rules(STRICT_LEVEL)
+    lab.clock.advance(2)
+    assert 0 == lab.clock.pending_timers
+    lab.clock.advance(100 * DEAD_SECONDS)
+
+    assert [100, 100, 50] == [lab.stub.drop_dead("q")[0] for _ in range(3)]
+    assert 0 == lab.stub.quota().used_bytes
+
+
+@pytest.mark.parametrize("count", [0, 3, pytest.param(1500, marks=pytest.mark.slow)])
+def test_the_usage_of_dead_letters_covers_all_queues_and_no_other_job(lab: Lab, count: int) -> None:
+    for queue, data in (("a", b""), ("b", bytes(5000))):
+        for _ in range(count // 3):
+            lab.stub.put(queue, data, attempts=1)
+        for _ in range(count // 3 if data else 0):
+            lab.stub.put(queue, b"", attempts=1)
+        kill_ready_jobs(lab, queue)
+    used_bytes = lab.stub.quota().used_bytes
+    lab.stub.put("a", bytes(200_000))
+
+    assert (count, pytest.approx(used_bytes, rel=0.01)) == lab.stub.dead_usage()
 
 
 def test_all_dead_letters_are_retried_in_slices_and_once_although_they_die_again(lab: Lab) -> None:

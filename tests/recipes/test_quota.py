@@ -10,7 +10,7 @@ from liferaft.errors import BadInput, QuotaExceeded
 from liferaft.recipes import Delete, KeyValue, Put, Transaction
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.counter import Counter
-from liferaft.recipes.queue import DEAD_SECONDS, JobQueue
+from liferaft.recipes.queue import KEY_SECONDS, JobQueue
 from liferaft.recipes.quota import text_bytes
 from liferaft.rpc.schema.interface import Interface
 from liferaft.testing.clock import ManualClock
@@ -67,6 +67,20 @@ def test_keys_count_without_their_jobs_and_the_error_names_them() -> None:
         stub.put("q", b"again", key="second", unique="u")
 
 
+def test_the_error_names_dead_letters_only_if_there_are_some() -> None:
+    stub: Any = ManualClock(queue := JobQueue()).stub
+    stub.put("q", b"fails", attempts=1)
+    stub.put("q", b"waits")
+    close_quota(stub)
+    with refused(queue, QuotaExceeded, "Otherwise complete some of the 2 jobs"):
+        stub.put("q", b"")
+    job = stub.take("q", 10)
+    stub.fail(job.id, job.token, "no")
+
+    with refused(queue, QuotaExceeded, r"retry or drop the dead letters \(1 of the 2 jobs\)"):
+        stub.put("q", b"")
+
+
 def test_a_full_queue_refuses_only_new_jobs_and_gets_all_its_space_back() -> None:
     clock = ManualClock(queue := JobQueue())
     stub: Any = clock.stub
@@ -85,7 +99,8 @@ def test_a_full_queue_refuses_only_new_jobs_and_gets_all_its_space_back() -> Non
     assert ["e" * 100] == [job.error + job.traceback for job in stub.jobs("q", "dead")]
     assert stub.retry("q", failing.id)
     assert stub.delete("q", failing.id)
-    clock.advance(DEAD_SECONDS + 11)
+    clock.advance(KEY_SECONDS + 11)
+    assert 1 == stub.drop_dead("q")[0]
 
     assert 0 == stub.quota().used_bytes
 

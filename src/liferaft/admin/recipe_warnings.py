@@ -7,7 +7,10 @@ and counts, but no text of a method's error, because that can contain data.
 import asyncio
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from liferaft.actors.mail import VALUE_BYTES_MAX, VOLUME_IS_FULL
 from liferaft.actors.status import ActorClassStatus, ActorsStatus, quota_bytes
@@ -25,6 +28,9 @@ STUCK_SECONDS: Final = 60.0
 FULL_SHARE: Final = 0.9
 """A quota refuses a call that does not fit, so the use of a full one stays below its limit."""
 
+DEAD_SHARE: Final = 0.25
+"""Dead letters never expire, so the warning about their share of the quota comes early."""
+
 FAILURES_MIN: Final = 3
 """Fewer failed calls say too little about a class, even if it has had no others."""
 
@@ -38,11 +44,13 @@ async def read_warnings(
         try:
             stub = await stub_of(RECIPES[name])
             status = await acall(stub.status) if RECIPES[name] is ActorStore else None
-            warnings = list(quota_warnings(name, await acall(stub.quota), "memory", status))
+            quota = await acall(stub.quota)
+            warnings = list(quota_warnings(name, quota, "memory", status))
             if status is not None:
                 warnings += quota_warnings(name, await acall(stub.disk_quota), "disk", status)
                 warnings += actor_warnings(status)
             elif RECIPES[name] is JobQueue:
+                warnings = await _filled_by_dead_letters(stub, quota) or warnings
                 warnings += queue_warnings(await acall(stub.status))
         except InterfaceMismatch:
             return []  # A user's class has the name of a recipe, such as Counter.
@@ -83,36 +91,61 @@ def quota_warnings(
 
     For a quota of the `actors`, it names the class that uses most.
     """
-    used_bytes = quota.used_bytes
-    limit_bytes = quota.limit_bytes
-    if used_bytes >= FULL_SHARE * limit_bytes:
-        level = "full" if used_bytes >= limit_bytes else "nearly full"
-        option = " --disk" if kind == "disk" else ""
-        cause = f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit"
-        action = "raise the quota if each node has free space, or delete data you no longer need"
-        command = f"liferaft quota {recipe} SIZE{option}"
+    if quota.used_bytes >= FULL_SHARE * quota.limit_bytes:
+        warning = _quota_warning(recipe, quota, kind)
         if actors is not None and actors.classes:
             class_bytes, name = max((quota_bytes(each, kind), each.name) for each in actors.classes)
-            cause += f"; {name} uses {class_bytes:,} bytes"
-            action = (
-                f"if each node has free space, raise the quota with `{command}`. Otherwise shrink"
-                " or delete large actors whose data you no longer need"
+            warning = replace(
+                warning,
+                cause=f"{warning.cause}; {name} uses {class_bytes:,} bytes",
+                action=(
+                    f"if each node has free space, raise the quota with `{warning.command}`."
+                    " Otherwise shrink or delete large actors whose data you no longer need"
+                ),
+                command=f"{_command('keys', name)} --largest --by {kind}",
             )
-            command = f"{_command('keys', name)} --largest --by {kind}"
-        yield Problem(
-            "quota_full",
-            facts={
-                "recipe": recipe,
-                "quota": kind,
-                "used_bytes": used_bytes,
-                "limit_bytes": limit_bytes,
-            },
-            text=f"the {kind} quota of {recipe} is {level}",
-            cause=cause,
-            action=action,
-            command=command,
-            section="a-quota-is-full",
-        )
+        yield warning
+
+
+def _quota_warning(recipe: str, quota: Quota, kind: QuotaKind) -> Problem:
+    used_bytes = quota.used_bytes
+    limit_bytes = quota.limit_bytes
+    level = "full" if used_bytes >= limit_bytes else "nearly full"
+    if used_bytes < FULL_SHARE * limit_bytes:
+        level = "filling up"
+    option = " --disk" if kind == "disk" else ""
+    return Problem(
+        "quota_full",
+        facts={
+            "recipe": recipe,
+            "quota": kind,
+            "used_bytes": used_bytes,
+            "limit_bytes": limit_bytes,
+        },
+        text=f"the {kind} quota of {recipe} is {level}",
+        cause=f"it uses {used_bytes:,} of {limit_bytes:,} bytes, and refuses what does not fit",
+        action="raise the quota if each node has free space, or delete data you no longer need",
+        command=f"liferaft quota {recipe} SIZE{option}",
+        section="a-quota-is-full",
+    )
+
+
+async def _filled_by_dead_letters(stub: JobQueue, quota: Quota) -> list[Problem]:
+    """Return the warning about the quota of `JobQueue` if dead letters use much of it."""
+    count = dead_bytes = 0
+    if quota.used_bytes >= DEAD_SHARE * quota.limit_bytes:
+        with suppress(InterfaceMismatch):  # A node of 0.1.0 lacks this query.
+            count, dead_bytes = await acall(stub.dead_usage)
+    if not count or dead_bytes < DEAD_SHARE * quota.limit_bytes:
+        return []
+    warning = _quota_warning("JobQueue", quota, "memory")
+    cause = f"{warning.cause}; about {dead_bytes:,} are in {_letters(count)}, and none expires"
+    action = (
+        "correct the cause of the dead letters and run `liferaft queue retry NAME --all`, or delete"
+        " them for good with `liferaft queue drop NAME --all`. If each node has free space, you can"
+        f" also raise the quota with `{warning.command}`"
+    )
+    return [replace(warning, cause=cause, action=action, command="liferaft queue list")]
 
 
 def queue_warnings(queues: Iterable[QueueStatus]) -> Iterator[Problem]:

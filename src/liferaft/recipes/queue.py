@@ -2,7 +2,7 @@
 
     put --> delayed --> ready --> running --> completed, and deleted
                ^                     |
-               `---- back-off -------+--> dead, after its last attempt
+               `---- back-off -------+--> dead, after its last attempt, until `retry` or `drop`
 
 A worker takes a job for a *visibility timeout*, and extends it while it works. If the timeout
 passes, the attempt has failed, and the job is a *suspect*: it may have killed its worker. Each
@@ -35,6 +35,7 @@ from liferaft.replicated.object_api import (
     changed,
     depends_on,
     generation,
+    has_strict_rules,
     monotonic,
     now,
     query,
@@ -56,6 +57,7 @@ VISIBILITY_MIN: Final = 0.1
 BACKOFF_MAX: Final = 3600.0
 KEY_SECONDS: Final = 24 * 3600.0
 DEAD_SECONDS: Final = 7 * 24 * 3600.0
+"""Only the rules of 0.1.0 delete a dead letter, after this time. Old logs must replay as before."""
 JOBS_PER_PAGE: Final = 100
 QUEUES_MAX: Final = 100
 """The queues that `status` lists, and whose attempts are counted."""
@@ -64,6 +66,9 @@ ACTIVE_SECONDS: Final = 60.0
 
 _SLICE: Final = 100
 """The jobs and keys that one run of the timer, or one command for all dead letters, handles."""
+
+_SAMPLE: Final = 1000
+"""The dead letters that `dead_usage` visits. A stored sum would change the snapshots of 0.1.0."""
 
 _CALL_SECONDS: Final = 0.25
 """If a job is still ready this long after a ticket was called, that worker may have died."""
@@ -453,6 +458,14 @@ class JobQueue:
         """Return the memory that the jobs and their keys may use, and the memory that they use."""
         return replace(self._quota)
 
+    @query
+    def dead_usage(self) -> tuple[int, int]:
+        """Return the number of the dead letters of all queues, and an estimate of their bytes."""
+        count = sum(map(len, self._letters))
+        sample = islice(chain.from_iterable(self._letters), 0, None, count // _SAMPLE + 1)
+        sizes = [job_bytes(job) for each in sample if (job := table.find(self._jobs, each.id))]
+        return count, count * sum(sizes) // max(1, len(sizes))
+
     @role("admin")
     @raises(BadInput)
     def set_quota(self, limit_bytes: int) -> None:
@@ -496,6 +509,12 @@ class JobQueue:
             jobs = sum(map(len, self._jobs))
             keys = sum(map(len, self._keys))
             advice = f"complete some of the {jobs:,} jobs"
+            if self._letters and has_strict_rules():
+                letters = sum(map(len, self._letters))
+                advice = (
+                    f"retry or drop the dead letters ({letters:,} of the {jobs:,} jobs), which"
+                    " never expire and which `liferaft queue list` shows, complete other jobs"
+                )
             if keys:
                 advice += f", wait until the {keys:,} keys of the last 24 hours expire"
             advice += ", or delete jobs that need not run"
@@ -557,7 +576,8 @@ class JobQueue:
         self._leave(job)
         job = replace(job, error=_TOO_LONG if error is None else error, is_suspect=error is None)
         if job.attempt >= job.attempts_max:
-            self._enter(self._shortened(replace(job, traceback=traceback)), "dead", DEAD_SECONDS)
+            seconds = None if has_strict_rules() else DEAD_SECONDS
+            self._enter(self._shortened(replace(job, traceback=traceback)), "dead", seconds)
         else:
             backoff = min(BACKOFF_MAX, job.backoff * 2.0 ** (job.attempt - 1))
             backoff *= 1 + _JITTER * random()
@@ -572,13 +592,16 @@ class JobQueue:
             return job
         return replace(job, error=job.error[:_SHORT_ERROR_CHARACTERS], traceback="")
 
-    def _enter(self, job: Job, state: State, seconds: float = 0.0) -> Job:
-        """Store a job in a new state, which ends after `seconds` unless it is "ready"."""
+    def _enter(self, job: Job, state: State, seconds: float | None = None) -> Job:
+        """Store a job in a new state, which ends after `seconds` unless it is "ready".
+
+        With None the state has no end, and needs no timer.
+        """
         if state == "ready":
             job = replace(job, state=state, due=0.0, ready_wall=now())
             table.store(self._ready, _Ready(job.queue, job.ready_wall, job.id))
         else:
-            job = replace(job, state=state, due=monotonic() + seconds)
+            job = replace(job, state=state, due=0.0 if seconds is None else monotonic() + seconds)
         self._count_job(job, 1)
         table.store(self._jobs, job)
         table.store(self._places, _Place(job.queue, state, -job.priority, job.id))
@@ -587,7 +610,8 @@ class JobQueue:
         if state == "dead":
             table.store(self._letters, _Letter(job.queue, job.token, job.id))
         if state != "ready":
-            self._schedule(_Due(job.due, job.id))
+            if seconds is not None:
+                self._schedule(_Due(job.due, job.id))
         elif tickets := self._tickets.get(job.queue):
             self._call(job.queue, next(iter(tickets)))
             # The worker with that ticket may have died while it waited.
@@ -643,7 +667,11 @@ class JobQueue:
                 continue
             job = table.find(self._jobs, due.id)
             assert job is not None
-            if job.state == "dead":
+            if job.state == "dead" and has_strict_rules():
+                # It has died under the rules of 0.1.0, and now lasts like a new dead letter.
+                self._leave(job)
+                self._enter(job, "dead")
+            elif job.state == "dead":
                 self.delete(job.queue, job.id)
             elif job.state == "running":
                 self._fail(job, None)

@@ -56,6 +56,18 @@ def test_sys_exit_is_a_failure_with_a_traceback(jobs: Jobs, concurrency: int) ->
     assert "sys.exit(7)" in dead.traceback
 
 
+def test_a_task_knows_its_last_attempt_also_after_a_retry(jobs: Jobs) -> None:
+    seen = []
+    jobs.put("job", attempts=2, backoff=0)
+    for _ in range(4):
+        jobs.retry_dead()
+        with pytest.raises(OSError, match="down"), jobs.take() as task:  # noqa: PT012
+            seen.append(task.is_last_attempt)
+            raise OSError("down")
+
+    assert [False, True, False, True] == seen
+
+
 def test_sys_exit_leaves_a_block_and_is_a_failure(jobs: Jobs) -> None:
     jobs.put("job", attempts=1)
     with pytest.raises(SystemExit, match="7"), jobs.take():

@@ -76,6 +76,11 @@ class Task(Grant, Generic[ValueT]):
         self._has_shown_loss = super().is_lost
         return self._has_shown_loss
 
+    @property
+    def is_last_attempt(self) -> bool:
+        """Whether a failure of this attempt makes the job a dead letter."""
+        return self._job.attempt >= self._job.attempts_max
+
     @cached_property
     def value(self) -> ValueT:
         """The value that the producer has put, decoded as the queue's type."""
@@ -336,7 +341,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         return await acall((await self._connected()).delete, self._queue, job_id)
 
     async def dead_letters(self) -> AsyncIterator[Job]:
-        """List the jobs that have failed in each attempt. They are kept for 7 days.
+        """List the jobs that have failed in each attempt. They stay until retried or dropped.
 
         Yields:
             Each dead letter with its `error` and `traceback`, in the order of `jobs`.
@@ -466,7 +471,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             call = partial(acall, stub.give_back, job.id, job.token, pause)
         else:
             # Only a dead letter keeps its traceback.
-            is_last = job.attempt >= job.attempts_max
+            is_last = attempt.task.is_last_attempt
             text = self._client.process.format_traceback(error) if is_last else ""
             traceback = text[-TRACEBACK_CHARACTERS_MAX:]
             call = partial(acall, stub.fail, job.id, job.token, describe(error), traceback, pause)
