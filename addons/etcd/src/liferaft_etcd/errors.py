@@ -71,6 +71,14 @@ UNREAD: Final = (
     Status.RESOURCE_EXHAUSTED,
     "liferaft: the request was executed, but too many responses of this connection are unread",
 )
+RANGE_TOO_LARGE: Final = (
+    Status.INVALID_ARGUMENT,
+    (
+        "liferaft: one request can delete up to 1,000 keys and 16 MiB, or 4 MiB with prev_kv."
+        " Nothing was deleted. Delete smaller ranges, or run `liferaft kv delete --prefix PREFIX`,"
+        " which deletes in several steps"
+    ),
+)
 RESULT_LOST: Final = (
     Status.UNAVAILABLE,
     "liferaft: the transaction was executed, but its ranges are too large: read them separately",

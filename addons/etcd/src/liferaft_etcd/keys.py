@@ -1,7 +1,7 @@
 """The service KV: Range, Put, DeleteRange, Txn and Compact.
 
 A request is checked as etcd checks it, then converted to operations of `KeyValue`. That class
-returns and deletes at most a page of keys per call, so this module repeats the calls. Puts,
+returns at most a page of keys per call, so this module repeats the calls. Puts,
 transactions and reads of single keys are joined with those of other requests.
 """
 
@@ -126,23 +126,15 @@ class Keys:
         return response
 
     async def delete_range(self, request: Message) -> Message:
-        """Delete a range. One that is too large for a transaction takes several revisions."""
-        whole = _delete(request)
+        """Delete a range at one revision, or refuse it if it is too large for a transaction."""
+        transaction = Transaction([], [_delete(request)])
         _checked_size(request)
-        response = pb.DeleteRangeResponse()
-        parts = [whole]
-        while parts:
-            part = parts.pop()
-            try:
-                outcome = await self._call(self._store.transact, Transaction([], [part]))
-            except BadInput:
-                parts += reversed(await self._split(part))
-            else:
-                header = self._backend.header(outcome.revision)
-                deleted = _delete_response(outcome.results[0], header)
-                deleted.deleted += response.deleted
-                response.MergeFrom(deleted)
-        return response
+        try:
+            outcome = await self._call(self._store.transact, transaction)
+        except BadInput as error:
+            # Several revisions would show readers a part of the deletion, which etcd never does.
+            raise EtcdError(*errors.RANGE_TOO_LARGE) from error
+        return _delete_response(outcome.results[0], self._backend.header(outcome.revision))
 
     def txn(self, request: Message) -> Awaitable[Message]:
         """Execute a transaction."""
@@ -206,18 +198,6 @@ class Keys:
             return await self._complete(self._store, request, page)
         except LiferaftError as error:
             raise EtcdError(*errors.RESULT_LOST) from error
-
-    async def _split(self, delete: Delete) -> list[Delete]:
-        """Divide a range, so that its first part is a little smaller than a page."""
-        entries = (await self._call(self._store.range, delete.start, delete.end)).entries
-        if len(entries) < 2:
-            return [delete]  # Another client has deleted the keys meanwhile.
-        middle = entries[len(entries) * 7 // 8].key
-        with_previous = delete.with_previous
-        return [
-            Delete(delete.start, middle, with_previous),
-            Delete(middle, delete.end, with_previous),
-        ]
 
     async def _read(self, store: KeyValue, request: Message) -> Message:
         # The wait for other reads counts for the time of the request.

@@ -82,7 +82,8 @@ def delete(
     key
         The key.
     prefix
-        Delete all keys that begin with KEY.
+        Delete all keys that begin with KEY. More than 1,000 are deleted in several steps, so other
+        clients can see a part of the deletion.
     """
     with Store(connection.client()) as store:
         count = int((store.delete_prefix if prefix else store.delete)(os.fsencode(key)))
