@@ -14,7 +14,23 @@ class _Listeners:
     def __init__(self) -> None:
         self._callbacks: dict[object, Callable[[int], object]] = {}
         self._on_main_thread: set[object] = set()
+        self._end_callbacks: dict[object, Callable[[], object]] = {}
         self._count = 0
+
+    @contextmanager
+    def observing(
+        self, on_signal: Callable[[int], object], on_end: Callable[[], object]
+    ) -> Iterator[None]:
+        key = object()
+        self._callbacks[key] = on_signal
+        self._end_callbacks[key] = on_end
+        try:
+            if self._count:
+                on_signal(self._count)
+            yield
+        finally:
+            self._callbacks.pop(key, None)
+            self._end_callbacks.pop(key, None)
 
     @contextmanager
     def listening(self, callback: Callable[[int], object]) -> Iterator[None]:
@@ -34,12 +50,16 @@ class _Listeners:
             if key in self._on_main_thread:
                 self._on_main_thread.remove(key)
                 if not self._on_main_thread:
-                    self._count = 0
+                    count, self._count = self._count, 0
                     self._restore()
+                    if count:
+                        for on_end in list(self._end_callbacks.values()):
+                            on_end()
 
     def forget(self) -> None:
         """Give a forked child the default handler: `multiprocessing` ends it with SIGTERM."""
         self._callbacks, self._on_main_thread, self._count = {}, set(), 0
+        self._end_callbacks = {}
         self._restore()
 
     def _restore(self) -> None:
@@ -65,3 +85,9 @@ block_during_fork(signal.SIGTERM)
 
 catching_sigterm: Final = _listeners.listening
 """See `Process.catching_sigterm`."""
+
+observing_sigterm: Final = _listeners.observing
+"""Like `catching_sigterm`, but sets no handler: without a worker, the signal ends the process.
+
+After a signal, the last worker of the main thread calls `on_end` when it ends.
+"""

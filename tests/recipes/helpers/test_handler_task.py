@@ -1,16 +1,22 @@
 """The handler of an async helper runs in a task of its own."""
 
 import asyncio
+import signal
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from liferaft.recipes import AsyncCron, AsyncJobs, AsyncSession, Grant, Task
+from liferaft.client.termination import catching_sigterm
+from liferaft.recipes import AsyncCron, AsyncJobs, AsyncSession, Grant, LockLost, Task
 from liferaft.recipes.helpers.base import call_handler
-from liferaft.recipes.helpers.worker import _pools
+from liferaft.recipes.helpers.grant import lose
+from liferaft.recipes.helpers.worker import Pool, _pools
+from liferaft.rpc.context.cancellation import executing
+from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import simulated
 
@@ -242,3 +248,126 @@ async def test_a_run_is_ok_if_its_time_limit_ends_just_after_the_function_has_re
         await cron.run(run, time_limit=5)
 
         assert ["ok"] == [each.result for each in await cron.history()]
+
+
+async def lose_during(cluster: SimulatedCluster, block: Any, cancel_before: float | None) -> str:
+    """Run `block(session)`, lose its locks, and return how its task has ended."""
+    async with AsyncSession(cluster.client()) as session:
+        task = asyncio.create_task(block(session))
+        await asyncio.sleep(2)
+        if cancel_before is not None:
+            task.cancel()
+            if cancel_before:
+                await asyncio.sleep(cancel_before)
+    await asyncio.wait([task])
+    return "cancelled" if task.cancelled() else type(task.exception()).__name__
+
+
+@pytest.mark.parametrize(
+    ("cancel_before", "end"), [(None, "LockLost"), (0, "cancelled"), (1, "cancelled")]
+)
+@simulated("Coordination")
+async def test_a_block_tells_a_loss_from_a_cancellation_after_a_failed_task_group(
+    cluster: SimulatedCluster, cancel_before: float | None, end: str
+) -> None:
+    async def block(session: AsyncSession) -> None:
+        async with session.lock("report"):
+            await catch_failed_task_group()
+            try:
+                await asyncio.sleep(100)
+            finally:
+                await asyncio.sleep(5)
+
+    assert end == await lose_during(cluster, block, cancel_before)
+
+
+@simulated("Coordination")
+async def test_the_loss_of_an_outer_lock_passes_through_an_inner_block(
+    cluster: SimulatedCluster,
+) -> None:
+    events = []
+
+    async def block(session: AsyncSession) -> None:
+        async with session.lock("outer") as outer:
+            with suppress(LockLost):
+                async with session.lock("inner"):
+                    await catch_failed_task_group()
+                    lose(outer)
+                    try:
+                        await asyncio.sleep(100)
+                    finally:
+                        await asyncio.sleep(100)
+            events.append("continued without the outer lock")
+
+    assert "LockLost" == await lose_during(cluster, block, None)
+    assert [] == events
+
+
+@simulated("Coordination")
+async def test_a_cancelled_leader_that_hides_the_cancellation_does_not_stand_again(
+    cluster: SimulatedCluster,
+) -> None:
+    async def lead(_: Grant) -> None:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(100)
+        await asyncio.sleep(100)
+
+    assert "cancelled" == await lose_during(cluster, lambda each: each.lead("boss", lead), 1)
+
+
+@simulated("JobQueue")
+async def test_an_expired_lease_counts_towards_the_last_attempt(cluster: SimulatedCluster) -> None:
+    seen = []
+
+    async def handle(task: Task[str]) -> None:
+        seen.append((task.attempt, task.is_last_attempt))
+        await jobs.stop()
+
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
+        await jobs.put("job", attempts=2)
+        await acall((await jobs._connected()).take, "q", 1)  # A worker takes the job, and dies.
+        await jobs.work(handle)
+
+    assert [(2, True)] == seen
+
+
+@simulated("Coordination")
+async def test_a_cancelled_worker_in_a_block_stays_cancelled_after_a_loss(
+    cluster: SimulatedCluster,
+) -> None:
+    async def work() -> None:
+        try:
+            await asyncio.sleep(100)
+        finally:
+            await asyncio.sleep(5)
+
+    async def block(session: AsyncSession) -> None:
+        async with session.lock("report"):
+            await Pool(session._client.process, None).run(work, 1)
+
+    assert "cancelled" == await lose_during(cluster, block, 1)
+
+
+@pytest.mark.parametrize("is_in_call", [True, False])
+@simulated("Coordination")
+async def test_sigterm_spares_only_the_election_of_a_running_method(
+    cluster: SimulatedCluster, is_in_call: bool
+) -> None:
+    call = Mock(interruption=None)
+
+    async def method() -> None:
+        executing(call if is_in_call else None)
+        await session.lead("boss", lambda _: asyncio.sleep(0))
+
+    async with AsyncSession(cluster.client()) as session:
+        with catching_sigterm(lambda _: None):
+            async with session.lock("boss"):
+                leading = asyncio.create_task(method())
+                await asyncio.sleep(1)
+                signal.raise_signal(signal.SIGTERM)
+                await asyncio.sleep(1)
+            await asyncio.sleep(5)
+            assert is_in_call == leading.done()
+        await asyncio.wait([leading])
+
+    assert is_in_call != leading.cancelled()

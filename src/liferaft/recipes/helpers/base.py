@@ -19,7 +19,7 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.recipes.errors import Lost, NotGranted, check_seconds
-from liferaft.recipes.helpers.grant import RENEWALS_PER_LEASE, Renewal
+from liferaft.recipes.helpers.grant import LOSS_MARK, RENEWALS_PER_LEASE, Renewal
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline, time_left
 from liferaft.rpc.protocol.handshake import KnownCluster
@@ -319,7 +319,11 @@ async def call_handler(
     task = asyncio.create_task(call())
     try:
         await task
-    except asyncio.CancelledError:
+    except asyncio.CancelledError as cancellation:
+        if cancellation.args == (LOSS_MARK,):
+            # The function may have hidden an earlier cancellation. Without the mark, `guarded_by`
+            # relies on the count of the caller's task, which the function cannot have raised.
+            cancellation.args = ()
         if task.cancelled() or not is_attempt:
             raise
     result, error = task.result()

@@ -62,7 +62,7 @@ calling_thread: Final[ContextVar[object]] = ContextVar("liferaft_thread", defaul
 """The identity of the thread for which an async helper runs, or None if a task uses it directly."""
 
 is_in_handler: Final = ContextVar("liferaft_is_in_handler", default=False)
-"""Whether the running code is a blocking attempt at a job or at a run."""
+"""Whether the running code is a worker's handler, or a blocking attempt at a job."""
 
 _CLOSED: Final = "the helper is closed"
 _SIGNAL_DELAY: Final = 0.25
@@ -406,7 +406,7 @@ class _Call(Generic[ResultT]):
             try:
                 await request.is_answered.wait()
             except asyncio.CancelledError as error:
-                cancellation = error
+                cancellation = cancellation or error  # `guarded_by` needs the first reason.
                 if isinstance(value, Grant):
                     lose(value)
         self._unanswered.remove(request)

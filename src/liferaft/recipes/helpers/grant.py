@@ -16,6 +16,7 @@ grant's token.
 import asyncio
 import math
 import os
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -31,6 +32,9 @@ VALID_PART: Final = 0.9
 chrony corrects one of them."""
 
 RENEWALS_PER_LEASE: Final = 4
+
+LOSS_MARK: Final = "a grant was lost"
+"""The message of the cancellation that a loss causes."""
 
 _WAIT_SLICE: Final = 0.25
 """On Windows, Ctrl-C does not interrupt the wait for an event, so a long wait has such steps."""
@@ -131,7 +135,7 @@ class Grant:
         self._error = error
         # Not an event of asyncio: blocking code waits for it on its own thread.
         self._lost = threading.Event()
-        self._guards: list[asyncio.Timeout] = []
+        self._guards: list[_Guard] = []
         renewal.grants[self] = None
 
     def __repr__(self) -> str:
@@ -178,8 +182,7 @@ class Grant:
             self._lost.set()
             del self._renewal.grants[self]
             for guard in self._guards:
-                # A deadline in the past makes the timeout in `guarded_by` cancel its block.
-                guard.reschedule(-math.inf)
+                guard.trigger()
 
 
 def lose(grant: Grant) -> None:
@@ -187,21 +190,71 @@ def lose(grant: Grant) -> None:
     grant._lose()  # noqa: SLF001 - users must not call it
 
 
+class _Guard:
+    """Cancels the current task at a loss, and tells that from the cancellation by another caller.
+
+    `asyncio.timeout` does this by `Task.cancelling`. But before Python 3.13, a failed `TaskGroup`
+    leaves that count raised, so the timeout would take its own cancellation for another caller's.
+    """
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task = task
+        self._entry_count = task.cancelling()
+        self._loss_count = 0
+        self._handle: asyncio.Handle | None = None
+
+    def trigger(self) -> None:
+        # The loss of an outer block's grant must pass through this block, so it does not count.
+        losses = sum(each._task is self._task for each in _cancelling.copy())  # noqa: SLF001
+        self._loss_count = self._task.cancelling() - losses
+        # Not at once: the task itself may be running, and leave the block before it awaits.
+        self._handle = asyncio.get_running_loop().call_soon(self._cancel)
+
+    def _cancel(self) -> None:
+        _cancelling.add(self)
+        self._task.cancel(LOSS_MARK)
+
+    def has_caused(self, error: asyncio.CancelledError) -> bool:
+        """Return whether this guard is the only reason for the cancellation."""
+        count = self._entry_count
+        if sys.version_info < (3, 13) and _is_only_loss(error):
+            count = max(count, self._loss_count)
+        return self in _cancelling and self._task.cancelling() - 1 <= count
+
+    def close(self) -> None:
+        if self in _cancelling:
+            _cancelling.remove(self)
+            self._task.uncancel()
+        elif self._handle is not None:
+            self._handle.cancel()
+
+
+_cancelling: Final[set[_Guard]] = set()
+"""The guards of all threads that have cancelled their blocks, until these end."""
+
+
+def _is_only_loss(error: BaseException) -> bool:
+    """Return False if the loss has interrupted the cleanup after another caller's cancellation."""
+    if isinstance(error, asyncio.CancelledError) and error.args != (LOSS_MARK,):
+        return False
+    return error.__context__ is None or _is_only_loss(error.__context__)
+
+
 @asynccontextmanager
 async def guarded_by(grant: Grant) -> AsyncIterator[None]:
     """Cancel the block when the grant is lost, and raise the grant's error instead."""
     grant.check()
     guards = grant._guards  # noqa: SLF001 - as in `lose`
+    guards.append(guard := _Guard())
     try:
-        # A timeout cancels the task, and tells its own cancellation from that of another caller.
-        async with asyncio.timeout(None) as guard:
-            guards.append(guard)
-            try:
-                yield
-            finally:
-                guards.remove(guard)
-    except TimeoutError:
-        if not guard.expired():
+        yield
+    except asyncio.CancelledError as error:
+        if not guard.has_caused(error):
             raise
+    finally:
+        guards.remove(guard)
+        guard.close()
     # This also covers a block that never awaited, and so could not be cancelled.
     grant.check()

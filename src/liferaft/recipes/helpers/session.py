@@ -34,6 +34,7 @@ from liferaft.recipes.helpers.blocking import (
     blocking_context,
     blocking_iterator,
 )
+from liferaft.recipes.helpers.candidacy import Candidacy, inside_election
 from liferaft.recipes.helpers.grant import Grant, Renewal, State, guarded_by, lose
 from liferaft.recipes.helpers.lock import AsyncLock, Lock, current_owner, owned_by_thread
 from liferaft.rpc.client.watch import watch
@@ -284,6 +285,9 @@ class AsyncSession(AsyncHelper[Coordination]):
         again. The function runs in a task of its own, so it does not hold its caller's reentrant
         locks.
 
+        If a worker of this process stops for SIGTERM, the client leaves the election, and this call
+        is cancelled when the worker has ended.
+
         Args:
             name: the name of the election.
             function: the leader's work. It gets the `Grant`, and begins anew after each election
@@ -303,8 +307,10 @@ class AsyncSession(AsyncHelper[Coordination]):
             LimitReached: if the session, the name or the quota has no room for another claim.
         """
         stand_in = stand_in_for(self._given)
-        while True:
-            async with self._claimed(name, "lock", 1, value, timeout) as grant:
+        candidacy = Candidacy(name)
+        with candidacy.observing():
+            while True:
+                grant = await candidacy.win(partial(self._acquire, name, "lock", 1, value, timeout))
                 try:
                     async with guarded_by(grant):
                         result: ResultT = await call_handler(function, grant, is_attempt=False)
@@ -314,7 +320,10 @@ class AsyncSession(AsyncHelper[Coordination]):
                         raise  # The function has lost another lock.
                     if stand_in_for(self._given) is not stand_in:
                         raise  # A test has begun or ended: this would be another cluster.
-                    log.warning("lost the leadership of %r; standing for election again", name)
+                    if not candidacy.has_signal:
+                        log.warning("lost the leadership of %r; standing for election again", name)
+                finally:
+                    await self._release(grant)
 
     async def leader(self, name: str) -> Claim | None:
         """Look up the present leader of an election.
@@ -527,16 +536,6 @@ class AsyncSession(AsyncHelper[Coordination]):
 
     # Claims.
 
-    @asynccontextmanager
-    async def _claimed(
-        self, name: str, kind: Kind, size: int, value: str, timeout: float | None
-    ) -> AsyncIterator[Grant]:
-        held = await self._acquire(name, kind, size, value, timeout)
-        try:
-            yield held
-        finally:
-            await self._release(held)
-
     async def _acquire(
         self, name: str, kind: Kind, size: int, value: str, timeout: float | None
     ) -> _Held:
@@ -679,6 +678,9 @@ class Session(Blocking[AsyncSession]):
         When `grant.is_lost` becomes true, the function must return or raise `LockLost`. The client
         then stands for election again.
 
+        If a worker of this process stops for SIGTERM, the client leaves the election, and this call
+        raises `SystemExit` when the worker has ended.
+
         Args:
             name: the name of the election.
             function: the leader's work. It gets the `Grant`, and begins anew after each election
@@ -697,9 +699,11 @@ class Session(Blocking[AsyncSession]):
                 size.
             LimitReached: if the session, the name or the quota has no room for another claim.
         """
-        return self._call_back(
-            lambda session, call: session.lead(name, call, value=value, timeout=timeout), function
-        )
+        with inside_election(name):  # The function runs on this thread, and in its context.
+            return self._call_back(
+                lambda session, call: session.lead(name, call, value=value, timeout=timeout),
+                function,
+            )
 
     @override
     def close(self) -> None:

@@ -31,7 +31,7 @@ from liferaft.recipes.helpers.base import (
     call_handler,
     log,
 )
-from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread
+from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread, is_in_handler
 from liferaft.recipes.helpers.outcome import as_failure, ends_worker
 from liferaft.system.tasks import log_failure
 
@@ -191,6 +191,7 @@ class Pool:
                 limit.reschedule(None)  # It must not expire before the worker's task wakes up.
             on_return()
 
+        is_in_handler.set(True)
         handler = partial(call_handler, function, on_return=returned)
         await self.call(handler, value, subject, give_up)
 
@@ -249,7 +250,7 @@ class Pool:
                 await (asyncio.sleep(POLL_INTERVAL) if stuck else self._changed.wait())
             except asyncio.CancelledError as error:
                 # Keep waiting, because the tasks must report their work.
-                cancellation = error
+                cancellation = cancellation or error  # `guarded_by` needs the first reason.
                 self._interrupt()
         return cancellation
 
