@@ -154,6 +154,13 @@ def test_closing_ends_a_call_of_another_thread(address: str) -> None:
         assert isinstance(running_cron.exception(DEADLINE), liferaft.StubClosed)
 
 
+def test_closing_during_a_block_is_not_reported_as_a_loss(address: str) -> None:
+    session = Session(address, ttl=1)
+
+    with pytest.raises(liferaft.StubClosed), session.lock("closed in its block"):
+        session.close()
+
+
 def test_iterators_end_and_a_missing_cluster_gets_advice(address: str) -> None:
     with Store(address) as store:
         store.put("a", "1")
