@@ -200,7 +200,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The queue {{ $labels.queue }} of cluster {{ $labels.cluster_name }} has dead letters, which are deleted after 7 days."
+          summary: "The queue {{ $labels.queue }} of cluster {{ $labels.cluster_name }} has dead letters, which stay until you retry or drop them."
           runbook: docs/guides/operations/troubleshooting.md#jobs-fail-or-a-schedule-is-overdue
 
       - alert: LiferaftScheduleOverdue
