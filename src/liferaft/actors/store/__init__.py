@@ -12,6 +12,7 @@ that has lost its turn cannot change the actor, whatever its clock shows.
 changes only its own data and the totals in `usage`, and calls only parts below it in this list:
 
     deletions       deletes actors and classes at the request of a client or an operator
+    known_classes   the modules, initial values and limits of each class; refuses a namesake
     overview        computes the status and the metrics, and lists keys
     direct          reads the store for queries that bypass the log, and counts them in the status
     admission       accepts or refuses the requests of clients

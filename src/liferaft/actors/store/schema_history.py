@@ -55,16 +55,16 @@ class SchemaHistory(Struct, gc=False):
 
     def note(self, new: WorkerClass, comparison: TypeComparison) -> None:
         """Remember the code of an accepted worker."""
-        self.names = _with_newest(self.names, tuple(new.stored_names.values()))
+        self.names = with_newest(self.names, tuple(new.stored_names.values()))
         if new.code.fingerprint not in self.fingerprints and new.code.version >= self.version:
             self._note_types(new, comparison)
-            self.functions = _with_newest(self.functions, tuple(_functions_of(new)))
+            self.functions = with_newest(self.functions, tuple(_functions_of(new)))
             self.version = new.code.version
-        self.fingerprints = _with_newest(self.fingerprints, (new.code.fingerprint,))
+        self.fingerprints = with_newest(self.fingerprints, (new.code.fingerprint,))
 
     def _note_types(self, new: WorkerClass, comparison: TypeComparison) -> None:
         types = self._decoded_types()
-        for _, step in _steps_after(self.version, new):
+        for _, step in steps_after(self.version, new):
             _migrate(types, step)
         for name, newest in new.types.items():
             # The newest type stands for each one that it can read. But nothing has checked yet that
@@ -146,12 +146,12 @@ class SchemaHistory(Struct, gc=False):
         return self._problem_of_types(new, comparison)
 
     def _problem_of_types(self, new: WorkerClass, comparison: TypeComparison) -> str | None:
-        of_newest = _problem_after(self.version, self._decoded_types(), new, comparison)
+        of_newest = problem_after(self.version, self._decoded_types(), new, comparison)
         # An idle actor also passes the older migrations, whose results may name a changed class.
-        return of_newest or _problem_after(0, {}, new, comparison)
+        return of_newest or problem_after(0, {}, new, comparison)
 
 
-def _problem_after(
+def problem_after(
     version: int, types: _Types, new: WorkerClass, comparison: TypeComparison
 ) -> str | None:
     """Follow the `types` of a version through the later migrations to the class's attributes."""
@@ -166,7 +166,7 @@ def _problem_after(
                 )
         return None
 
-    for number, step in _steps_after(version, new):
+    for number, step in steps_after(version, new):
         migration = f"the migration to version {number}"
         for name, wanted in step.reads:
             # Only `Any` may fit a value with several types. For version 0, these are not known.
@@ -185,7 +185,8 @@ def _problem_after(
     return None
 
 
-def _steps_after(version: int, new: WorkerClass) -> list[tuple[int, StepTypes]]:
+def steps_after(version: int, new: WorkerClass) -> list[tuple[int, StepTypes]]:
+    """Return the migrations that a state of `version` still needs, with their versions."""
     return [(each, new.steps[each]) for each in sorted(new.steps) if each > version]
 
 
@@ -232,7 +233,8 @@ def _advice_to_convert(
     )
 
 
-def _with_newest(old: tuple[str, ...], new: tuple[str, ...]) -> tuple[str, ...]:
+def with_newest(old: tuple[str, ...], new: tuple[str, ...]) -> tuple[str, ...]:
+    """Move or add the `new` names to the end, and drop the oldest beyond `ATTRIBUTES_MAX`."""
     renewed = set(new)
     return (*(each for each in old if each not in renewed), *new)[-ATTRIBUTES_MAX:]
 
