@@ -105,23 +105,73 @@ class Deployment:
         return self._stack.enter_context(installation.node(*options, *NODE_OPTIONS))
 
 
+class Polls:
+    """A worker of each version that runs through the whole upgrade, and mail that waits for it."""
+
+    def __init__(self, stack, first, address):
+        self._stack = stack
+        self._first = first
+        self._address = address
+        self._sent = 0
+        self._old_worker = self._work(first, fee=0)
+        self._run(first, "open_polls")
+        self._new_worker = self._work(PRESENT, fee=5)
+
+    def use(self):
+        """Let a client of each version call both workers, and send a message that has to wait."""
+        for installation in self._first, PRESENT:
+            self._run(installation, "use", self._sent)
+            self._sent += 1
+
+    def finish(self):
+        self._stop(self._old_worker)
+        self._run(PRESENT, "close_polls")
+        self._stop(self._new_worker)
+        # The store knows the class, although both workers have registered with nodes of 0.1.0.
+        assert "a class in the module polls," in self._run(PRESENT, "start_namesake")
+        assert "5\n" == self._run(PRESENT, "show_idle_fee", 9)
+        for installation, name in (self._first, "OldInbox"), (PRESENT, "NewInbox"):
+            self._run(installation, "read_inbox", name, self._sent)
+
+    def _run(self, installation, function, *arguments):
+        return installation.run("-c", self._program(function, *arguments))
+
+    def _work(self, installation, fee):
+        worker = self._stack.enter_context(installation.start("-c", self._program("work", fee)))
+        assert "ready\n" == output_of(worker).readline()
+        return worker
+
+    def _stop(self, worker):
+        worker.communicate(timeout=RUN_TIMEOUT)
+        assert 0 == worker.returncode
+
+    def _program(self, function, *arguments):
+        return f"import polls; polls.{function}(*{(self._address, *arguments)!r})"
+
+
 def test_nodes_are_upgraded_one_at_a_time_and_no_acknowledged_write_is_lost(first, tmp_path):
     with ExitStack() as stack:
         deployment = Deployment(stack, first, tmp_path)
+        polls = Polls(stack, first, deployment.address)
         deployment.work_under("n2")
+        polls.use()
 
         deployment.upgrade("n1", stop)
         assert [PRESENT_VERSION, FIRST_VERSION, FIRST_VERSION] == deployment.releases()
         deployment.work_under("n2")
         deployment.work_under("n1")
+        polls.use()
 
         deployment.upgrade("n2", kill)
         deployment.work_under("n3")
+        polls.use()
 
         deployment.upgrade("n3", stop)
         assert 3 * [PRESENT_VERSION] == deployment.releases()
         deployment.work_under("n3")
+        polls.use()
 
         rounds = deployment.finish()
+        polls.finish()
         with closing(Store(deployment.address)) as store:
             assert str(rounds) == store.get("total"), "two clients held the lock together"
