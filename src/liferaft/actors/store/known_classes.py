@@ -122,12 +122,12 @@ class KnownClasses(StatePart):
         highest_version = self._usage.classes[name].known_code.version
         comparison = TypeComparison()
         for stored_name, value in list(record.initial.items()):
-            types = {stored_name: (msgpack.decode(value.type, type=StoredType),)}
+            own = msgpack.decode(value.type, type=StoredType)
             is_newer = value.version <= new.code.version
             # The store has accepted this class. So a value that does not fit it comes from a
             # mistake that no actor has stored; see `ClassStats.forget_worker`.
             if value.version > highest_version or (
-                is_newer and problem_after(value.version, types, new, comparison)
+                is_newer and problem_after(value.version, {stored_name: (own,)}, new, comparison)
             ):
                 del record.initial[stored_name]
         free_bytes = TYPES_BYTES_MAX - len(encode(record.initial))
