@@ -40,6 +40,7 @@ class Raw(pydantic.BaseModel, use_enum_values=True):
     default: Status = Status.NEW
 
 class Order:
+    liferaft_name = "Order"
     entries: dict[Transfer, tuple[Status | str, Right]]
     models: list[tuple[Invoice, Raw]]
 
