@@ -28,8 +28,9 @@ from liferaft.cluster.levels import FIRST_LEVEL, STRICT_LEVEL
 from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.errors import UsageError
 from liferaft.replicated.command import CommandKind
+from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.object_api import running_in
+from liferaft.replicated.object_api import QueryContext, running_in
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.frames import Call
 from liferaft.testing import ManualClock
@@ -121,8 +122,8 @@ def run():
 class Replica:
     """A state machine whose log begins under the given rules."""
 
-    def __init__(self, rules: int = STRICT_LEVEL) -> None:
-        self.book = Book()
+    def __init__(self, rules: int = STRICT_LEVEL, cls: type = Book) -> None:
+        self.book = cls()
         self.machine = ReplicatedMachine({"Book": self.book})
         self.log = Log()
         self.switch_to(rules)
@@ -218,6 +219,74 @@ def test_a_cache_from_the_old_rules_does_not_let_one_node_succeed():
 
     assert "cannot use files" in failure_of(replica.command("sell_cached")).message
     assert replica.book.cents == 600
+
+
+_PRICE = None
+_PRICES = {"tax": 0}
+
+
+class Prices:
+    in_class = None
+
+    def __init__(self) -> None:
+        self.loaded = None
+
+
+_HOLDER = Prices()
+
+
+@functools.cache
+def price_of(name: str) -> int:
+    return 0 if name == "tax" else read_price()
+
+
+class LazyBook:
+    def __init__(self) -> None:
+        self.cents: int = 0
+
+    def by_variable(self) -> None:
+        global _PRICE  # noqa: PLW0603
+        _PRICE = _PRICE or read_price()
+        self.cents += _PRICE
+
+    def by_dict(self) -> None:
+        if "tea" not in _PRICES:
+            _PRICES["tea"] = read_price()
+        self.cents += _PRICES["tea"] + _PRICES["tax"]
+
+    def by_class(self) -> None:
+        Prices.in_class = Prices.in_class or read_price()
+        self.cents += Prices.in_class
+
+    def by_object(self) -> None:
+        _HOLDER.loaded = _HOLDER.loaded or read_price()
+        self.cents += _HOLDER.loaded
+
+    def by_function(self) -> None:
+        self.cents += price_of("tax") + price_of("tea")
+
+
+@pytest.mark.parametrize(
+    "method", ["by_variable", "by_dict", "by_class", "by_object", "by_function"]
+)
+def test_no_command_succeeds_that_a_replay_from_a_snapshot_would_refuse(method):
+    replica = Replica(FIRST_LEVEL, LazyBook)
+    replica.command(method)
+
+    replica.switch_to(STRICT_LEVEL)
+
+    assert "cannot use files" in failure_of(replica.command(method)).message
+    assert replica.book.cents == 300
+
+
+def test_a_module_with_a_name_of_the_standard_library_is_guarded_too():
+    module = {"__name__": "mailbox"}
+    source = "def read(): open('price').close()"
+    exec(compile(source, str(Path("mailbox.py").absolute()), "exec"), module)  # noqa: S102
+    hosted = ReplicatedObject("Runner", Runner())
+
+    with running_in(QueryContext()), pytest.raises(UsageError, match="cannot use files"):
+        hosted.run(module["read"])
 
 
 def test_a_migration_may_read_a_file_but_leaves_no_cache():

@@ -9,8 +9,10 @@ For this reason:
 
 - Queries are covered too, because they would fill a cache on one node only.
 - Operations that a process needs only once or now and then, such as imports, are always allowed.
-- A `functools.cache` that a migration, a hook or a command under older rules has filled by such an
-  operation is emptied before the next method runs.
+- A migration, a hook or a command under older rules may still perform an operation, and may keep
+  its result in a cache. A node that restarts from a snapshot lacks that value, and would refuse a
+  command that has been acknowledged. So the caches are emptied before the next method runs, as a
+  restart would do: each `functools.cache` on the stack, and the variables of the class.
 
 Python reports no `os.stat`, no I/O of a C library, and no use of a file or a socket that is open
 already, except by the standard library's clients for HTTP, mail and FTP.
@@ -58,8 +60,21 @@ _EXEMPT_MODULES: Final = (
 
 _WRITING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
-filled_caches: Final[list[Any]] = []
-"""The functions with `functools.cache` that `empty_caches` has to reset."""
+
+class _AllowedOperations:
+    """What the code of replicated classes has done where the guard does not refuse it."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.caches: Final[dict[Any, None]] = {}
+        """The functions with `functools.cache` that were running."""
+
+    def empty_caches(self) -> None:
+        while self.caches:
+            self.caches.popitem()[0].cache_clear()
+
+
+allowed: Final = _AllowedOperations()
 
 
 class OperationRefused(BaseException):
@@ -101,12 +116,6 @@ def raise_refusal() -> NoReturn:
     raise refusal
 
 
-def empty_caches() -> None:
-    """Empty the `filled_caches`, if the method that is about to run could not fill them itself."""
-    while filled_caches and has_strict_rules():
-        filled_caches.pop().cache_clear()
-
-
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     # This runs for each `id()` of the process, so the first test must be cheap.
     if event in _ACTIONS and (running.context is not None or event == "open"):
@@ -122,7 +131,8 @@ def _judge(event: str, arguments: tuple[Any, ...], innermost: FrameType | None) 
     if _is_exempt(frames) or _is_harmless(event, arguments):
         return
     if not is_guarded:
-        filled_caches.extend(each for each in _empty_caches_in(frames) if each not in filled_caches)
+        allowed.count += 1
+        allowed.caches.update(dict.fromkeys(_caches_in(frames)))
         return
     stop = OperationRefused("a replicated class cannot do I/O")
     if running.refusal is None:
@@ -157,11 +167,17 @@ def _frames_below(frame: FrameType | None, module: str) -> list[FrameType]:
 
 def _is_exempt(frames: list[FrameType]) -> bool:
     """Return whether liferaft itself, a finalizer or an exempt module asks for the operation."""
-    inner = takewhile(lambda name: not name.startswith("liferaft."), map(_module_of, frames))
-    return all(name.partition(".")[0] in sys.stdlib_module_names for name in inner) or any(
+    inner = takewhile(lambda each: not _module_of(each).startswith("liferaft."), frames)
+    return all(map(_is_standard, inner)) or any(
         _module_of(each).startswith(_EXEMPT_MODULES) or each.f_code.co_name == "__del__"
         for each in frames
     )
+
+
+def _is_standard(frame: FrameType) -> bool:
+    # An application's module may hide one of the standard library, such as `mailbox`.
+    is_installed = frame.f_code.co_filename.startswith((*_installed(), "<frozen "))
+    return is_installed and _module_of(frame).partition(".")[0] in sys.stdlib_module_names
 
 
 def _is_harmless(event: str, arguments: tuple[Any, ...]) -> bool:
@@ -209,12 +225,12 @@ def _package_folders() -> Iterator[str]:
             yield from _folder_spellings(tuple(folders)) if folders else ()
 
 
-def _empty_caches_in(frames: list[FrameType]) -> Iterator[Any]:
-    """Yield the running functions that have an empty cache. Others were filled at each start."""
+def _caches_in(frames: list[FrameType]) -> Iterator[Any]:
+    """Yield the running functions that have a `functools.cache`."""
     for frame in frames:
         first, *rest = frame.f_code.co_qualname.split(".")
         found = frame.f_globals.get(first)
         for name in rest:
             found = getattr(found, name, None)
-        if isinstance(found, type(_installed)) and not found.cache_info().currsize:
+        if isinstance(found, type(_installed)):
             yield found

@@ -139,6 +139,34 @@ async def test_only_a_member_of_the_same_cluster_is_reported(is_same_cluster, na
     assert "/data/lost-writes" not in disk_of(cluster, "n1").paths()
 
 
+async def test_a_report_does_not_count_for_the_cluster_that_a_recovery_has_made():
+    cluster = NodeCluster()
+    keeper = await lose_writes(cluster)
+    await return_and_end(cluster, keeper)
+    node = next(iter(cluster.nodes.values()))
+    before = node._lost_writes.keepers
+    node.member_table.cluster = "second"
+    after = node._lost_writes.keepers
+    await cluster.stop()
+
+    assert ([keeper], []) == (before, after)
+
+
+async def test_an_entry_is_noted_only_when_the_disk_has_it():
+    """The next start would ignore a note that is ahead of the log."""
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(3)
+    await cluster.wait_equal()
+    node = cluster.nodes["n1"]
+    log = node.driver.core.state.log
+    log.stable_index -= 1
+    await node._commit_note.write()
+    await cluster.stop()
+
+    assert log.last_index - 1 == read_committed(cluster.disks["n1"], "/data", 99).index
+
+
 async def test_an_orderly_stop_notes_the_last_write_at_once():
     cluster = NodeCluster(size=1)
     await cluster.start()

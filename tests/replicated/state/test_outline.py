@@ -81,7 +81,7 @@ def test_a_node_refuses_a_new_key_and_removes_it():
         with pytest.raises(Exception, match="the query cart has changed carts") as raised:
             cluster.run(shop.cart("bob"))
 
-        assert "The change was undone" in str(raised.value)
+        assert "Its assignments and new keys were undone" in str(raised.value)
         assert cluster.run(shop.cart("ann")) == 1
 
 

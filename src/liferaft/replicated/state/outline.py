@@ -68,7 +68,7 @@ class Outline:
             return
         now.clear()
         now.update(before)
-        effect = "The change was undone"
+        effect = "Its assignments and new keys were undone"
         for name in resized:
             if name not in last_key_of or not _shorten(
                 before[name], lengths[name], last_key_of[name]
