@@ -204,3 +204,20 @@ def test_a_restarted_leader_of_an_idle_cluster_has_its_last_commands_compared(
         cluster.sleep(45.0)
 
         assert [5, 5, 5] == numbers(cluster)
+
+
+def test_a_restarted_leader_does_not_report_the_members_that_pause(
+    digests: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(divergence, "BYTES_PER_SECOND", 300)  # The pause takes 32 s.
+    settings = Settings(compare_interval=INTERVAL)
+    with SimulatedCluster(Diary, settings=settings, checks_class=False) as cluster:
+        keep_busy(cluster, 5)
+        leader, restarted = cluster.run(cluster.wait_leader), follower_of(cluster)
+        restart_from_snapshot(cluster, restarted)
+        cluster.sleep(1.0)
+        cluster.run(cluster.world.nodes[leader].driver.transfer(restarted))
+
+        for _ in range(20):
+            cluster.sleep(INTERVAL)
+            assert [] == cluster.world.nodes[restarted].comparison.uncompared

@@ -1,5 +1,6 @@
 """A method of a replicated class cannot use files, the network, programs or threads."""
 
+import collections
 import functools
 import gettext
 import http.client
@@ -111,7 +112,8 @@ class Runner:
 def price_file(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("price").write_text("300")
-    cached_price.cache_clear()
+    for function in cached_price, derived_price:
+        function.cache_clear()
 
 
 @pytest.fixture
@@ -223,6 +225,8 @@ def test_a_cache_from_the_old_rules_does_not_let_one_node_succeed():
 
 _PRICE = None
 _PRICES = {"tax": 0}
+_ORDERED = collections.OrderedDict()
+_LISTED = []
 
 
 class Prices:
@@ -238,6 +242,14 @@ _HOLDER = Prices()
 @functools.cache
 def price_of(name: str) -> int:
     return 0 if name == "tax" else read_price()
+
+
+assigned_price = functools.cache(read_price)
+
+
+@functools.cache
+def derived_price() -> int:
+    return cached_price()
 
 
 class LazyBook:
@@ -265,10 +277,30 @@ class LazyBook:
     def by_function(self) -> None:
         self.cents += price_of("tax") + price_of("tea")
 
+    def by_ordered_dict(self) -> None:
+        _ORDERED["tea"] = _ORDERED.get("tea") or read_price()
+        self.cents += _ORDERED["tea"]
 
-@pytest.mark.parametrize(
-    "method", ["by_variable", "by_dict", "by_class", "by_object", "by_function"]
-)
+    def by_list(self) -> None:
+        _LISTED[:] = _LISTED or [read_price()]
+        self.cents += _LISTED[0]
+
+    def by_assigned_function(self) -> None:
+        self.cents += assigned_price()
+
+    def by_derived_function(self) -> None:
+        self.cents += cached_price() and derived_price()
+
+    def by_static_method(self) -> None:
+        self.cents += self._price()
+
+    @staticmethod
+    @functools.cache
+    def _price() -> int:
+        return read_price()
+
+
+@pytest.mark.parametrize("method", [name for name in vars(LazyBook) if name.startswith("by_")])
 def test_no_command_succeeds_that_a_replay_from_a_snapshot_would_refuse(method):
     replica = Replica(FIRST_LEVEL, LazyBook)
     replica.command(method)
@@ -277,6 +309,71 @@ def test_no_command_succeeds_that_a_replay_from_a_snapshot_would_refuse(method):
 
     assert "cannot use files" in failure_of(replica.command(method)).message
     assert replica.book.cents == 300
+
+
+def test_a_cache_that_was_filled_at_the_start_is_kept():
+    cached_price()
+    replica = Replica(FIRST_LEVEL)
+    replica.command("sell")
+
+    replica.switch_to(STRICT_LEVEL)
+    replica.command("sell_cached")
+
+    assert replica.book.cents == 600
+
+
+class PluginBook:
+    def __init__(self) -> None:
+        self.cents: int = 0
+
+    def sell(self) -> None:
+        importlib.import_module("rate_plugin")
+        self.cents += _PRICES.get("rate", 0)
+
+    def sell_taxed(self) -> None:
+        self.sell()
+        self.cents += read_price()
+
+
+def test_what_a_late_import_has_registered_is_kept(monkeypatch, tmp_path):
+    Path("rate_plugin.py").write_text(f"import {__name__} as shop\nshop._PRICES['rate'] = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(globals(), "_PRICES", {})
+    replica = Replica(FIRST_LEVEL, PluginBook)
+    replica.command("sell_taxed")
+
+    replica.switch_to(STRICT_LEVEL)
+    replica.command("sell")
+
+    del sys.modules["rate_plugin"]
+    assert replica.book.cents == 302
+
+
+class CustomBook:
+    """Keeps its state in a global variable."""
+
+    def sell(self) -> None:
+        _LISTED.append(read_price())
+
+    def add(self) -> None:
+        _LISTED.append(1)
+
+    def liferaft_snapshot(self) -> list[int]:
+        return _LISTED
+
+    def liferaft_restore(self, state: list[int]) -> None:
+        _LISTED[:] = state
+
+
+def test_the_variables_of_a_custom_snapshot_are_kept(monkeypatch):
+    monkeypatch.setitem(globals(), "_LISTED", [])
+    replica = Replica(FIRST_LEVEL, CustomBook)
+    replica.command("sell")
+
+    replica.switch_to(STRICT_LEVEL)
+    replica.command("add")
+
+    assert _LISTED == [300, 1]
 
 
 def test_a_module_with_a_name_of_the_standard_library_is_guarded_too():

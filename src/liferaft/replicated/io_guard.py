@@ -11,8 +11,8 @@ For this reason:
 - Operations that a process needs only once or now and then, such as imports, are always allowed.
 - A migration, a hook or a command under older rules may still perform an operation, and may keep
   its result in a cache. A node that restarts from a snapshot lacks that value, and would refuse a
-  command that has been acknowledged. So the caches are emptied before the next method runs, as a
-  restart would do: each `functools.cache` on the stack, and the variables of the class.
+  command that has been acknowledged. So the class's caches are emptied before the next method runs,
+  as a restart would do (`WatchedVariables.reset`).
 
 Python reports no `os.stat`, no I/O of a C library, and no use of a file or a socket that is open
 already, except by the standard library's clients for HTTP, mail and FTP.
@@ -29,7 +29,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import takewhile
 from pathlib import Path
-from types import FrameType, ModuleType
+from types import FrameType, ModuleType, SimpleNamespace
 from typing import Any, Final, NoReturn
 
 from liferaft.errors import UsageError
@@ -60,21 +60,8 @@ _EXEMPT_MODULES: Final = (
 
 _WRITING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
-
-class _AllowedOperations:
-    """What the code of replicated classes has done where the guard does not refuse it."""
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.caches: Final[dict[Any, None]] = {}
-        """The functions with `functools.cache` that were running."""
-
-    def empty_caches(self) -> None:
-        while self.caches:
-            self.caches.popitem()[0].cache_clear()
-
-
-allowed: Final = _AllowedOperations()
+allowed: Final = SimpleNamespace(count=0)
+"""Counts the operations of replicated classes in the places where the guard refuses none."""
 
 
 class OperationRefused(BaseException):
@@ -132,7 +119,6 @@ def _judge(event: str, arguments: tuple[Any, ...], innermost: FrameType | None) 
         return
     if not is_guarded:
         allowed.count += 1
-        allowed.caches.update(dict.fromkeys(_caches_in(frames)))
         return
     stop = OperationRefused("a replicated class cannot do I/O")
     if running.refusal is None:
@@ -223,14 +209,3 @@ def _package_folders() -> Iterator[str]:
             # `getattr` would load a lazy module.
             folders = object.__getattribute__(module, "__dict__").get("__path__")
             yield from _folder_spellings(tuple(folders)) if folders else ()
-
-
-def _caches_in(frames: list[FrameType]) -> Iterator[Any]:
-    """Yield the running functions that have a `functools.cache`."""
-    for frame in frames:
-        first, *rest = frame.f_code.co_qualname.split(".")
-        found = frame.f_globals.get(first)
-        for name in rest:
-            found = getattr(found, name, None)
-        if isinstance(found, type(_installed)):
-            yield found
