@@ -41,3 +41,14 @@ def test_an_observer_sets_no_handler_and_learns_of_the_last_workers_end_after_a_
                 assert [1, 1] == events
 
     assert [1, 1, "end"] == events
+
+
+def test_a_later_observer_learns_of_the_signal_until_another_worker_starts() -> None:
+    events: list[object] = []
+    with catching_sigterm(lambda _: None):
+        signal.raise_signal(signal.SIGTERM)
+
+    with observing_sigterm(events.append, lambda: events.append("end")):
+        assert [1, "end"] == events
+    with catching_sigterm(lambda _: None), observing_sigterm(events.append, lambda: None):
+        assert [1, "end"] == events

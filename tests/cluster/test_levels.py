@@ -2,9 +2,9 @@
 
 import pytest
 
-from liferaft.cluster.levels import FIRST_LEVEL, LEVEL
 from liferaft.cluster.members.force_new import recover_alone
 from liferaft.errors import ConfigurationError
+from liferaft.levels import FIRST_LEVEL, LEVEL
 from liferaft.testing import ManualClock
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.harness import NodeCluster

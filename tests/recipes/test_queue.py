@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.cluster.levels import FIRST_LEVEL, STRICT_LEVEL
 from liferaft.errors import BadInput
+from liferaft.levels import FIRST_LEVEL, STRICT_LEVEL
 from liferaft.recipes import JobLost
 from liferaft.recipes.queue import DEAD_SECONDS, KEY_SECONDS, Job, JobQueue
 from liferaft.replicated.state.digest import encoded_state

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from liferaft.cli import main
-from liferaft.cluster.levels import LEVEL
+from liferaft.levels import LEVEL
 from liferaft.node.local_cluster import free_addresses
 from liferaft.raft.types import Configuration
 from liferaft.recipes.kv import KeyValue

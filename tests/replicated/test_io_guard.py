@@ -25,9 +25,9 @@ import pytest
 
 import liferaft
 from liferaft.cluster.engine.executor import EntryUnfinished
-from liferaft.cluster.levels import FIRST_LEVEL, STRICT_LEVEL
 from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.errors import UsageError
+from liferaft.levels import FIRST_LEVEL, STRICT_LEVEL
 from liferaft.replicated.command import CommandKind
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine

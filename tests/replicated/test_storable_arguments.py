@@ -9,8 +9,8 @@ from typing import Any
 import pydantic
 import pytest
 
-from liferaft.cluster.levels import LEVEL
 from liferaft.errors import InvalidArgument
+from liferaft.levels import LEVEL
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving import commands

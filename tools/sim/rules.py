@@ -8,7 +8,7 @@ differ.
 from random import Random
 from typing import Final
 
-from liferaft.cluster.levels import FIRST_LEVEL, LEVEL
+from liferaft.levels import FIRST_LEVEL, LEVEL
 from liferaft.raft.types import NodeId
 from liferaft.replicated.object_api import has_strict_rules
 from liferaft.testing.sim.world import World

@@ -81,8 +81,8 @@ def _change(name: str, old: TypeGraph, new: TypeGraph) -> str | None:
             now = " or ".join(gained) if new[new_node] else "Any"
             return f"`{place}` was {was}, and is now {now}"
         for kind in sorted(before.keys() & after.keys()):
-            old_parts = _parts(before[kind], after[kind])
-            new_parts = _parts(after[kind], before[kind])
+            old_parts = _parts(before[kind], after[kind], old)
+            new_parts = _parts(after[kind], before[kind], new)
             if old_parts.keys() - new_parts.keys() and new_parts.keys() - old_parts.keys():
                 return f"`{place}` has other fields now"
             for label in sorted(old_parts.keys() & new_parts.keys()):
@@ -92,8 +92,13 @@ def _change(name: str, old: TypeGraph, new: TypeGraph) -> str | None:
     return None
 
 
-def _parts(kind: Kind, other: Kind) -> dict[str, int]:
+def _parts(kind: Kind, other: Kind, graph: TypeGraph) -> dict[str, int]:
     """Return the nodes of the fields and items of a kind, without the members of an enum."""
     if kind.parts is None:
         return {label: _ANY for label, node in (other.parts or {}).items() if node >= 0}
+    if "[]" in kind.parts and other.parts and "[]" not in other.parts:
+        # The items stand for each position of a tuple, or for each key of a `TypedDict`.
+        keys = graph.get(kind.parts.get(".keys()", _ANY), {})
+        if keys.keys() <= {"str"}:
+            return dict.fromkeys(other.parts, kind.parts["[]"])
     return {label: node for label, node in kind.parts.items() if node >= 0}

@@ -16,6 +16,8 @@ class _Listeners:
         self._on_main_thread: set[object] = set()
         self._end_callbacks: dict[object, Callable[[], object]] = {}
         self._count = 0
+        # Whether a signal has ended the workers, and the program has started no other one.
+        self._has_ended = False
 
     @contextmanager
     def observing(
@@ -25,8 +27,10 @@ class _Listeners:
         self._callbacks[key] = on_signal
         self._end_callbacks[key] = on_end
         try:
-            if self._count:
-                on_signal(self._count)
+            if self._count or self._has_ended:
+                on_signal(self._count or 1)
+            if self._has_ended:
+                on_end()
             yield
         finally:
             self._callbacks.pop(key, None)
@@ -40,6 +44,7 @@ class _Listeners:
             # Only the main thread can set a handler. It then serves the other threads too.
             if threading.current_thread() is threading.main_thread():
                 self._on_main_thread.add(key)
+                self._has_ended = False
                 if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
                     signal.signal(signal.SIGTERM, self._handle)
             if self._count:
@@ -53,13 +58,14 @@ class _Listeners:
                     count, self._count = self._count, 0
                     self._restore()
                     if count:
+                        self._has_ended = True
                         for on_end in list(self._end_callbacks.values()):
                             on_end()
 
     def forget(self) -> None:
         """Give a forked child the default handler: `multiprocessing` ends it with SIGTERM."""
         self._callbacks, self._on_main_thread, self._count = {}, set(), 0
-        self._end_callbacks = {}
+        self._end_callbacks, self._has_ended = {}, False
         self._restore()
 
     def _restore(self) -> None:
@@ -89,5 +95,6 @@ catching_sigterm: Final = _listeners.listening
 observing_sigterm: Final = _listeners.observing
 """Like `catching_sigterm`, but sets no handler: without a worker, the signal ends the process.
 
-After a signal, the last worker of the main thread calls `on_end` when it ends.
+After a signal, the last worker of the main thread calls `on_end` when it ends. An observer that
+begins later gets both calls at once.
 """

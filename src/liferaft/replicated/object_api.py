@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import msgspec
 
-from liferaft.cluster.levels import LEVEL, STRICT_LEVEL
 from liferaft.errors import UsageError
+from liferaft.levels import LEVEL, STRICT_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.rpc.context import replica
@@ -229,7 +229,7 @@ def generation() -> int:
 
 
 def has_strict_rules() -> bool:
-    """Return False while the running method has the rules of 0.1.0; see `cluster.levels`."""
+    """Return False while the running method has the rules of 0.1.0; see `liferaft.levels`."""
     context = running.context
     return context is None or context.rules >= STRICT_LEVEL
 

@@ -46,6 +46,10 @@ def start(tmp_path, monkeypatch):
         "self.lines[-1].tags.append('a')",
         "line = self.lines[-1]\nline.text = 'a'",
         "for line in self.lines:\n    line['seen'] = True",
+        "for line in self.lines[-5:]:\n    line.seen = True",
+        "for line in reversed(self.lines):\n    if not line.seen:\n        line.seen = True",
+        "line = self.lines[-1]\nline.seen = not line.seen",
+        "self.lines[-1].tags.sort()",
     ],
 )
 def test_a_lost_edit_is_refused(start, body):
@@ -62,6 +66,9 @@ def test_a_lost_edit_is_refused(start, body):
         "self.drafts[-1]['text'] = self.lines[-1]['text']",
         "self.drafts[self.lines[-1].number] = {}",
         "self.lines.append({})",
+        "line = self.lines[-1]\nline.tags.sort()\nreturn line.tags",
+        "line = self.lines[-1]\nkept = [line]\nline.seen = True\nreturn kept",
+        "line = self.lines[-1]\ntags = line.tags\nline.tags.sort()\nreturn tags",
         "for line in self.drafts:\n    line.seen = True",
         "line = self.lines[-1]\nline = self.drafts[-1]\nline.seen = True",
     ],

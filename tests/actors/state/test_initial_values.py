@@ -1,7 +1,10 @@
 """A value from `__init__` does not change after a caller has seen it."""
 
 import asyncio
+import dataclasses
+import datetime as dt
 import random
+import time
 import uuid
 from unittest import mock
 
@@ -60,6 +63,44 @@ def test_a_query_cannot_read_a_varying_value_until_a_command_has_saved_it(make):
 
         voucher.touch()
         assert voucher.get("code") == voucher.get("code")
+
+
+def in_days(days):
+    return dt.datetime.now(dt.UTC).date() + dt.timedelta(days)
+
+
+@dataclasses.dataclass
+class Membership:
+    joined: dt.date = dataclasses.field(default_factory=dt.date.today)
+    opens: dt.time = dataclasses.field(default_factory=lambda: dt.time(9))
+
+    def __post_init__(self):
+        hour = int(time.time()) // 3600
+        self.fee = 5
+        self.next_hour = hour + 1
+        self.ends: dt.date = in_days(30)
+        self.year = self.ends.year
+
+    def renew(self):
+        self.year += 1
+
+
+def test_a_value_from_the_clock_varies_even_if_it_changes_slowly():
+    initial = ActorClass(Membership()).initial
+
+    assert {"joined", "next_hour", "ends", "year"} == initial.varying.keys()
+    assert {"opens", "fee"} == initial.constant.keys()
+
+
+@simulated
+async def test_actors_do_not_share_a_placeholder_that_has_become_an_id(cluster):
+    await create("idle")
+    async with liferaft.Worker([cart(code=str)]):
+        pass
+
+    async with liferaft.Worker([cls := cart(code=lambda: uuid.uuid4().hex)]):
+        await acall(liferaft.Actors(cls)["idle"].touch)
+        assert 32 == len(await acall(liferaft.Actors(cls)["idle"].get, "code"))
 
 
 def test_a_default_in_the_class_does_not_stand_in_for_a_varying_value():

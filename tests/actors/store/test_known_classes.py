@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from liferaft import ConfigurationError
 from liferaft.actors.classes import ActorClass
 from liferaft.actors.mail import MailRequest, Slots
-from liferaft.cluster.levels import FIRST_LEVEL, LEVEL
 from liferaft.errors import BadInput
+from liferaft.levels import FIRST_LEVEL, LEVEL
 from liferaft.replicated.state.parts import state_attributes
 from liferaft.testing import LocalActors
 from tests.actors.store_bench import Bench, numbers, report
@@ -142,9 +142,18 @@ def test_a_namesake_of_a_running_class_without_actors_is_refused():
         start(bench, module("rentals", Cart="").Cart)
 
 
-def test_a_higher_version_may_be_in_another_module(bench):
+def test_a_namesake_with_a_higher_version_is_refused_too(bench):
     lines = "liferaft_version = 2; liferaft_migrations = {2: None}"
-    deploy(bench, module("carts", Cart=lines).Cart)
+
+    with pytest.raises(ConfigurationError, match="a class in the module shop"):
+        deploy(bench, module("rentals", Cart=lines).Cart)
+
+
+def test_a_class_without_state_does_not_resemble_one_in_another_module():
+    bench = Bench()
+    deploy(bench, module("mail", "\n    def pay(self) -> None: ...", Mailer="").Mailer)
+
+    deploy(bench, module("shop", Cart="").Cart)
 
 
 def test_a_script_counts_as_the_module_of_its_file():

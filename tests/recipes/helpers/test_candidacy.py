@@ -50,6 +50,11 @@ async def beside():
             group.create_task(jobs.work(ajob))
             group.create_task(session.lead(name, arule))
 
+async def afterwards():
+    async with AsyncSession(address) as session, AsyncJobs(name, cluster=address) as jobs:
+        await jobs.work(ajob)
+        await asyncio.wait([asyncio.create_task(session.lead(name, arule))])
+
 async def in_job():
     async def handle(task):
         say("begun")
@@ -150,6 +155,14 @@ def test_a_leader_that_has_run_the_worker_can_clean_up(scene):
         process.terminate()
 
         assert ["finished", "cleaned up"] == scene.finish(process)
+
+
+def test_a_process_does_not_stand_for_election_after_its_worker_has_ended(scene):
+    with scene.program("afterwards") as process:
+        assert "begun" == line_of(process)
+        process.terminate()
+
+        assert ["finished"] == scene.finish(process)
 
 
 def test_a_running_job_can_still_win_an_election(scene):

@@ -5,8 +5,8 @@ from collections import Counter, OrderedDict, defaultdict
 import pytest
 
 import liferaft
-from liferaft.cluster.levels import FIRST_LEVEL
 from liferaft.errors import NotYet, UsageError
+from liferaft.levels import FIRST_LEVEL
 from liferaft.testing import ManualClock, SimulatedCluster
 
 

@@ -13,6 +13,7 @@ import msgspec
 
 from liferaft.actors.mail import InitialValue
 from liferaft.actors.state.attributes import AttributeTypes, StoredNames, StoredState
+from liferaft.actors.state.clock_reads import attributes_from_clock
 from liferaft.actors.state.histories import HistoryHead
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.state.encoding import CUSTOM_STATE
@@ -37,8 +38,9 @@ class InitialValues:
         """For each other stored name, an encoded `StoredState` with only its initial value."""
         self.remembered: dict[str, InitialValue] = {}
         """The store's answer to `constant`."""
+        from_clock = attributes_from_clock(type(instance))
         for name, stored in names.by_attribute.items():
-            if all(self._has_first_value(each, name) for each in others):
+            if name not in from_clock and all(self._has_first_value(each, name) for each in others):
                 if name in types.first and name != CUSTOM_STATE:
                     self.constant[stored] = self._state_with(name, vars(instance)[name])
             elif name == CUSTOM_STATE:
@@ -55,6 +57,8 @@ class InitialValues:
             if stored in state.attributes or value.version != version:
                 continue
             name = self._names.attribute_of.get(stored)
+            if name in self.varying:
+                continue  # The actors must not share a placeholder where each now gets its own ID.
             # The remembered value is that for the key "", and this actor may need another one.
             if value.reads_key and (name is None or not self._has_first_value(instance, name)):
                 continue

@@ -18,7 +18,7 @@ from liferaft.actors.store.schema_history import (
     with_newest,
 )
 from liferaft.actors.store.stored_types import TypeComparison
-from liferaft.actors.store.usage import ClassStats, Usage
+from liferaft.actors.store.usage import Usage
 from liferaft.errors import ConfigurationError
 from liferaft.recipes.errors import NAME_CHARACTERS_MAX
 from liferaft.replicated.object_api import has_strict_rules
@@ -82,7 +82,7 @@ class KnownClasses(StatePart):
             if stats is None or stats.description is None:
                 self._check_not_renamed(name, new, new.traits, classes)
             elif stats.is_used:
-                self._check_module(name, new, new.traits, stats)
+                self._check_module(name, new, new.traits)
 
     def check_limits(self, name: str, new: WorkerClass) -> None:
         """Raise `ConfigurationError` if actors may store values beyond the limits of a class."""
@@ -164,11 +164,8 @@ class KnownClasses(StatePart):
         modules = [*self._record(name).modules, *(each.outlines[name].module for each in workers)]
         return [each for each in modules if each not in _SHARED_MODULES]
 
-    def _check_module(
-        self, name: str, new: WorkerClass, traits: ClassTraits, stats: ClassStats
-    ) -> None:
-        # An unrelated class would begin with version 1, so a higher one also claims the actors.
-        if traits.states_name or new.code.version > stats.known_code.version:
+    def _check_module(self, name: str, new: WorkerClass, traits: ClassTraits) -> None:
+        if traits.states_name:
             return
         module = new.outline.module
         modules = self._modules_of(name)
@@ -197,6 +194,7 @@ class KnownClasses(StatePart):
     def _predecessors(self, new: WorkerClass, present: Collection[str]) -> Iterator[str]:
         """Yield the classes with data that are not `present`, and may have become `new`."""
         declared = {*new.stored_names.values(), *new.removed_names}
+        own_methods = set(new.outline.methods)
         for name, stats in self._usage.classes.items():
             has_data = stats.actors or stats.mails or stats.retrying or stats.dead_letters
             if name in present or not has_data or stats.description is None:
@@ -204,10 +202,10 @@ class KnownClasses(StatePart):
             attributes = set(stats.known_code.names)
             methods = _methods_in(stats.description)
             if _is_among(new.outline.module, self._modules_of(name)):
-                if attributes & declared or methods.intersection(new.outline.methods):
+                if attributes & declared or methods & own_methods:
                     yield name
             # The class may still exist in its own module, so only a complete match counts.
-            elif methods and attributes <= declared and methods.issubset(new.outline.methods):
+            elif attributes and attributes <= declared and methods and methods <= own_methods:
                 yield name
 
 

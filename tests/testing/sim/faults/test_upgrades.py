@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.levels import LEVEL
 from liferaft.errors import InvariantViolated
+from liferaft.levels import LEVEL
 from liferaft.raft.types import Configuration
 from liferaft.testing.sim.checks.coverage import MARKS
 from liferaft.testing.sim.checks.membership import UPGRADE_MARKS, Programs

@@ -1,14 +1,14 @@
 """Tracks the committed members of a cluster and their program versions, and checks upgrades.
 
 The versions differ in the protocol level that the nodes announce, and in the rules for commands
-that belong to it (`cluster.levels`). The cluster may use a protocol level only when every member
+that belong to it (`liferaft.levels`). The cluster may use a protocol level only when every member
 supports it. Machines are never downgraded, and new machines have the newest version.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from liferaft.cluster.levels import LEVEL
+from liferaft.levels import LEVEL
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import ConfigurationChanged, Effect, TransferEnded

@@ -1,11 +1,11 @@
 """Feature levels: how nodes of different releases agree on what they may do.
 
 Each program has a level. When all members have a higher one, the leader writes it into the
-configuration (`members.member_table`), and older programs can no longer take part.
+configuration (`cluster.members.member_table`), and older programs can no longer take part.
 
 A level may also change what a command does. Every node must then switch at the same entry, and a
 replay must keep the old results. So the leader follows with an entry that raises `ActiveCode.rules`
-(`upgrades.coordinator`), and the state machine reads only that field.
+(`cluster.upgrades.coordinator`), and the state machine reads only that field.
 """
 
 from typing import Final
