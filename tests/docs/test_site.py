@@ -118,7 +118,7 @@ def search_no_page_for_maintainers(address: str) -> None:
 def copy_only_the_commands_of_a_console_block(address: str) -> None:
     with open_page(permissions=["clipboard-read", "clipboard-write"]) as page:
         page.goto(f"{address}guides/operations/recovery-and-repair.html")
-        block = page.locator(".highlight", has_text="items --timeout 60")
+        block = page.locator(".highlight", has_text="items --timeout 60").first
         block.get_by_title("Copy to clipboard").click()
         copied = page.evaluate("navigator.clipboard.readText()")
         expect(block).to_contain_text('"text":"milk"', use_inner_text=True)

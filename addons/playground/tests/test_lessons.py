@@ -102,7 +102,7 @@ def test_a_write_is_committed_by_two_of_three_nodes() -> None:
     assert [[], [], []] == lists(stored)
     assert (["n1", "n2"], ["milk"]) == (holders(committed, "milk"), lists(committed)[0])
     assert [["milk"]] * 3 == lists(settled)
-    assert ["empty", "session", "nodes", "milk"] == [c.label.word for c in explained.nodes[0].log]
+    assert ["empty", "nodes", "session", "milk"] == [c.label.word for c in explained.nodes[0].log]
 
 
 def test_a_node_without_a_committed_entry_cannot_lead() -> None:

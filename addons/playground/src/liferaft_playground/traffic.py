@@ -45,6 +45,7 @@ _HIDDEN: Final = (
     "signatures",
     "description",
     "thread_methods",
+    "terms",
     "traceback",
     "fields",
     "details",
