@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from liferaft.testing.sim.faults import disk
+from tools.sim.actors import ActorCalls
 from tools.sim.options import OwnOptions
 from tools.sim.run import simulate
 
@@ -78,6 +80,18 @@ def test_the_actors_get_time_for_their_mail_after_slow_fetches_of_snapshots() ->
     assert simulate(1084019, OwnOptions(recipe="actors")).outcomes["actor calls: append"]
 
 
-def test_a_message_may_run_again_after_a_full_disk_has_refused_its_result() -> None:
-    """With this seed, no worker is paused or loses its mail, so the disk is the only cause."""
-    assert simulate(1373000, OwnOptions(recipe="all")).outcomes["methods that ran again"]
+def test_a_message_may_run_again_after_a_full_disk_has_refused_its_result(monkeypatch) -> None:
+    """No worker is disturbed, so in some of these runs the disk is the only cause."""
+    monkeypatch.setattr(ActorCalls, "_disturb_worker", lambda _: None)
+    for kind in disk.KINDS:
+        monkeypatch.setitem(disk.KINDS, kind, disk.KINDS["full disk"])
+    options = OwnOptions(recipe="actors", nodes=1, seconds=3, changes="no", profile="disk")
+
+    results = (simulate(seed, options) for seed in range(100))
+
+    other_causes = {"poisoned worker", "restore from a backup"}
+    assert any(
+        each.outcomes["methods that ran again"] and "full disk" in each.faults
+        for each in results
+        if other_causes.isdisjoint(each.faults)
+    )
