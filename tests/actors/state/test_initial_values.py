@@ -233,6 +233,14 @@ async def test_a_value_beyond_the_limit_is_not_remembered(cluster):
 
 
 @simulated
+async def test_the_limit_holds_for_all_values_together(cluster):
+    await create("idle")
+    await read(cart(first=lambda: "a" * 200_000, second=lambda: "a" * 200_000), "first")
+
+    assert "b" == await read(cart(first=lambda: "b", second=lambda: "b"), "second")
+
+
+@simulated
 async def test_a_migration_does_not_get_a_value_that_came_with_its_own_version(cluster):
     def in_cents(fee: int) -> int:
         return 100 * fee

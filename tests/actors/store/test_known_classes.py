@@ -125,6 +125,16 @@ def test_waiting_messages_count_as_data():
         deploy(bench, module("shop", Basket="").Basket)
 
 
+@pytest.mark.parametrize("count", ["retrying", "dead_letters"])
+def test_failed_messages_count_as_data(count):
+    bench = Bench()
+    start(bench, module("shop", Cart="").Cart)
+    setattr(bench.instance._ledger.classes["Cart"], count, 1)
+
+    with pytest.raises(ConfigurationError, match="resembles Cart"):
+        deploy(bench, module("shop", Basket="").Basket)
+
+
 def test_a_namesake_is_refused_and_both_lines_in_the_error_work(bench):
     with pytest.raises(ConfigurationError, match=r'name = "Cart"`.*name = "rentals\.Cart"`'):
         deploy(bench, module("rentals", Cart="").Cart)
