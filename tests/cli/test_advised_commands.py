@@ -137,6 +137,7 @@ def test_the_advised_commands_for_a_healthy_cluster_succeed(
     up = Up(tmp_path)
     monkeypatch.setenv("LIFERAFT_ADDRESS", up.address)
     with up.cluster():
+        assert 0 == main.run(["kv", "put", "PREFIX/1", "for the advice to delete keys"])
         failed = [each for each in commands if main.run(shlex.split(each)) != 0]
 
     assert "actors dead CLASS" in commands

@@ -1,4 +1,4 @@
-"""What the real code of 0.1.0 does with the snapshots and backups of the present code."""
+"""How the real code of 0.1.0 treats the snapshots and backups of the present code."""
 
 import subprocess
 import sys

@@ -36,7 +36,7 @@ def check_leader(state: RaftState, leader: NodeId, terms: Sequence[TermRun]) -> 
     """Raise `LeaderIncomplete` if the `terms` of a leader's log contradict this node's log."""
     index = state.known_commit_index
     own_term = state.log.term_at(index)
-    # By Log Matching, the last committed entry vouches for all earlier ones.
+    # By Log Matching, all earlier entries are equal if the last committed one is.
     earlier = [run for run in terms if run.first <= index]
     if earlier and earlier[-1].term != own_term:
         raise LeaderIncomplete(
