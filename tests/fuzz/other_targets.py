@@ -17,7 +17,7 @@ from liferaft.raft.types import Entry
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.command import CommandKind, pack, pieces_of_calls, unpack
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.snapshot import SectionKind, read_sections, write_sections
+from liferaft.replicated.snapshot import MachineHead, SectionKind, read_sections, write_sections
 from liferaft.rpc.transport.address import parse_addresses
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire import frames
@@ -148,8 +148,14 @@ def run_snapshot_bytes(data: bytes) -> None:
     except NO_SNAPSHOT:
         return
     machine.install(prepared)
-    if b"".join(machine.snapshot()) != data:
+    if contents_of(machine.snapshot()) != contents_of([data]):
         raise Broken("the restored state differs from the written one")
+
+
+def contents_of(chunks: Iterable[bytes]) -> list[object]:
+    """Decode the first section, because that of 0.1.0 lacks fields that now have a default."""
+    (_, first), *others = read_sections(chunks)
+    return [msgspec.msgpack.decode(first, type=MachineHead), *others]
 
 
 def snapshot_examples() -> Iterable[bytes]:
