@@ -95,6 +95,10 @@ class Book:
         return read_price()
 
     @liferaft.query
+    def last_price(self) -> int:
+        return cached_price()
+
+    @liferaft.query
     def stock(self) -> int:
         raise OutOfStock
 
@@ -223,6 +227,37 @@ def test_a_cache_from_the_old_rules_does_not_let_one_node_succeed():
     assert replica.book.cents == 600
 
 
+def test_a_query_does_not_answer_from_such_a_cache_either():
+    replica = Replica(FIRST_LEVEL)
+    replica.command("sell_cached")
+
+    replica.switch_to(STRICT_LEVEL)
+
+    assert "cannot use files" in failure_of(replica.query("last_price")).message
+
+
+@functools.cache
+def tax_of(cents: int) -> int:
+    return cents // 5
+
+
+class TaxedBook(Book):
+    def add_tax(self) -> None:
+        self.cents += tax_of(100)
+
+
+def test_a_cache_is_emptied_only_once_after_an_operation():
+    tax_of.cache_clear()
+    replica = Replica(FIRST_LEVEL, TaxedBook)
+    replica.command("sell")
+    replica.switch_to(STRICT_LEVEL)
+
+    replica.command("add_tax")
+    replica.command("add_tax")
+
+    assert tax_of.cache_info().hits == 1
+
+
 _PRICE = None
 _PRICES = {"tax": 0}
 _ORDERED = collections.OrderedDict()
@@ -311,6 +346,17 @@ def test_no_command_succeeds_that_a_replay_from_a_snapshot_would_refuse(method):
     assert replica.book.cents == 300
 
 
+def test_a_large_table_is_not_copied_for_the_reset(monkeypatch):
+    monkeypatch.setitem(globals(), "_PRICES", dict.fromkeys(["tax", *range(10_000)], 0))
+    replica = Replica(FIRST_LEVEL, LazyBook)
+    replica.command("by_dict")
+
+    replica.switch_to(STRICT_LEVEL)
+    replica.command("by_dict")
+
+    assert replica.book.cents == 600
+
+
 def test_a_cache_that_was_filled_at_the_start_is_kept():
     cached_price()
     replica = Replica(FIRST_LEVEL)
@@ -395,6 +441,21 @@ def test_a_migration_may_read_a_file_but_leaves_no_cache():
     assert book.cents == 300
     with pytest.raises(UsageError, match="cannot use files"):
         clock.stub.sell_cached()
+
+
+def test_the_manual_clock_keeps_a_cache_between_migrations_as_a_node_does():
+    def change_price(_book):
+        Path("price").write_text("450")
+
+    read = Book.liferaft_migrations[2]
+
+    class Later(Book):
+        liferaft_version = 4
+        liferaft_migrations = {2: read, 3: change_price, 4: read}  # noqa: RUF012
+
+    ManualClock(book := Later(), version=1).upgrade()
+
+    assert book.cents == 300
 
 
 def test_a_node_lets_a_migration_read_a_file():

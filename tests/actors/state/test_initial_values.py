@@ -152,6 +152,16 @@ async def test_a_value_that_only_a_query_has_shown_stays(cluster):
 
 
 @simulated
+async def test_an_earlier_release_does_not_store_the_value_of_a_later_one(cluster):
+    await create("idle")
+    async with liferaft.Worker([cart(tags=dict)]):
+        pass
+    await create("idle")
+
+    assert set() == await read(cart(tags=set), "tags")
+
+
+@simulated
 async def test_a_value_of_a_wrong_type_that_was_never_saved_is_forgotten(cluster):
     await create("idle")
     async with liferaft.Worker([cart(tags=dict)]):
