@@ -159,6 +159,16 @@ def test_a_namesake_with_a_higher_version_is_refused_too(bench):
         deploy(bench, module("rentals", Cart=lines).Cart)
 
 
+@pytest.mark.parametrize("copy", ["old_shop", "tests.old_shop"])
+def test_a_test_may_keep_the_old_class_in_a_module_with_the_prefix_old(copy):
+    bench = Bench()
+    deploy(bench, module(copy, Cart="").Cart)
+
+    with pytest.raises(ConfigurationError, match="the one in rentals was not started"):
+        deploy(bench, module("rentals", Cart="").Cart)
+    deploy(bench, module("app.shop", Cart="").Cart)
+
+
 def test_a_class_without_state_does_not_resemble_one_in_another_module():
     bench = Bench()
     deploy(bench, module("mail", "\n    def pay(self) -> None: ...", Mailer="").Mailer)

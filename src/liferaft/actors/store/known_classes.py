@@ -211,7 +211,15 @@ class KnownClasses(StatePart):
 
 def _is_among(module: str, modules: Collection[str]) -> bool:
     """Compare modules. The script `app/shop.py` is `shop`, but its import may be `app.shop`."""
-    return any(f".{each}".endswith(f".{module}") or module.endswith(f".{each}") for each in modules)
+    own = _original(module)
+    others = map(_original, modules)
+    return any(f".{each}".endswith(f".{own}") or own.endswith(f".{each}") for each in others)
+
+
+def _original(module: str) -> str:
+    """Return `shop` for `old_shop`: a test of a change needs a second module for the old class."""
+    name = module.rpartition(".")[2]
+    return name.removeprefix("old_") if name.startswith("old_") else module
 
 
 def _methods_in(description: bytes) -> set[str]:
