@@ -26,7 +26,7 @@ import sysconfig
 import threading
 import zoneinfo
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent import futures
 from itertools import takewhile
 from pathlib import Path
 from types import FrameType, ModuleType, SimpleNamespace
@@ -76,8 +76,9 @@ class OperationRefused(BaseException):
 def install_io_guard() -> None:
     """Add the audit hook to this process. Python cannot remove it again."""
     sys.addaudithook(_audit)
-    # A pool starts a thread only if it has no idle one, which differs between the nodes.
-    _guard_as_thread(ThreadPoolExecutor, "submit")
+    # A pool starts a thread only if it has no idle one, which differs between the nodes. Its class
+    # is loaded only here, because a client whose main thread has returned could not import it.
+    _guard_as_thread(futures.ThreadPoolExecutor, "submit")
     if sys.version_info < (3, 12):  # It does not report a new thread.
         _guard_as_thread(threading, "_start_new_thread")
 
