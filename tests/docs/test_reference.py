@@ -156,7 +156,7 @@ def commands_in(segment: io.BytesIO) -> list[bytes]:
 def section_kinds_in(snapshot: io.BytesIO) -> set[int]:
     outer = read("File header", snapshot)
     head = json.loads(snapshot.read(outer["length"]))
-    assert ["cluster_name", "index", "term", "configuration"] == list(head)
+    assert ["cluster_name", "index", "term", "configuration", "terms"] == list(head)
     snapshot.read(32 * int.from_bytes(snapshot.read(4), "little"))
     state = io.BytesIO(zstd.decompress(snapshot.read()[:-4]))
     previous = read("State header", state)
