@@ -148,7 +148,8 @@ def run_snapshot_bytes(data: bytes) -> None:
     except NO_SNAPSHOT:
         return
     machine.install(prepared)
-    if contents_of(machine.snapshot()) != contents_of([data]):
+    has_right_checksums = b"".join(write_sections(read_sections([data]))) == data
+    if not has_right_checksums or contents_of(machine.snapshot()) != contents_of([data]):
         raise Broken("the restored state differs from the written one")
 
 

@@ -64,11 +64,14 @@ async def restart_all(cluster):
 
 
 @pytest.mark.parametrize("repeats_term", [False, True])
-@pytest.mark.parametrize(("later", "snapshot_entries"), [(1, 1000), (12, 1000), (1, 5), (12, 5)])
+@pytest.mark.parametrize(("later", "snapshot_entries"), [(1, 1000), (12, 1000), (1, 5), (200, 5)])
 async def test_the_last_node_with_lost_writes_ends_and_keeps_them(
     later, snapshot_entries, repeats_term
 ):
-    """The leader's log is shorter or longer, and either node may have compacted the difference."""
+    """The leader's log is shorter or longer, and either node may have compacted the difference.
+
+    After 200 later writes, the segment with the difference is deleted.
+    """
     cluster = NodeCluster(policy=SnapshotPolicy(entries=snapshot_entries), keep_entries=1)
     keeper = await lose_writes(cluster, later=later, repeats_term=repeats_term)
     await restart_all(cluster)

@@ -1,13 +1,19 @@
 """The simulator changes the code and the environment, and finds a node that ignores that."""
 
+import asyncio
 from collections import Counter
+from random import Random
 
 import pytest
+from msgspec.structs import replace
 
+from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.upgrades.dry_run import MigrationDryRun
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.gate import VersionGate
+from liferaft.testing.sim.faults import membership
 from liferaft.testing.sim.run import SimulationFailed
+from tools.sim import run
 from tools.sim.faults.deployments import KINDS, draw_deployments
 from tools.sim.options import OwnOptions
 from tools.sim.run import simulate
@@ -70,6 +76,24 @@ def test_the_operator_finds_the_release_for_a_rise_that_no_node_has_applied() ->
 
 
 @pytest.mark.slow
-def test_the_operator_accepts_changed_code_if_the_old_code_cannot_store_its_state() -> None:
-    """All founders are removed before the added nodes have copied the state from one of them."""
-    assert simulate(1340079, OwnOptions(changes="all")).faults["changed code is accepted"]
+def test_the_operator_accepts_changed_code_if_the_old_code_cannot_store_its_state(monkeypatch):
+    """The founder is removed before the added node has copied the state from it."""
+
+    async def deploy_and_replace(_simulation, world):
+        draw = Random(world.seed)
+        await asyncio.sleep(0.5)
+        await KINDS["edited class"](world, draw)
+        await membership.KINDS["replace a node"](world, draw)
+        await asyncio.sleep(2)
+
+    monkeypatch.setattr(run.OwnSimulation, "_inject_faults", deploy_and_replace)
+    # The edited class would give other results for such calls.
+    monkeypatch.setattr(run, "TALLY_PROBABILITY", 0)
+    # As in a log of 0.1.0, no entry with the members precedes the first calls.
+    for name in ("_is_alone_below_level", "_expects_higher_level"):
+        monkeypatch.setattr(MemberTable, name, lambda *_: False)
+    options = replace(OPTIONS, nodes=1)
+
+    results = (simulate(seed, options) for seed in seeds_with("edited class", 100))
+
+    assert any("changed code is accepted" in each.faults for each in results)
