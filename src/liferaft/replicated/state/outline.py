@@ -7,8 +7,8 @@ it misses a change inside a value, such as `self.users[name].visits += 1` or `se
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from itertools import islice
-from operator import is_, length_hint
-from types import CodeType
+from operator import length_hint
+from types import CodeType, NoneType
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import UsageError
@@ -19,7 +19,11 @@ from liferaft.rpc.schema.members import SNAPSHOT_METHOD
 
 ResultT = TypeVar("ResultT")
 
+_Size = tuple[str, object, int, object]
+"""An attribute's name, its value, the length of that value, and the last key if it is a dict."""
+
 _ABSENT: Final = object()
+_IMMUTABLE: Final = frozenset({NoneType, bool, int, float, str, bytes, tuple, frozenset})
 
 
 class Outline:
@@ -42,37 +46,44 @@ class Outline:
         """
         attributes = self._instance.__dict__
         before = attributes.copy()
-        values = before.values()
-        lengths = [*map(length_hint, values)]
-        last_keys = [next(reversed(each), None) for each in values if isinstance(each, dict)]
+        sizes: list[_Size] = []
+        # Plain loops, because every query pays for them, and a comprehension costs a call.
+        for attribute, value in before.items():
+            if type(value) not in _IMMUTABLE:
+                last_key = next(reversed(value), None) if isinstance(value, dict) else None
+                sizes.append((attribute, value, length_hint(value), last_key))
         try:
             return guard.call(query, arguments)
         finally:
-            is_same = len(attributes) == len(before) and all(map(is_, attributes.values(), values))
-            if not (is_same and lengths == [*map(length_hint, values)]) and has_strict_rules():
-                self._refuse(name, before, dict(zip(before, lengths, strict=True)), last_keys)
+            is_same = len(attributes) == len(before)
+            for attribute, value in before.items():
+                if attributes.get(attribute, _ABSENT) is not value:
+                    is_same = False
+            for _, value, length, _ in sizes:
+                if length_hint(value) != length:
+                    is_same = False
+            if not is_same and has_strict_rules():
+                self._refuse(name, before, sizes)
 
-    def _refuse(
-        self, query: str, before: dict[str, Any], lengths: dict[str, int], last_keys: list[object]
-    ) -> None:
+    def _refuse(self, query: str, before: dict[str, Any], sizes: list[_Size]) -> None:
         """Undo assignments and new keys, and raise `UsageError`, unless only caches differ."""
         now = vars(self._instance)
-        dicts = (name for name, value in before.items() if isinstance(value, dict))
-        last_key_of = dict(zip(dicts, last_keys, strict=True))
         names = [name for name in before | now if name not in self._caches]
         assigned = [
             name for name in names if now.get(name, _ABSENT) is not before.get(name, _ABSENT)
         ]
-        resized = [name for name in names if length_hint(before.get(name)) != lengths.get(name, 0)]
+        resized = {
+            name: (value, length, last_key)
+            for name, value, length, last_key in sizes
+            if name not in self._caches and length_hint(value) != length
+        }
         if not assigned and not resized:
             return
         now.clear()
         now.update(before)
         effect = "Its assignments and new keys were undone"
-        for name in resized:
-            if name not in last_key_of or not _shorten(
-                before[name], lengths[name], last_key_of[name]
-            ):
+        for value, length, last_key in resized.values():
+            if not (isinstance(value, dict) and _shorten(value, length, last_key)):
                 effect = "The change stays on the node that has answered, so restart that node"
         changed = ", ".join(sorted({*assigned, *resized}))
         raise UsageError(
