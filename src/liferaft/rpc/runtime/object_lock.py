@@ -215,6 +215,8 @@ class Ticket:
     def __init__(self, lock: ObjectLock, method: MethodSignature) -> None:
         self.lock: Final = lock
         self.method = method
+        self.call_id = ""
+        """The id that the call appends to the call chain."""
         self._keys: set[Hashable] = set()
 
     @property
