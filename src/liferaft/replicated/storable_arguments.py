@@ -27,28 +27,39 @@ from liferaft.serialization.stored.state_codec import StateCodec
 from liferaft.serialization.values import records_in
 
 
-def codec_to_check(hint: Any, state: Collection[StateCodec]) -> StateCodec | None:
-    """Return the codec that must accept each value of a parameter, or None if it needs no check."""
-    # A command may store a part of an argument whose whole type, with `Any`, only an actor could.
-    for rules in (REPLICATED, ACTOR):
-        with contextlib.suppress(UnsupportedType):
-            codec = StateCodec(hint, rules)
-            break
-    else:
-        return None  # No state has this type, so the command has to convert the value.
-    stored = classes_in(each.converter for each in state)
-    if any(cls in stored and _may_be_invalid(cls, hint) for cls in classes_in([codec.converter])):
-        return codec
-    return codec if codec.has_set() and any(each.has_set() for each in state) else None
+class StoredTypes:
+    """Those types of a state whose values can be wrong although they were decoded."""
+
+    def __init__(self, state: Collection[StateCodec]) -> None:
+        self._classes = set(filter(_runs_user_code, classes_in(each.converter for each in state)))
+        self._has_set = any(each.has_set() for each in state)
+
+    def codec_to_check(self, hint: Any) -> StateCodec | None:
+        """Return the codec that must accept each value of a parameter, if it needs a check."""
+        if not self._classes and not self._has_set:
+            return None  # This saves compiling each parameter again when a node starts.
+        # A command may store a part of an argument whose whole type only an actor could store.
+        for rules in (REPLICATED, ACTOR):
+            with contextlib.suppress(UnsupportedType):
+                codec = StateCodec(hint, rules)
+                break
+        else:
+            return None  # No state has this type, so the command has to convert the value.
+        shared = self._classes.intersection(classes_in([codec.converter]))
+        if any(_may_be_invalid(cls, hint) for cls in shared):
+            return codec
+        return codec if self._has_set and codec.has_set() else None
 
 
-def _may_be_invalid(cls: type, hint: Any) -> bool:
+def _runs_user_code(cls: type) -> bool:
     if issubclass(cls, enum.Enum):
         return any("_missing_" in vars(base) for base in cls.__mro__ if base is not enum.Enum)
     hooks = filter(None, hooks_of(cls, is_called=False))
-    if all(str(getattr(each, "__module__", "")).startswith("pydantic.") for each in hooks):
-        return False
-    if cls in CODECS or getattr(cls, "__private_attributes__", None):
+    return not all(str(getattr(each, "__module__", "")).startswith("pydantic.") for each in hooks)
+
+
+def _may_be_invalid(cls: type, hint: Any) -> bool:
+    if issubclass(cls, enum.Enum) or cls in CODECS or getattr(cls, "__private_attributes__", None):
         return True
     fields = [
         child
