@@ -5,7 +5,7 @@ that each command of a real client can be repeated with its session and its numb
 """
 
 import asyncio
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
 import msgspec
@@ -55,11 +55,13 @@ async def recording(node):
     sessions = {}
 
     async def forward(session, frames, writer):
-        async for frame in frames:
-            place = ACKED_BELOW_PLACE.get(field_of(frame, 0))
-            passed = frame if place is None else with_field(frame, place, 1)
-            session.note(passed)
-            send(writer, passed)
+        # Either side may drop a connection that is in use. The client then opens another one.
+        with suppress(ConnectionError):
+            async for frame in frames:
+                place = ACKED_BELOW_PLACE.get(field_of(frame, 0))
+                passed = frame if place is None else with_field(frame, place, 1)
+                session.note(passed)
+                send(writer, passed)
         writer.close()
 
     async def relay(reader, writer):
