@@ -20,9 +20,17 @@ EVERYTHING: Final[Roles] = frozenset({"*"})
 """The roles that each client has if the server uses no tokens. They allow every call."""
 
 
+_READ_ALL: Final[Roles] = frozenset({"admin", "peer"})
+
+
 def is_allowed(needed: Roles, roles: Roles) -> bool:
     """Return whether a client with `roles` may call a method that needs one of `needed`."""
     return not needed or roles is EVERYTHING or not needed.isdisjoint(roles)
+
+
+def sees_details(roles: Roles) -> bool:
+    """Return whether a client may read all data, and so the tracebacks that can quote any of it."""
+    return is_allowed(_READ_ALL, roles)
 
 
 def denial(method: str, needed: Roles) -> str:
