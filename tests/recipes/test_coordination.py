@@ -135,6 +135,16 @@ def test_a_forced_release_takes_effect_only_after_the_holder_must_know(lab: Lab)
     assert ([], "b") == (lab.stub.renew(lab.sessions["a"]), lab.holders)
 
 
+def test_a_forced_release_of_some_grants_leaves_the_other_holders(lab: Lab) -> None:
+    first, second, _ = (lab.claim(owner, "semaphore", 3) for owner in "abc")
+    lab.release("a")
+
+    assert [] == lab.stub.revoke_grants("name", {first})
+    assert ["b"] == [claim.owner for claim in lab.stub.revoke_grants("name", {first, second})]
+    assert [1] == lab.stub.renew(lab.sessions["b"])
+    assert [] == lab.stub.renew(lab.sessions["c"])
+
+
 def test_names_are_listed_in_pages_and_a_session_has_a_limit(lab: Lab) -> None:
     for owner in "ab":
         session = lab.stub.open(owner, 10)

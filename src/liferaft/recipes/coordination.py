@@ -40,6 +40,7 @@ from liferaft.replicated.object_api import (
     changed,
     depends_on,
     generation,
+    has_strict_rules,
     query,
 )
 from liferaft.rpc.schema.interface import raises, role
@@ -223,7 +224,18 @@ class Coordination:
         does not, a timer removes the claim when the holder's last renewal before this call has run
         out. So even a forced release never makes two holders.
         """
-        holders = [each for each in self.holders(name) if each.kind != "server"]
+        return self.revoke_grants(name, {each.token for each in self.holders(name)})
+
+    @query
+    def revokes_grants(self) -> bool:
+        """Return whether a client may call `revoke_grants`, which would stop a node of 0.1.0."""
+        return has_strict_rules()
+
+    def revoke_grants(self, name: str, tokens: set[int]) -> list[Claim]:
+        """Do the same as `revoke`, but only for the holders that have one of these tokens."""
+        holders = [
+            each for each in self.holders(name) if each.kind != "server" and each.token in tokens
+        ]
         for claim in holders:
             owner = self._sessions[claim.session]
             if claim.number not in owner.revoked:
