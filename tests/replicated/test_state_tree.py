@@ -30,6 +30,9 @@ async def test_a_page_has_a_limited_number_of_short_texts() -> None:
     assert 50 == len((await tree.page("Shop", [0], 0)).items)
     assert [StateItem("(119, 'a')", "Item", 1)] == (await tree.page("Shop", [0], 119)).items
     assert f"{'x' * 200!r}..." == (await tree.page("Shop", [0, 7], 0)).items[0].text
+    assert StatePage([StateItem("800", repr("x" * 199), 0)], 5) == await tree.page(
+        "Shop", [0, 7, 0], 4
+    )
     assert StatePage([], 0) == await tree.page("Shop", [0, 500, 1], 0)
     with pytest.raises(InvalidArgument):
         await tree.page("Shop", [-1], 0)
