@@ -1,6 +1,7 @@
 """An option of liferaft never takes the argument of a method without a word."""
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 import pytest
 
@@ -10,7 +11,15 @@ from liferaft.cli.main import run
 from liferaft.rpc.schema.interface import Interface
 
 
+@dataclass
+class Cleanup:
+    dry_run: bool = False
+
+
 class App:
+    def clean(self, plans: list[Cleanup]) -> str:
+        return "called"
+
     def deploy(self, version: int = 0, timeout: int = 0, address: int = 0) -> list[int]:
         return [version, timeout, address]
 
@@ -41,6 +50,11 @@ def test_an_argument_reaches_its_parameter(
 ) -> None:
     assert 0 == run([*call, "deploy", *words.split()])
     assert f"{result}\n" == capsys.readouterr().out
+
+
+def test_a_misspelled_field_is_refused(call: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    assert 2 == run([*call, "clean", '[{"dryrun": true}]'])
+    assert "unknown field `dryrun`" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Sequence
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 from cyclopts import Parameter
 
@@ -17,6 +17,7 @@ from liferaft.cli.remote import (
     is_stream,
     read_json,
 )
+from liferaft.cli.values import Typed
 from liferaft.errors import (
     ConfigurationError,
     InvalidArgument,
@@ -30,9 +31,6 @@ from liferaft.rpc.schema.description import StreamType
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.serialization.values import JsonCodec
-
-Typed: TypeAlias = Annotated[Sequence[str], Parameter(parse=False)]
-"""The words of the command line, including liferaft's own options. `cli.main` passes them."""
 
 
 def call(

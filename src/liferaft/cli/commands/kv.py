@@ -2,14 +2,13 @@
 
 import base64
 import os
-import sys
-from typing import Annotated
 
-from cyclopts import App, Parameter
+from cyclopts import App
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, print_data, printable, report
+from liferaft.cli.values import Typed, Value, read_value
 from liferaft.recipes.helpers.store import Store
 
 kv = App(name="kv", help="Read, write and watch the key-value store of a cluster.")
@@ -46,12 +45,13 @@ def get(
 @kv.command
 def put(
     key: str,
-    value: Annotated[str | None, Parameter(allow_leading_hyphen=True)] = None,
+    value: Value = None,
     /,
     *,
     ttl: float | None = None,
     connection: ConnectionOptions = UNSET,
     json: Json = False,
+    typed: Typed = (),
 ) -> int:
     """Set a key, and print the new revision.
 
@@ -64,7 +64,7 @@ def put(
     ttl
         Delete the key after this many seconds.
     """
-    data = sys.stdin.buffer.read() if value is None else os.fsencode(value)
+    data = read_value(value, typed)
     with Store(connection.client()) as store:
         revision = store.put(os.fsencode(key), data, ttl=ttl)
     report(json, {"revision": revision}, f"revision {revision}")

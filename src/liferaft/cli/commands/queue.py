@@ -1,7 +1,5 @@
 """`liferaft queue`: put jobs into queues, work on them, and handle dead letters."""
 
-import os
-import sys
 from typing import Annotated
 
 import msgspec
@@ -13,6 +11,7 @@ from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, details, local_time, print_data, report, shortened, table
+from liferaft.cli.values import Typed, Value, read_value
 from liferaft.errors import BadInput
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
 from liferaft.recipes.job_json import JSON_MARK
@@ -26,7 +25,7 @@ queue = App(name="queue", help="Put jobs into queues, run them, and retry failed
 @queue.command
 def put(
     name: str,
-    value: Annotated[str | None, Parameter(allow_leading_hyphen=True)] = None,
+    value: Value = None,
     /,
     *,
     priority: int = 0,
@@ -37,6 +36,7 @@ def put(
     backoff: float = 1.0,
     connection: ConnectionOptions = UNSET,
     json: Json = False,
+    typed: Typed = (),
 ) -> int:
     """Add a job, and print its id. If a key prevents that, print the id of the earlier job.
 
@@ -60,8 +60,8 @@ def put(
         Seconds between the first failure and the next attempt. The pause doubles each time.
     """
     try:
-        # `fsencode` restores the bytes of the argument, even if they are not UTF-8.
-        text = (sys.stdin.buffer.read() if value is None else os.fsencode(value)).decode()
+        # A byte order mark, as PowerShell 5 writes it, would turn the JSON into a string.
+        text = read_value(value, typed).decode("utf-8-sig")
     except UnicodeDecodeError as error:
         raise BadInput(
             f"the job is not UTF-8 text: {error}. Nothing was added: encode it, for example with"
