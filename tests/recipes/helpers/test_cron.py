@@ -1,8 +1,9 @@
 """`AsyncCron` in virtual time: missed runs, deployments, wrong clocks, daylight saving time."""
 
 import asyncio
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -83,18 +84,45 @@ async def test_missed_times_follow_the_policy(
     ("day", "expected"),
     [("2027-03-28", "28 03:00:00 +0200"), ("2027-10-31", "31 02:30:00 +0200")],
 )
-@pytest.mark.parametrize("missed", ["once", "all"])
+@pytest.mark.parametrize(
+    ("expression", "missed"),
+    [("30 2 * * *", "once"), ("30 2 * * *", "all"), ("0 30 2 * * *", "all")],
+)
 @schedule
 async def test_a_nightly_job_runs_once_when_daylight_saving_time_begins_or_ends(
-    cluster: SimulatedCluster, day: str, expected: str, missed: Missed
+    cluster: SimulatedCluster, day: str, expected: str, expression: str, missed: Missed
 ) -> None:
     client, times = cluster.client(), list[str]()
-    cron = AsyncCron("s", "30 2 * * *", cluster=client, time_zone="Europe/Berlin", missed=missed)
+    cron = AsyncCron("s", expression, cluster=client, time_zone="Europe/Berlin", missed=missed)
     for minutes in range(10, 240, 15):
         set_clocks(cluster, client, f"{day} {minutes // 60:02}:{minutes % 60:02}Z")
         times += await fired(0.2, cron)
 
     assert [expected] == times
+
+
+@pytest.mark.parametrize(
+    ("expression", "now", "expected"),
+    [
+        ("10,40 30 2 * * *", "2027-03-28 01:00:20Z", ["28 03:00:40 +0200", "29 02:30:10 +0200"]),
+        ("10,40 30 2 * * *", "2027-10-31 00:30:20Z", ["31 02:30:40 +0200", "01 02:30:10 +0100"]),
+        ("10 30 * * * *", "2027-10-31 00:30:05Z", ["31 02:30:10 +0200", "31 02:30:10 +0100"]),
+    ],
+)
+@schedule
+async def test_seconds_are_added_to_the_minutes_of_five_fields(
+    cluster: SimulatedCluster, expression: str, now: str, expected: list[str]
+) -> None:
+    set_clocks(cluster, client := cluster.client(), now)
+    cron = AsyncCron("s", expression, cluster=client, time_zone="Europe/Berlin")
+
+    assert expected == [f"{each:%d %H:%M:%S %z}" for each in cron.next_runs(2)]
+
+
+def test_six_fields_keep_the_key_that_the_first_release_has_stored() -> None:
+    cron = AsyncCron("s", "0 30 2 * * *", time_zone="Europe/Berlin")
+
+    assert "851686f505f912fb" == cron._definition.key
 
 
 @schedule
@@ -118,6 +146,10 @@ async def test_a_failed_run_is_recorded_and_the_schedule_goes_on(cluster: Simula
         {"expression": "0 0 31 2 *"},
         {"time_zone": "Mars/Olympus"},
         {"time_zone": "../etc"},
+        {"time_zone": ZoneInfo("Europe/Berlin")},
+        {"time_zone": None},
+        {"expression": timedelta(minutes=5)},
+        {"expression": "1 0 0 3 * * *"},
         {"missed": "never"},
     ],
     ids=str,

@@ -114,6 +114,10 @@ class AsyncCron(AsyncWorker[Schedule]):
         check_name("the schedule's name", name)
         if missed not in get_args(Missed):
             raise BadInput(f"missed is {missed!r}: use one of {', '.join(get_args(Missed))}")
+        if not isinstance(expression, str):
+            raise BadInput(f"the cron expression is {expression!r}: give text, such as '0 3 * * *'")
+        if not isinstance(time_zone, str):
+            raise BadInput(f"the time zone is {time_zone!r}: give a name, such as 'Europe/Berlin'")
         super().__init__(Schedule, cluster)
         self._name = name
         self._missed = missed
@@ -125,6 +129,7 @@ class AsyncCron(AsyncWorker[Schedule]):
                 f"the time zone {time_zone!r} is unknown: use a name such as Europe/Berlin"
             ) from None
         # This also parses the expression, so a wrong one is refused without a cluster.
+        self._seconds = sorted(self._parse(self._expression, 0).seconds)
         if not self.next_runs(1):
             raise BadInput(f"the cron expression {expression!r} has no run in the next 50 years")
         check_name("the cron expression", expression)
@@ -378,22 +383,28 @@ class AsyncCron(AsyncWorker[Schedule]):
 
     def _key(self) -> str:
         """Return a hash of the parsed definition, which is equal for "@daily" and "0 0 * * *"."""
-        parsed = self._parse(0)
+        parsed = self._parse(self._expression, 0)
         # Both 0 and 7 are Sunday.
         weekdays = {0 if each == 7 else each for each in parsed.weekdays}
         fields = (parsed.seconds, parsed.minutes, parsed.hours, parsed.days, parsed.months)
         zone = self._zone.key.removeprefix("Etc/")
         # A * changes how days and weekdays combine, and the rule for daylight saving time.
+        # With six fields, the hash ignores that rule, as in 0.1.0. Another hash would redefine the
+        # schedule during an upgrade, and so drop its missed runs.
         rules = (parsed.day_and, zone != "UTC" and parsed.fixup_tz is not None)
         text = repr(([sorted(map(str, each)) for each in (*fields, weekdays)], rules, zone))
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
     def _times(self, start: float) -> Iterator[int]:
         """Yield the run times after `start`. All are in seconds since 1970."""
-        # In the hour that repeats in autumn, cronsim can begin with a time of its first pass.
-        return (wall for each in self._parse(start) if (wall := int(each.timestamp())) > start)
+        # cronsim applies the rule for daylight saving time only to five fields. So it finds the
+        # minutes, beginning with the one that contains `start`, and the seconds are added here.
+        minutes = self._parse(" ".join(self._expression.split()[-5:]), start - 60)
+        walls = (int(each.timestamp()) + second for each in minutes for second in self._seconds)
+        # In the hour that repeats in autumn, cronsim can also begin with a time of its first pass.
+        return (wall for wall in walls if wall > start)
 
-    def _parse(self, start: float) -> "CronSim":
+    def _parse(self, expression: str, start: float) -> "CronSim":
         try:
             from cronsim import CronSim, CronSimError  # noqa: PLC0415 - an optional extra
         except ImportError as error:
@@ -401,10 +412,10 @@ class AsyncCron(AsyncWorker[Schedule]):
                 "schedules need the package cronsim: pip install 'liferaft[cron]'"
             ) from error
         try:
-            return CronSim(self._expression, datetime.fromtimestamp(start, self._zone))
+            return CronSim(expression, datetime.fromtimestamp(start, self._zone))
         except CronSimError as error:
             raise BadInput(
-                f"the cron expression {self._expression!r} is wrong ({error}): give minute, hour,"
+                f"the cron expression {expression!r} is wrong ({error}): give minute, hour,"
                 " day, month and weekday, as in '0 3 * * *'"
             ) from None
 
