@@ -53,3 +53,10 @@ def test_data_under_the_literal_name_must_be_moved(path, directory, home):
     assert f"its data is in {stored}." in str(refusal.value)
     target = home / "data" if path == "~/data" else "the place that you meant"
     assert f"move it to {target}" in str(refusal.value)
+
+
+def test_the_refusal_says_if_the_target_of_the_move_exists(home):
+    Path("~/data").mkdir(parents=True)
+    (home / "data").mkdir(parents=True)
+    with pytest.raises(ConfigurationError, match="That exists too"):
+        user_path("~/data")

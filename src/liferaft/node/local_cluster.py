@@ -36,11 +36,12 @@ from liferaft.errors import (
 from liferaft.node.child import TERMINATE_TIMEOUT, ChildProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
 from liferaft.raft.types import NodeId
-from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.context.deadline import checked_seconds, deadline
 from liferaft.rpc.transport.leaky import Leak
 from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.system.hash_seed import seed_variables
 from liferaft.system.operating_system import HAS_UNIX_SOCKETS
+from liferaft.system.user_paths import user_path
 
 START_TIMEOUT: Final = 30.0
 """Seconds that a node may take to start listening. Reading a long log is the slowest part."""
@@ -117,7 +118,7 @@ class LocalCluster:
         # the control sockets always go into a temporary directory.
         name = f"liferaft-{random_module.SystemRandom().randbytes(6).hex()}"
         self._scratch = Path(tempfile.gettempdir()) / name
-        self.directory: Final = directory or self._scratch
+        self.directory: Final = Path(user_path(directory)) if directory else self._scratch
         self._is_kept = False
         self._tcp_controls: dict[NodeId, str] = {}
         self._children: dict[NodeId, ChildProcess] = {}
@@ -317,7 +318,7 @@ class LocalCluster:
         Raises `NoLeader` after `timeout` seconds.
         """
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(checked_seconds("timeout", timeout)):
                 leader = None
                 while leader is None:
                     await asyncio.sleep(POLL_INTERVAL)
@@ -338,6 +339,7 @@ class LocalCluster:
 
         It is safe to call this method more than once.
         """
+        checked_seconds("timeout", timeout)
         for admin in (*self._admins.values(), *self._left):
             await api.aclose(admin)
         self._admins.clear()

@@ -30,6 +30,8 @@ def user_path(path: str | os.PathLike[str], directory: str | os.PathLike[str] = 
     # Version 0.1.0 took such a path literally. A node must not start empty beside its data.
     if os.path.lexists(literal):
         target = expanded if is_expanded else "the place that you meant, and write that path"
+        if is_expanded and os.path.lexists(expanded):
+            target += ". That exists too: move it away first, or `mv` would put one into the other"
         raise ConfigurationError(
             f"the path {text} was once taken literally, so its data is in {literal.absolute()}."
             f" Nothing was changed. Stop the programs that use this data, and move it to {target}"

@@ -11,13 +11,14 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft.client.node_settings import MEMORY, NodeSettings
-from liferaft.client.settings import CONFIG_VARIABLE, read_settings
+from liferaft.client.settings import named_config, read_settings
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, StubClosed, UsageError
 from liferaft.node.config import node_config
 from liferaft.node.embedded.classes import source_of
 from liferaft.node.embedded.messages import Start
 from liferaft.node.embedded.process import NodeProcess, new_socket_path
 from liferaft.rpc.client.stub_creator import CallerStubCreator
+from liferaft.rpc.context.deadline import checked_seconds
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.stub import core_of
@@ -77,7 +78,7 @@ class Node:
             raise ConfigurationError("objects is empty: give liferaft.Node at least one class")
         if settings.get("recipes") or settings.get("object"):
             raise ConfigurationError("pass the classes, or liferaft.RECIPES, as the first argument")
-        config = config or os.environ.get(CONFIG_VARIABLE)
+        config = named_config(config)
         given = read_settings(config, data=data, **settings)
         self._is_in_memory = data == MEMORY
         self._socket_path = new_socket_path()
@@ -306,11 +307,13 @@ class Node:
         Raises `NoLeader` after `timeout` seconds, the exception in `self.failure` if the node has
         failed, and `StubClosed` if the node is stopped during the wait.
         """
+        timeout = checked_seconds("timeout", timeout)
         process = self._reporting()
         return process.wait(lambda: process.leader, timeout) or self._raise_no_leader(process)
 
     async def await_leader(self, timeout: float | None = None) -> str:  # noqa: ASYNC109 - raises NoLeader
         """Wait for a leader without blocking the event loop; see `wait_leader`."""
+        timeout = checked_seconds("timeout", timeout)
         process = self._reporting()
         leader = await process.wait_async(lambda: process.leader, timeout)
         return leader or self._raise_no_leader(process)
