@@ -16,6 +16,7 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.client.retry_policy import PERMANENT, RetryPolicy
+from liferaft.rpc.context.deadline import checked_seconds
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 
 
@@ -32,7 +33,7 @@ def retry(
     `Unreachable`, `NoLeader` and `Overloaded`), and idempotent calls with an unknown outcome. It
     does not repeat a permanent refusal, such as `PermissionDenied`. The deadline applies to all
     attempts together: if the next pause would exceed it, the last error is raised. Raises
-    `ConfigurationError` for fewer than one attempt.
+    `ConfigurationError` for fewer than one attempt, or a pause that is not a number.
 
     Pauses double from `backoff` to `backoff_max` seconds, and each is reduced by up to half at
     random. If the server's `retry_after` is longer, the pause is 1 to 1.5 times `retry_after`.
@@ -41,6 +42,8 @@ def retry(
     """
     if attempts < 1:
         raise ConfigurationError(f"attempts is {attempts}: it must be at least 1")
+    checked_seconds("backoff", backoff)
+    checked_seconds("backoff_max", backoff_max)
     policy = RetryPolicy(backoff=backoff, backoff_max=backoff_max, random=random or Random())
 
     async def intercept(invocation: Invocation, proceed: Proceed) -> Any:

@@ -21,6 +21,7 @@
 A command that raises keeps its earlier changes. So each command checks all of its input first.
 """
 
+from numbers import Real
 from typing import Final
 
 from liferaft.errors import BadInput, LiferaftError, LimitReached
@@ -103,6 +104,13 @@ def check_name(subject: str, name: str) -> None:
 def check_seconds(subject: str, seconds: float, least: float = 0) -> None:
     """Raise `BadInput` unless the duration is from `least` to `SECONDS_MAX`."""
     check_range(subject, seconds, least, SECONDS_MAX)
+
+
+def check_duration(subject: str, seconds: float, least: float = 0) -> None:
+    """Like `check_seconds`, for a helper's argument, whose type no stub has checked yet."""
+    if not isinstance(seconds, Real):
+        raise BadInput(f"{subject} is {seconds!r}: give a number of seconds. Nothing was changed")
+    check_seconds(subject, seconds, least)
 
 
 def check_range(subject: str, number: float, least: float, most: float) -> None:

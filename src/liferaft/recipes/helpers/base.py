@@ -18,7 +18,7 @@ from liferaft.errors import (
     Unreachable,
     UsageError,
 )
-from liferaft.recipes.errors import Lost, NotGranted, check_seconds
+from liferaft.recipes.errors import Lost, NotGranted, check_duration
 from liferaft.recipes.helpers.grant import LOSS_MARK, RENEWALS_PER_LEASE, Renewal
 from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context.deadline import deadline, time_left
@@ -218,7 +218,7 @@ class AsyncHelper(Generic[ObjectT]):
     @asynccontextmanager
     async def _waiting_for(self, subject: str, timeout: float | None) -> AsyncIterator[ObjectT]:
         """Yield the stub. Raise `NotGranted` after `timeout` seconds; 0 and None set no limit."""
-        check_seconds("timeout", timeout or 0)
+        check_duration("timeout", 0 if timeout is None else timeout)
         # A limit of 0 would cancel the first call before its reply. For 0, the block itself makes
         # only one attempt.
         end = asyncio.get_running_loop().time() + timeout if timeout else None

@@ -24,6 +24,7 @@ from contextlib import asynccontextmanager
 from typing import Final, Literal
 
 from liferaft.recipes.errors import Lost
+from liferaft.rpc.context.deadline import checked_seconds
 
 State = Literal["connected", "suspended", "lost"]
 
@@ -171,6 +172,7 @@ class Grant:
         Returns:
             Whether the grant is lost.
         """
+        timeout = checked_seconds("timeout", timeout)
         if self.seconds_left:
             end = math.inf if timeout is None else time.monotonic() + timeout
             while not self._lost.is_set() and (left := end - time.monotonic()) > 0:

@@ -14,9 +14,9 @@ from liferaft.errors import DeadlineExceeded
 from liferaft.recipes.errors import (
     JobLost,
     NotGranted,
+    check_duration,
     check_name,
     check_range,
-    check_seconds,
 )
 from liferaft.recipes.helpers.base import (
     RELEASE_WAIT,
@@ -194,7 +194,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         self, queue: str, value_type: Any = Any, *, cluster: Cluster = "", visibility: float = 30.0
     ) -> None:
         check_name("the queue's name", queue)
-        check_seconds("visibility", visibility, VISIBILITY_MIN)
+        check_duration("visibility", visibility, VISIBILITY_MIN)
         super().__init__(JobQueue, cluster)
         self._queue = queue
         self._values: Values[ValueT] = Values(value_type)
@@ -495,7 +495,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         self, timeout: float | None, isolation: _Isolation
     ) -> AsyncIterator[_Attempt[ValueT]]:
         """Wait for a job, and hold it."""
-        check_seconds("timeout", timeout or 0)
+        check_duration("timeout", 0 if timeout is None else timeout)
         clock = asyncio.get_running_loop().time  # A test stops the clock of the process.
         end = clock() + (math.inf if timeout is None else timeout)
         stub = await self._connected(timeout)

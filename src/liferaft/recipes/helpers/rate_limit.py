@@ -16,7 +16,7 @@ from typing import Final
 
 from typing_extensions import override
 
-from liferaft.recipes.errors import NotGranted, check_name
+from liferaft.recipes.errors import NotGranted, check_duration, check_name
 from liferaft.recipes.helpers.base import AsyncHelper, Cluster, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking
 from liferaft.recipes.limiter import RateLimiter, Share, check_window
@@ -65,6 +65,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
 
     def __init__(self, name: str, limit: int, *, per: float = 1.0, cluster: Cluster = "") -> None:
         check_name("the name of the limit", name)
+        check_duration("per", per, 0.001)
         check_window(limit, per)
         super().__init__(RateLimiter, cluster)
         self._name = name

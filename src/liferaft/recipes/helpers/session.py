@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from liferaft.client.client import stand_in_for
 from liferaft.recipes.coordination import TTL_MIN, Claim, Claims, Coordination, Kind
-from liferaft.recipes.errors import LockLost, check_name, check_seconds
+from liferaft.recipes.errors import LockLost, check_duration, check_name
 from liferaft.recipes.helpers.base import (
     TEMPORARY,
     AsyncHelper,
@@ -95,7 +95,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         ttl: float = 15.0,
         on_state: Callable[[State], object] | None = None,
     ) -> None:
-        check_seconds("ttl", ttl, TTL_MIN)
+        check_duration("ttl", ttl, TTL_MIN)
         super().__init__(Coordination, cluster)
         self._ttl = ttl
         self._on_state = on_state

@@ -7,7 +7,7 @@ from functools import partial
 from typing import AnyStr, Generic
 
 from liferaft.errors import BadInput, ClusterReplaced
-from liferaft.recipes.errors import Compacted, LeaseLost, NoSuchLease, check_seconds
+from liferaft.recipes.errors import Compacted, LeaseLost, NoSuchLease, check_duration
 from liferaft.recipes.helpers.base import TEMPORARY, AsyncHelper, Cluster, pause_after, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking, blocking_context
 from liferaft.recipes.helpers.grant import Grant, guarded_by
@@ -305,7 +305,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 # A background task may end with `Lost`. Any other error is logged as a failure.
                 raise LeaseLost(str(error)) from error
 
-        check_seconds("ttl", ttl, TTL_MIN)
+        check_duration("ttl", ttl, TTL_MIN)
         stub = await self._connected()
         began = self._client.process.monotonic()
         lease = await acall(stub.grant, self._client.process.lease_seconds(ttl))

@@ -22,7 +22,7 @@ from typing_extensions import override
 
 from liferaft.client.process import Process
 from liferaft.errors import UsageError
-from liferaft.recipes.errors import TimeLimitExceeded, check_seconds
+from liferaft.recipes.errors import TimeLimitExceeded, check_duration
 from liferaft.recipes.helpers.base import (
     RELEASE_WAIT,
     AsyncHelper,
@@ -75,7 +75,7 @@ class Pool:
 
     def __init__(self, process: Process, time_limit: float | None, other_work: Sized = ()) -> None:
         if time_limit is not None:
-            check_seconds("time_limit", time_limit, 0.001)
+            check_duration("time_limit", time_limit, 0.001)
         self._process = process
         self._loop = asyncio.get_running_loop()
         self._time_limit = time_limit
