@@ -183,6 +183,12 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 async def test_both_protocols_need_a_client_certificate(cluster: Cluster) -> None:
     context = cluster.context("web")
     context.set_alpn_protocols(["h2"])
+    # The front loads changed files into a new context, which must offer HTTP/2 and log refusals.
+    with (cluster.directory / "n1" / "n1.crt").open("a") as certificate:
+        certificate.write("\n")
+    _, writer = await asyncio.open_connection(*cluster.front.split(":"), ssl=context)
+    assert "h2" == writer.get_extra_info("ssl_object").selected_alpn_protocol()
+    writer.transport.abort()
     async with connected(cluster.front, ssl=context) as client:
         assert 2 == await client.put(b"a")
         members = (await client.call("Cluster/MemberList", pb.Empty())).members

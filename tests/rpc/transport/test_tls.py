@@ -250,7 +250,7 @@ def test_incomplete_certificate_files_do_not_replace_the_previous_ones(
     assert "the previous certificates stay in use" in caplog.text
     (tmp_path / "host.crt").write_bytes(whole)
     caplog.clear()
-    assert context is credentials.context
+    assert "" == credentials.refresh()
     assert "stay in use" not in caplog.text
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.admin.node_connection import probe
 from liferaft.errors import AddressError, Unreachable
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.transport.system import SystemNetwork
@@ -142,3 +143,17 @@ async def test_a_path_that_cannot_be_bound_is_refused_with_advice(
 async def test_a_path_without_a_listener_raises_unreachable(path: Path, name: str) -> None:
     with pytest.raises(Unreachable, match="cannot connect to unix:"):
         await SystemNetwork().connect(Address(kind="unix", host=str(path / name)))
+
+
+async def test_the_path_may_begin_with_a_tilde(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(path.parent))
+    address = Address("unix", f"~/{path.name}")
+    listener = await SystemNetwork().listen(address, lambda transport: transport.abort())
+    was_created = exists(path)
+    (await SystemNetwork().connect(address)).abort()
+    has_reacted = await probe(str(address))
+    await listener.close()
+
+    assert was_created
+    assert has_reacted
+    assert not exists(path)

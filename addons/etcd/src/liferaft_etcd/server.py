@@ -55,6 +55,12 @@ class Refusals:
         self._open.discard(transport)
 
 
+def _with_protocols(context: ssl.SSLContext) -> ssl.SSLContext:
+    # A client that offers both is no gRPC client, and must not get HTTP/2.
+    context.set_alpn_protocols(["http/1.1", "h2"])
+    return context
+
+
 async def aserve(
     listener: socket.socket,
     client: Client,
@@ -75,8 +81,8 @@ async def aserve(
         cluster: the name of the cluster, from which its id in the responses is computed.
         node: the name of the member that this front represents.
         urls: the URLs of the fronts by member, which MemberList gives to clients.
-        tls: returns the server's context, always the same object. It is called for each connection,
-            so that it can load changed certificates.
+        tls: returns the server's context. It is called for each connection, so that it can load
+            changed certificates.
         refusals: locks out clients, for example by their certificates.
         on_serving: called when the server accepts connections.
         stop: once it is set, the server sends its clients elsewhere, and finishes their calls.
@@ -115,16 +121,13 @@ async def aserve(
             timeout_keep_alive=KEEP_ALIVE_TIMEOUT,
         )
         config.load()
-        if tls is not None:
-            # A client that offers both is no gRPC client, and must not get HTTP/2.
-            tls().set_alpn_protocols(["http/1.1", "h2"])
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit it.
         listener.listen(1024)
         front = _Front(backend, refusals or Refusals())
         server = Listener(
             uvicorn.Server(config),
             listener,
-            tls=tls,
+            tls=None if tls is None else lambda: _with_protocols(tls()),
             admit=front.admit,
             forget=front.forget,
             accept_http2=GrpcServer(backend, methods).accept,

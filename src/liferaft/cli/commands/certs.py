@@ -145,9 +145,9 @@ def drop_authority(*, directory: Path = Path("cluster"), json: Json = False) -> 
 
     folders = provisioning.end_authority_change(directory)
     text = (
-        f"Copy authority.crt to the machines of {', '.join(folders)}.\nThen restart the nodes one"
-        " by one, and all servers and clients. A process trusts the old authority until it"
-        " restarts."
+        f"Copy authority.crt to the machines of {', '.join(folders)}.\nA process then refuses the"
+        " old authority on new connections. To close the open ones, restart the nodes one by one,"
+        " and all servers and clients."
     )
     report(json, {"folders": folders}, text)
     _warn_of_absent(directory, "run `liferaft certs renew NAME`, and copy its files first")

@@ -23,6 +23,7 @@ from liferaft.rpc.transport.stream import (
     advice_for_used,
 )
 from liferaft.rpc.transport.tcp import BACKLOG, reason_of
+from liferaft.system.user_paths import user_path
 
 _OWNER_ONLY = 0o600
 
@@ -59,7 +60,7 @@ async def connect_unix(address: Address, *, frame_timeout: float) -> Transport:
 
     loop = asyncio.get_running_loop()
     try:
-        _, transport = await loop.create_unix_connection(make_transport, address.host)
+        _, transport = await loop.create_unix_connection(make_transport, user_path(address.host))
     except (ConnectionRefusedError, FileNotFoundError) as error:
         raise NothingListens(f"cannot connect to {address}: {reason_of(error)}") from error
     except OSError as error:
@@ -74,6 +75,7 @@ async def listen_unix(
     frame_timeout: float,
 ) -> UnixListener:
     """Call `accept` with each new connection; raises `AddressError` if it cannot listen there."""
+    address = Address("unix", user_path(address.host))
     numbers = itertools.count(1)
     shares = StreamShares()
 
