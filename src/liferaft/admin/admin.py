@@ -13,7 +13,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from msgspec.structs import replace
 from typing_extensions import TypeForm, override
 
-from liferaft.admin.monitor import AsyncMonitor
+from liferaft.admin.monitor import QuoteFreeMonitor
 from liferaft.client.client import Client, client_to_keep, client_to_use
 from liferaft.cluster.admin.backup import copy_backup
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
@@ -168,7 +168,8 @@ class AsyncAdmin:
     @asynccontextmanager
     async def _leader(self, interface: TypeForm[StubT], name: str) -> AsyncIterator[StubT]:
         client = client_to_use(self._client)
-        async with AsyncMonitor(client) as monitor:
+        # The problems become the text of an error, which the dashboard shows without --show-data.
+        async with QuoteFreeMonitor(client) as monitor:
             found = await monitor.wait_leader()
         # The monitor picks the cluster with more addresses, which may be an abandoned one. The
         # configured name cannot decide either, because it is still the old one during a recovery.

@@ -8,10 +8,13 @@ from collections import Counter
 from contextlib import closing
 from typing import Final, Self
 
+from typing_extensions import override
+
 from liferaft.admin.health import ClusterStatus, most_current, summarize, with_other_clusters
 from liferaft.admin.node_connection import NodeConnection
 from liferaft.client.client import Client, client_to_use
 from liferaft.cluster.status.problems import ProblemKind
+from liferaft.cluster.status.quotes import without_quotes
 from liferaft.cluster.status.report import NODE_OBJECT, ConnectionStatus, NodeStatus, StatusSource
 from liferaft.errors import (
     AddressError,
@@ -199,3 +202,13 @@ class AsyncMonitor:
                 if address in self._given:
                     self._answered_at[name] = address
         return reports
+
+
+class QuoteFreeMonitor(AsyncMonitor):
+    """A monitor whose results quote no stored data, even if its client has the role admin."""
+
+    @override
+    async def _ask(self, address: str, seconds: float) -> NodeStatus | LiferaftError:
+        # Clean each answer, because `summarize` copies the texts to several places.
+        answer = await super()._ask(address, seconds)
+        return without_quotes(answer) if isinstance(answer, NodeStatus) else answer

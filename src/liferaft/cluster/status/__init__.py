@@ -10,6 +10,7 @@ a cluster from the statuses of its nodes.
 - `report`: `NodeStatus` and its parts, and the interface through which clients ask for it
 - `problems`: the kinds of problems, with their sentences and remedies
 - `events`: the kinds of events, and the log to which the parts of a node report them
+- `quotes`: removes stored data from the texts, for clients that may not read it
 - `observer`: what an observer of a node receives
 - `tolerance`: the states of the members, and how many voters may fail
 - `recorder`: an observer that counts and times the work of a node, and keeps its recent events
