@@ -62,7 +62,6 @@ def round_trip(value: object, sent_as: Any, declared: Any) -> object:
     ("value", "sent_as", "declared"),
     [
         (Draft(), Output, Output),
-        (Document(), Input, Document),
         (Document(), Document, Input),
         (Contract(), Contract, Document),
         (Draft().write, Callable[[str], None], Callable[[str], Any]),
@@ -78,6 +77,7 @@ def test_a_matching_reference_is_the_object(value: object, sent_as: Any, declare
 @pytest.mark.parametrize(
     ("value", "sent_as", "declared"),
     [
+        (Document(), Input, Document),
         (Document(), Document, Output),
         (Document(), Document, Note),
         (Draft(), Input, Output),

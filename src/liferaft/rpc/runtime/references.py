@@ -77,11 +77,12 @@ class Target:
     def may_return_as(self, target: ReferenceTarget) -> bool:
         """Return whether the peer may send the reference back where `target` is declared.
 
-        The receiver gets the object itself, so its calls pass no check of roles or arguments.
+        The receiver gets the object itself, so its calls pass no check of roles or arguments. The
+        peer must therefore have been offered each method of that type.
         """
         cls = target.interface_class
         own_class = self.value.__class__
-        if cls is own_class:
+        if cls is own_class and cls in self.sent_as:
             return True
         is_structural = target.is_function or is_protocol(cls)
         if not (is_structural or cls in self.sent_as or cls in own_class.__mro__):
@@ -398,8 +399,8 @@ class ReferenceTable:
             if not own.may_return_as(target):
                 text = (
                     f"a reference cannot go back to its owner as this {target.name}: it has another"
-                    " type, or a role that this type does not declare. Pass an object of that type,"
-                    " or declare the role there"
+                    " type, was handed out as a narrower type, or has a role that this type does"
+                    " not declare. Pass a reference of that type, or change the annotation"
                 )
                 raise mark_as_call_error(InvalidArgument(text))
             return own.value
