@@ -695,3 +695,33 @@ def test_a_main_program_keeps_the_class(
     )
 
     assert printed == done.stdout.strip(), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("folder", "records", "is_kept"),
+    [
+        ("app", {}, True),
+        ("site-packages", {}, False),
+        ("vendor", {"billing": ["one_file.py"]}, False),
+        ("site-packages", {"billing": ["one_file.py"], "shop": ["one_shop.py"]}, False),
+        ("site-packages", {"shop": ["one_file.py", "one_shop.py"]}, True),
+    ],
+)
+def test_a_single_file_that_was_installed_without_the_interface_is_a_library(
+    folder, records, is_kept, tmp_path, monkeypatch
+):
+    for name in ("one_file", "one_shop"):
+        module = ModuleType(name)
+        module.__file__ = str(tmp_path / folder / f"{name}.py")
+        monkeypatch.setitem(sys.modules, name, module)
+    for name, files in records.items():
+        info = tmp_path / folder / f"{name}-1.dist-info"
+        info.mkdir(parents=True)
+        (info / "METADATA").write_text(f"Name: {name}\n")
+        (info / "RECORD").write_text("".join(f"{each},,\n" for each in files))
+    error = type("Failed", (Exception,), {"__module__": "one_file"})("it failed")
+    error.headers = "the key"
+
+    frame = encode_raised(1, error, (), UndeclaredCodec("one_shop"))
+
+    assert is_kept == (b"the key" in frame)
