@@ -108,7 +108,7 @@ def check_seconds(subject: str, seconds: float, least: float = 0) -> None:
 
 def check_duration(subject: str, seconds: float, least: float = 0) -> None:
     """Like `check_seconds`, for a helper's argument, whose type no stub has checked yet."""
-    if not isinstance(seconds, Real):
+    if not isinstance(seconds, float | Real):
         raise BadInput(f"{subject} is {seconds!r}: give a number of seconds. Nothing was changed")
     check_seconds(subject, seconds, least)
 
