@@ -30,8 +30,8 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import ENCODING_ERRORS, JsonCodec, ValueCodec
 
 JSON_MODES = (Mode.JSON, Mode.STORED_JSON)
-MODES: list[Mode] = [each for each in Mode if each is not Mode.DESCRIPTION]
-"""A default in a description is never decoded by its mode."""
+MODES: list[Mode] = [each for each in Mode if each not in (Mode.DESCRIPTION, Mode.RESPONSE)]
+"""A default in a description and a response are never decoded by their modes."""
 REFUSED = "(refused)"
 SAME: Any = object()
 

@@ -37,6 +37,13 @@ class Layout(NamedTuple):
     """Whether `create` runs code that may change the fields."""
     reset: Callable[[Any, str, Any], None] | None = None
     """Sets a field of an instance again; None without a hook such as `__post_init__`."""
+    excluded: frozenset[str] = frozenset()
+    """The fields of the class that `fields` leaves out on purpose."""
+
+    def without(self, names: frozenset[str]) -> "Layout":
+        """Return a layout that does not encode these fields."""
+        fields = [field for field in self.fields if field.name not in names]
+        return self._replace(fields=fields, excluded=names, is_native=False) if names else self
 
 
 def factory_of(field: Any) -> object:
