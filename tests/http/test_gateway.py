@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import datetime as dt
+import json
 import threading
 from collections.abc import AsyncIterator, Iterator
 from typing import Annotated, Any, Protocol
@@ -276,6 +277,37 @@ async def test_the_text_of_other_exceptions_is_not_returned(
     assert "a secret" in caplog.text
     assert (503, "3") == (busy.status_code, busy.headers["retry-after"])
     assert 504 == late.status_code
+
+
+async def test_a_problem_with_its_own_title_has_a_type(gateway: Gateway) -> None:
+    async with client_of(gateway) as client:
+        declared = await client.post("/todo/get", json={"id": 7})
+        invalid = await client.post("/todo/get")
+        missing = await client.post("/todo/nothing")
+
+    assert "urn:liferaft:problem:409" == declared.json()["type"]
+    assert "urn:liferaft:problem:422" == invalid.json()["type"]
+    assert "type" not in missing.json()
+
+
+async def test_the_body_of_a_failed_stream_ends_with_invalid_json(gateway: Gateway) -> None:
+    """This client, like some proxies, does not report that the response was broken off."""
+
+    class Export:
+        def rows(self) -> Iterator[int]:
+            yield 1
+            raise OSError("a secret")
+
+    gateway.host(Export(), Export)
+    transport = httpx.ASGITransport(gateway, raise_app_exceptions=False)
+    async with httpx.AsyncClient(transport=transport) as client:
+        answer = await client.post("http://localhost/Export/rows")
+
+    first, last, rest = answer.text.split("\n")
+    assert ("1", "") == (first, rest)
+    assert "a secret" not in last
+    with pytest.raises(json.JSONDecodeError):
+        json.loads(last)
 
 
 async def test_a_call_is_cancelled_if_the_client_disconnects() -> None:

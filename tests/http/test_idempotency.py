@@ -14,6 +14,8 @@ from liferaft.testing.local import LocalClusterFactory
 from tests.http.test_gateway import client_of
 from tools.memory_network import MemoryNetwork
 
+KEY = "a" * 16
+
 
 async def add(stub: object, key: str, body: str = '{"text": "milk", "by": "ann"}') -> Any:
     """Send a request through a new gateway."""
@@ -37,10 +39,10 @@ async def test_a_repeated_request_gets_the_first_reply_from_any_gateway_and_lead
         stub: Any = await liferaft.aconnect(
             Todo, cluster.address, timeout=60, interceptors=[retry()]
         )
-        replies = await asyncio.gather(*(add(stub, "a") for _ in range(3)))
+        replies = await asyncio.gather(*(add(stub, KEY) for _ in range(3)))
         await cluster.kill(leader.node_id)
-        replies.append(await add(stub, "a", '{"by":"ann","text":"milk"}'))
-        others = [await add(stub, "b"), await add(stub, "a", '{"text": "tea"}')]
+        replies.append(await add(stub, KEY, '{"by":"ann","text":"milk"}'))
+        others = [await add(stub, "b" * 255), await add(stub, KEY, '{"text": "tea"}')]
         too_long = await add(stub, "x" * 256)
         items = await stub.items()
         await liferaft.aclose(stub)
@@ -54,11 +56,28 @@ async def test_an_object_without_a_cluster_refuses_the_key_and_executes_nothing(
     todo, network = TodoList(), MemoryNetwork()
     async with await liferaft.aserve(todo, Todo, "memory:todo", network=network):
         stub = await liferaft.aconnect(Todo, "memory:todo", network=network)
-        refusals = [await add(each, "a") for each in (todo, stub)]
+        refusals = [await add(each, KEY) for each in (todo, stub)]
         await liferaft.aclose(stub)
 
     assert all("only for the objects of a cluster" in each["detail"] for each in refusals)
     assert [] == todo.items()
+
+
+@pytest.mark.parametrize("key", ["", "1", "a" * 15])
+async def test_a_key_that_another_user_may_choose_too_is_refused(key: str) -> None:
+    refusal = await add(TodoList(), key)
+
+    assert 422 == refusal["status"]
+    assert "must have 16 to 255 characters" in refusal["detail"]
+
+
+def test_the_document_has_the_length_of_a_key() -> None:
+    gateway = Gateway()
+    gateway.host(TodoList(), Todo)
+
+    _, key = gateway.openapi()["paths"]["/Todo/add"]["post"]["parameters"]
+
+    assert {"type": "string", "minLength": 16, "maxLength": 255} == key["schema"]
 
 
 class Clock:

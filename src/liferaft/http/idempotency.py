@@ -19,6 +19,8 @@ from liferaft.rpc.runtime.stub import borrowing_stub, core_of, is_stub
 from liferaft.rpc.wire.frames import SESSION_BYTES
 
 KEY_HEADER: Final = "Idempotency-Key"
+KEY_CHARACTERS_MIN: Final = 16
+"""Two users who send the same key and arguments share one reply, so "1" is not a safe key."""
 KEY_CHARACTERS_MAX: Final = 255
 
 _NEEDS_CLUSTER: Final = (
@@ -29,8 +31,11 @@ _NEEDS_CLUSTER: Final = (
 
 def request_digest(key: str, method: str, body: bytes) -> bytes:
     """Return the identity of a request; raises `InvalidArgument` for a wrong key."""
-    if not 0 < len(key) <= KEY_CHARACTERS_MAX:
-        raise InvalidArgument(f"{KEY_HEADER} must have 1 to {KEY_CHARACTERS_MAX} characters")
+    if not KEY_CHARACTERS_MIN <= len(key) <= KEY_CHARACTERS_MAX:
+        raise InvalidArgument(
+            f"{KEY_HEADER} must have {KEY_CHARACTERS_MIN} to {KEY_CHARACTERS_MAX} characters, and"
+            " no other client may choose the same key. Nothing was executed: send a random UUID"
+        )
     # White space and the order of the members do not change a request.
     arguments = msgspec.json.decode(body or b"{}")
     request = msgspec.json.encode([key, method, arguments], order="sorted")

@@ -334,7 +334,15 @@ async def test_the_openapi_document_has_the_key(web: httpx.AsyncClient) -> None:
     [
         ("/Cart//add", {"item": "a"}, {}, 422, "key of an actor"),
         ("/Cart/%FF/add", {"item": "a"}, {}, 422, "not valid UTF-8"),
-        ("/Cart/a/add", {"item": "a"}, {"Idempotency-Key": "k"}, 422, "respond-async"),
+        ("/Cart/a/add", {"item": "a"}, {"Idempotency-Key": "k" * 16}, 422, "respond-async"),
+        (
+            "/Cart/a/add",
+            {"item": "a"},
+            {"Idempotency-Key": "k", "Prefer": "respond-async"},
+            422,
+            "16",
+        ),
+        ("/Cart/a/add%0A", {"item": "a"}, {}, 404, "line end"),
         ("/Cart/a/add", {"item": "a", "count": -1}, {}, 409, "negative"),
         ("/Cart/a/spoil", {}, {}, 500, "is unchanged"),
         ("/Cart/a/inflate", {}, {}, 507, "limit"),
@@ -351,7 +359,7 @@ async def test_the_http_status_of_an_error(
 
 
 async def test_each_actor_has_its_own_idempotency_keys(web: httpx.AsyncClient) -> None:
-    headers = {"Prefer": "wait=1, respond-async", "Idempotency-Key": "k"}
+    headers = {"Prefer": "wait=1, respond-async", "Idempotency-Key": "k" * 16}
     for key, count in (("p", 1), ("p", 1), ("q", 1), ("q", 10)):
         body = {"item": "tea", "count": count}
         assert 202 == (await web.post(f"/Cart/{key}/add", json=body, headers=headers)).status_code
