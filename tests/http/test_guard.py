@@ -44,6 +44,26 @@ async def test_only_known_hosts_and_origins_reach_a_method(
         assert origin == added.headers["access-control-allow-origin"]
 
 
+@pytest.mark.parametrize("path", ["/Todo/add%0A", "/openapi.json%0a"])
+async def test_a_path_with_a_line_end_is_not_found(path: str) -> None:
+    todo, app = TodoList(), Gateway()
+    app.host(todo, Todo)
+    async with client_of(app) as client:
+        answer = await client.post(path, json={"text": "milk"})
+    app.close()
+
+    assert 404 == answer.status_code
+    assert [] == await todo.items()
+
+
+async def test_an_allowed_page_may_read_the_headers_of_the_gateway() -> None:
+    app = Gateway(allow_origin=["https://shop.example"])
+    async with client_of(app) as client:
+        answer = await client.get("/openapi.json", headers={"Origin": "https://shop.example"})
+
+    assert "Retry-After, Preference-Applied" == answer.headers["access-control-expose-headers"]
+
+
 def test_a_string_is_not_taken_for_a_list_of_hosts() -> None:
     with pytest.raises(ConfigurationError):
         Gateway(allow_host="*.example")

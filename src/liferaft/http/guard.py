@@ -6,6 +6,9 @@ that:
 - A request that a page of another site causes has that site in `Origin`.
 - A site can also point its own name at 127.0.0.1 (DNS rebinding). Its requests then look like those
   of the server's own pages, but have that name in `Host`. An IP address there is always safe.
+
+All of liferaft's ASGI apps are behind this guard, so it also refuses a path with a line end.
+Starlette would route "/metrics%0A" like "/metrics", past a proxy that forbids that path.
 """
 
 import ipaddress
@@ -40,6 +43,9 @@ class OriginGuard:
         """Pass the request on, or refuse it."""
         if scope["type"] != "lifespan" and (reason := self._refusal(Headers(scope=scope))):
             await response_of(problem(403, reason))(scope, receive, send)
+        elif scope.get("path", "").endswith("\n"):
+            refusal = problem(404, "the path has a line end, and nothing was executed: remove it")
+            await response_of(refusal)(scope, receive, send)
         else:
             await self._app(scope, receive, send)
 
