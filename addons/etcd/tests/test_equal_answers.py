@@ -166,7 +166,10 @@ async def test_random_requests_get_the_answers_of_etcd(
             url = f"http://{server.address}/v3/{PATHS[method]}"
             response = await http.post(url, json=to_json(request))
             body = comparable(response.json())
-            return body if response.is_success else (response.status_code, body)
+            # Debian builds etcd with an old grpc-gateway, which has 412 for FailedPrecondition.
+            is_outdated = server is etcd and response.status_code == 412
+            status = 400 if is_outdated else response.status_code
+            return body if response.is_success else (status, body)
 
         ask = over_grpc if protocol == "grpc" else over_json
         assert all([(await each.recv_message()).created for each in (theirs, ours)])

@@ -51,6 +51,11 @@ async def test_a_malformed_or_foreign_request_changes_nothing(client: Client) ->
         assert (501, 12) == (missing.status_code, missing.json()["code"])
         assert "`liferaft member`" in missing.json()["message"]
         assert "true" == (await http.get("/health")).json()["health"]
+        assert 404 == (await http.post("/v3/kv/put%0A", json={"key": "YQ=="})).status_code
+        assert 404 == (await http.get("/metrics%0A")).status_code
+        await http.post("/v3/lease/grant", json={"ID": 7, "TTL": 60})
+        twice = await http.post("/v3/lease/grant", json={"ID": 7, "TTL": 60})
+        assert (400, 9) == (twice.status_code, twice.json()["code"])
     status, text = await client.answer("Maintenance/Snapshot", pb.Empty())
     assert ("UNIMPLEMENTED", True) == (status, "`liferaft snapshot save`" in text)
 
