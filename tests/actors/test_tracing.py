@@ -61,3 +61,6 @@ def test_each_attempt_is_a_child_of_the_span_that_sent_its_mail(
         (s.name, names[s.parent.span_id] if s.parent else None, s.status.is_ok) for s in spans
     )
     assert "secret" not in "".join(each.to_json() for each in spans)
+    read = next(each for each in spans if each.name == "Order/read")
+    expected = {"rpc.system.name": "liferaft", "rpc.method": "Order/read", "liferaft.attempt": 1}
+    assert expected == read.attributes

@@ -5,7 +5,8 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from random import Random
-from typing import Protocol
+from typing import Any, Protocol
+from unittest.mock import AsyncMock
 
 import pytest
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -159,6 +160,28 @@ async def test_the_spans_of_client_and_server_belong_to_one_trace() -> None:
             span.status.status_code.name,
             span.attributes["error.type"],
         )
+
+
+@pytest.mark.parametrize(
+    ("side", "peer", "expected"),
+    [
+        ("server", "[::1]:5", {"network.peer.address": "::1", "network.peer.port": 5}),
+        ("server", "unix:/run/a#1", {"network.peer.address": "/run/a#1"}),
+        ("client", "shop:5", {"server.address": "shop", "server.port": 5}),
+        ("client", "a:5,b:6", {"server.address": "a:5,b:6"}),
+    ],
+)
+async def test_the_attributes_of_a_span_follow_the_conventions(
+    side: Any, peer: str, expected: dict[str, object]
+) -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    call = Invocation("Work", "work", "do", (), {}, peer, is_idempotent=False, is_oneway=False)
+
+    await trace(side, provider=provider)(call, AsyncMock())
+
+    (span,) = exporter.get_finished_spans()
+    assert {"rpc.system.name": "liferaft", "rpc.method": "Work/do", **expected} == span.attributes
 
 
 def context_of(span: ReadableSpan):  # type: ignore[no-untyped-def]

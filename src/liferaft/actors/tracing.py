@@ -36,16 +36,12 @@ def begin_span(class_name: str, mail: TurnMail) -> "Span | None":
         return None
     parent = _propagator().extract({"traceparent": mail.trace} if mail.trace else {})
     # Keys, arguments and the texts of errors are left out, because they may be secret.
+    method = f"{class_name}/{mail.method}"
     span = trace.get_tracer("liferaft").start_span(
-        f"{class_name}/{mail.method}",
+        method,
         parent,
         trace.SpanKind.SERVER if mail.kind in ("call", "query") else trace.SpanKind.CONSUMER,
-        {
-            "rpc.system": "liferaft",
-            "rpc.service": class_name,
-            "rpc.method": mail.method,
-            "liferaft.attempt": mail.attempt,
-        },
+        {"rpc.system.name": "liferaft", "rpc.method": method, "liferaft.attempt": mail.attempt},
     )
     context.attach(trace.set_span_in_context(span, parent))
     return span

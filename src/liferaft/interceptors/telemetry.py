@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
-from liferaft.errors import ConfigurationError, RemoteError
+from liferaft.errors import AddressError, ConfigurationError, RemoteError
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
+from liferaft.rpc.transport.address import parse_address
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
@@ -132,15 +133,15 @@ def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Intercepto
 
     async def intercept(invocation: Invocation, proceed: Proceed) -> Any:
         metadata = dict(invocation.metadata)
+        method = f"{invocation.interface}/{invocation.method}"
         with tracer.start_as_current_span(
-            f"{invocation.interface}/{invocation.method}",
+            method,
             context=None if is_client else propagate.extract(metadata),
             kind=SpanKind.CLIENT if is_client else SpanKind.SERVER,
             attributes={
-                "rpc.system": "liferaft",
-                "rpc.service": invocation.interface,
-                "rpc.method": invocation.method,
-                "network.peer.address": invocation.peer,
+                "rpc.system.name": "liferaft",
+                "rpc.method": method,
+                **_address_attributes("server" if is_client else "network.peer", invocation.peer),
             },
             # Do not let OpenTelemetry record the exception's text, which may contain secret
             # arguments.
@@ -158,6 +159,20 @@ def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Intercepto
                 raise
 
     return intercept
+
+
+def _address_attributes(prefix: str, peer: str) -> dict[str, str | int]:
+    """Return the attributes of a span for the other end of a call.
+
+    A client knows only the address that it was given, which may be a host name or a list. In the
+    conventions, that is `server`, and `network.peer` is the other end of the socket.
+    """
+    try:
+        address = parse_address(peer)
+    except AddressError:  # It is a list of addresses, or a text such as "the client".
+        return {f"{prefix}.address": peer}
+    port = {f"{prefix}.port": address.port} if address.kind == "tcp" else {}
+    return {f"{prefix}.address": address.host, **port}
 
 
 def _outcome(error: BaseException | None) -> str:
